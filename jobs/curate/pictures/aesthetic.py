@@ -1,9 +1,9 @@
-"""Aesthetic scores by LAION's predictor on CLIP embeddings; see `measures` for a simple formula instead.
+"""Compute aesthetic scores with LAION's predictor. `measures.py` has a heuristic alternative.
 
-LAION's improved aesthetic predictor is a stack of linear layers without activations on the unit-length
-embedding of CLIP ViT-L/14, trained on human ratings (its file: sac+logos+ava1-l14-linearMSE).
+LAION's improved aesthetic predictor is a stack of linear layers without activations. It takes the unit-length
+embedding of CLIP ViT-L/14, and was trained on human ratings. Its file is sac+logos+ava1-l14-linearMSE.
 
-Shapes: B pictures, D width of an embedding.
+Shapes: B images, D width of an embedding.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _SETTING = "curation.t2i.embedding.aesthetic"
 
 
 class AestheticPredictor(nn.Module):
-    """LAION's layers, with their published names `layers.0` to `layers.7`."""
+    """LAION's aesthetic regression head, with the published parameter names `layers.0` to `layers.7`."""
 
     def __init__(self, width: int) -> None:
         super().__init__()
@@ -47,33 +47,33 @@ class AestheticPredictor(nn.Module):
         )
 
     def forward(self, embeddings_BD: Tensor) -> Tensor:
-        """Scores [B], about 1 to 10, of unit-length embeddings."""
+        """Predict aesthetic scores [B], from about 1 to 10, from unit-length CLIP embeddings."""
         scores_B1: Tensor = self.layers(embeddings_BD)
         return scores_B1[:, 0]
 
 
 class LaionScorer:
-    """CLIP and the predictor on its embeddings."""
+    """An aesthetic scorer that embeds images with CLIP and rates the embeddings with LAION's predictor."""
 
     def __init__(self, settings: LaionAesthetic, runner: Runner = ON_CPU) -> None:
         """Load the predictor and CLIP's vision tower.
 
         Raises:
-            UserError: one of them cannot be loaded.
+            UserError: either model cannot be loaded.
         """
         self._runner = runner
         with runner.loading():
             self._predict = load_predictor(settings.weights).to(runner.device)
         clip = OpenClip(settings.clip, f"{_SETTING}.clip", runner).network
         self.network = replace(clip, finish=lambda outputs: self._rate(unit_length(outputs)))
-        """From RGB images to ratings, each a tensor of one number."""
+        """The network that maps RGB images to aesthetic scores, each a scalar tensor."""
 
     def __call__(self, picture: Image.Image, _measures: Mapping[str, float], /) -> float:
-        """The predicted rating."""
+        """Predict the aesthetic score of one image."""
         return self.ratings([picture])[0]
 
     def ratings(self, images: Iterable[AnyImage], /) -> list[float]:
-        """The predicted rating of each image."""
+        """Predict the aesthetic score of each image."""
         return torch.stack(self._runner.over_images(images, self.network)[0]).tolist()
 
     def _rate(self, embeddings_BD: Tensor) -> Tensor:
@@ -88,10 +88,10 @@ class LaionScorer:
 
 
 def load_predictor(weights: str) -> AestheticPredictor:
-    """Load the predictor's weights: a `.safetensors` or `.pth` file, or `hf-hub:owner/name/file`.
+    """Load LAION's predictor from a `.safetensors` or `.pth` file, or from `hf-hub:owner/name/file`.
 
     Raises:
-        UserError: they cannot be read, or their names or shapes do not match.
+        UserError: the weights cannot be read, or their names or shapes do not match.
     """
     try:
         state = _read(weights)

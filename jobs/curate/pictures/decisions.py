@@ -1,7 +1,7 @@
-"""Turn measures into decisions: a pure function of the stored measures and the recipe's thresholds.
+"""Decide which images to keep, as a pure function of the stored measures and the recipe's thresholds.
 
-A rejected picture has one reason, the first that applies. Duplicates are searched for among the pictures that
-pass the filters, so one that fails them never displaces one that passes, and the most useful copy is kept.
+A rejected image gets one reason, the first that applies. Duplicates are searched for only among the images
+that pass the filters, so a failing image never displaces a passing copy. The most useful copy is kept.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ def decide(
     captions: Captions | None,
     bounds: Mapping[str, Bounds] = {},
 ) -> pa.Table:
-    """Set `status`, `reason`, `detail` and `duplicate_of` in a table of measures sorted by source.
+    """Filter and deduplicate images, and set the columns `status`, `reason`, `detail` and `duplicate_of`.
 
     Args:
-        scores: the measures of decodable pictures.
-        filters: thresholds.
-        duplicates: when two pictures count as duplicates.
-        captions: what makes a caption usable, or None if the source's are not used.
-        bounds: the limits of plug-ins' scores, which are columns of the table.
+        scores: the measures of the decodable images, sorted by source.
+        filters: the thresholds of the quality filters.
+        duplicates: the thresholds within which two images count as duplicates.
+        captions: the requirements for a usable caption, or None if the source's captions are not used.
+        bounds: the limits of plug-in scores, which are columns of the table.
     """
     reasons, details = judge(scores, RULES, filters, bounds)
     order, checksums = by_worth(scores, captions), scores["sha256"].to_pylist()
@@ -55,7 +55,8 @@ def decide(
             if first is not None:
                 reasons[row], first_of[row] = reason, rows[first]
     ids = scores["sample_id"].to_pylist()
-    # The first of several may itself be a duplicate in the next sense: follow it to the picture kept.
+    # The original of an exact duplicate may itself be a near duplicate, so follow the chain to the image that
+    # is kept.
     kept = first_of
     while any(first in first_of for first in kept.values()):
         kept = {row: first_of.get(first, first) for row, first in kept.items()}
@@ -64,9 +65,10 @@ def decide(
 
 
 def _sharing_a_caption(scores: pa.Table, reasons: list[str | None]) -> dict[int, int]:
-    """For `a.png`, the row of `a.jpg`, if both pass the filters and their source gives them one caption.
+    """Find images that share a caption file, such as `a.png` and `a.jpg`, and map each to the first's row.
 
-    The second may be a copy, a mask or another image, and a source marks them with the same `detail`.
+    Only images that pass the filters count. The later image may be a copy, a mask or an unrelated image. The
+    source marks such images by giving them the same `detail`.
     """
     marks = scores["detail"].to_pylist()
     rows = [row for row, mark in enumerate(marks) if mark is not None and reasons[row] is None]
@@ -75,7 +77,7 @@ def _sharing_a_caption(scores: pa.Table, reasons: list[str | None]) -> dict[int,
 
 
 def by_worth(pictures: pa.Table, captions: Captions | None) -> list[int]:
-    """Sort the rows of a table of pictures, most useful first: of several copies, the first is kept.
+    """Return the row indices of images in order of preference, which decides which duplicate is kept.
 
     A usable caption counts most, then the number of pixels, then the number of bytes, because larger files
     were compressed less. Ties keep the table's order.
@@ -87,6 +89,6 @@ def by_worth(pictures: pa.Table, captions: Captions | None) -> list[int]:
 
 
 def with_usable_caption(pictures: pa.Table, captions: Captions | None) -> list[bool]:
-    """Whether each picture has a usable caption; True for all if the source's are not used."""
+    """Return whether each image has a usable caption. All values are True if `captions` is None."""
     rows = zip(pictures["caption"].to_pylist(), pictures["caption_problem"].to_pylist(), strict=True)
     return [captions is None or judge_caption(*row, captions)[0] is not None for row in rows]

@@ -1,16 +1,18 @@
-"""Duplicates: pictures that look alike or mean the same. The first of a group is kept.
+"""Find near duplicates by perceptual hash, and semantic duplicates by embedding similarity.
 
-The caller puts the most useful records first. Each is compared with the kept records before it, so a chain of
-small changes does not pull in pictures that differ. `looks.py` defines what looks alike; candidates come from
-bands of the hash (multi-index hashing, Norouzi et al., arXiv 1307.2982): hashes that differ in at most d bits
-differ in at most d / 4 bits of one of four bands.
+The caller puts the most useful records first, because the first image of a group is kept. Each image is
+compared only with the kept images before it, so a chain of small changes does not link images that differ.
 
-Duplicates in meaning are found by the cosine of embeddings, block by block: N pictures of width D take at
-most N * N * D / 2 multiplications, and N * D half floats of memory in addition to the blocks. One core
-compares about 40 million pairs of width 768 per second: 100,000 pictures of a drop take two minutes, ten
-times as many take three hours.
+`looks.py` defines when two images look alike. Candidates come from four 16-bit bands of the hash (multi-index
+hashing, Norouzi et al., arXiv 1307.2982): hashes that differ in at most d bits differ in at most d / 4 bits
+of one band.
 
-Shapes: N pictures, M some of them, D width of an embedding.
+Semantic duplicates are found by the cosine similarity of embeddings, block by block. N images of width D take
+at most N * N * D / 2 multiplications, and N * D half floats of memory in addition to the blocks. One core
+compares about 40 million pairs of width 768 per second. A drop of 100,000 images therefore takes two minutes,
+and ten times as many take three hours.
+
+Shapes: N images, M a subset of the images or a set of queries, D width of an embedding.
 """
 
 from __future__ import annotations
@@ -30,14 +32,16 @@ BAND_BITS = 16
 BANDS = 4
 
 BLOCK = 1024
-"""Pictures compared with the others at a time."""
+"""The number of embeddings that are compared with the other embeddings at a time."""
 
 SLACK = 1e-4
-"""Cosines down to this far below the limit are recomputed exactly: single-precision sums depend on the number
-of threads and rows in the same product."""
+"""The margin below the similarity threshold within which cosines are still recomputed exactly.
+
+Single-precision sums vary with the number of threads and with the number of rows in the matrix product.
+"""
 
 PAIRS = 1 << 20
-"""Candidates that `HashIndex` holds in memory at a time: 50 MB."""
+"""The number of candidate pairs that `HashIndex` holds in memory at a time, which take 50 MB."""
 
 Hashes = npt.NDArray[np.uint64]
 Ints = npt.NDArray[np.int64]
@@ -46,12 +50,12 @@ Singles = npt.NDArray[np.float32]
 
 
 def near_duplicates(looks: Looks, max_distance: int, max_colour_difference: float) -> list[int | None]:
-    """For each record, the position of the first kept one that looks the same, or None.
+    """Return, for each image, the index of the first kept image that looks the same, or None.
 
     Args:
-        looks: the looks of the records, in order of preference.
-        max_distance: number of bits in which hashes may differ.
-        max_colour_difference: see `colour_difference`; in steps of 0..255.
+        looks: the visual signatures of the images, in order of preference.
+        max_distance: the maximum Hamming distance between perceptual hashes.
+        max_colour_difference: the maximum `colour_difference`, on a scale of 0..255.
     """
     flips = _flips(max_distance // BANDS)
     buckets: list[defaultdict[int, list[int]]] = [defaultdict(list) for _ in range(BANDS)]
@@ -75,10 +79,11 @@ def near_duplicates(looks: Looks, max_distance: int, max_colour_difference: floa
 
 
 class HashIndex:
-    """An index of N hashes, to look up very many others at once.
+    """An approximate Hamming-distance index of N perceptual hashes, for looking up many queries at once.
 
-    It finds hashes that agree in all bits of one of the four bands: all that differ in fewer than four bits,
-    and most of those that differ in a few more. That takes a hundredth of the time of a full search.
+    It finds the hashes that agree with a query in all bits of one of the four bands. These include all hashes
+    that differ in fewer than four bits, and most hashes that differ in a few more. A lookup takes a hundredth
+    of the time of a full search.
     """
 
     def __init__(self, hashes_N: Hashes) -> None:
@@ -89,7 +94,10 @@ class HashIndex:
         self._starts = [np.searchsorted(np.sort(band_N), values) for band_N in bands]
 
     def near(self, others_M: Hashes, max_distance: int) -> Iterator[tuple[Ints, Ints]]:
-        """Yield pairs of near hashes in batches: positions in the index, ascending, and in `others_M`."""
+        """Yield batches of pairs of hashes within `max_distance` bits of each other.
+
+        Each batch is two arrays: the positions in the index, ascending, and the positions in `others_M`.
+        """
         keys = _bands(others_M)
         ends = np.cumsum(
             sum(starts[key_M + 1] - starts[key_M] for starts, key_M in zip(self._starts, keys, strict=True))
@@ -109,7 +117,10 @@ class HashIndex:
             first = last
 
     def _agreeing(self, band: int, key_M: Ints, others_M: Hashes, max_distance: int) -> Ints:
-        """Near pairs that agree in a band, each as its position in the index * M + that in `others_M`."""
+        """Return the pairs of hashes that are equal in one band and within `max_distance` bits overall.
+
+        Each pair is encoded as one integer: its position in the index * M + its position in `others_M`.
+        """
         starts = self._starts[band]
         count_M = starts[key_M + 1] - starts[key_M]
         others = np.repeat(np.arange(len(key_M)), count_M)
@@ -122,12 +133,15 @@ class HashIndex:
 def embedding_duplicates(
     vectors_ND: Halves, min_similarity: float, block: int = BLOCK
 ) -> list[tuple[int, float] | None]:
-    """For each picture, the first kept one with a cosine of at least `min_similarity`, and the cosine.
+    """Find semantic duplicates among images by the cosine similarity of their embeddings.
 
     Args:
-        vectors_ND: embeddings, in order of preference.
-        min_similarity: cosine from which two pictures count as duplicates.
-        block: pictures compared at a time; affects only the memory used.
+        vectors_ND: the embeddings, in order of preference.
+        min_similarity: the cosine at or above which two images count as duplicates.
+        block: the number of images that are compared at a time. It affects only the memory use.
+
+    Returns:
+        For each image, the index of the first kept image that it duplicates and their cosine, or None.
     """
     found: list[tuple[int, float] | None] = []
     kept: list[int] = []
@@ -145,7 +159,10 @@ def embedding_duplicates(
 
 
 def cosine(one_D: Halves, other_D: Halves) -> float:
-    """The cosine of two vectors, the same on every machine: products of half floats are exact in doubles."""
+    """Return the cosine similarity of two half-precision vectors, with the same result on every machine.
+
+    The result is reproducible because products of half floats are exact in double precision.
+    """
     one, other = one_D.astype(np.float64), other_D.astype(np.float64)
     lengths = math.fsum(one * one) * math.fsum(other * other)
     return math.fsum(one * other) / math.sqrt(lengths) if lengths else 0.0
@@ -154,7 +171,10 @@ def cosine(one_D: Halves, other_D: Halves) -> float:
 def _near_pairs(
     vectors_ND: Halves, rows: list[int], others: list[int], limit: float, block: int
 ) -> Iterator[tuple[int, int]]:
-    """Pairs with a cosine of about `limit` or more; the matches of each row keep their order."""
+    """Yield the pairs (row, other) whose single-precision cosine is at least `limit`.
+
+    The matches of each row come in the order of `others`.
+    """
     block_MD = _unit(vectors_ND[rows])
     for start in range(0, len(others), block):
         part = others[start : start + block]
@@ -169,13 +189,13 @@ def _unit(vectors_MD: Halves) -> Singles:
 
 
 def _bands(hashes_N: Hashes) -> list[Ints]:
-    """The bands of N hashes: the first band of each, then the second, and so on."""
+    """Split N 64-bit hashes into 16-bit bands, and return one array [N] per band."""
     shifted = (hashes_N >> np.uint64(BAND_BITS * band) for band in range(BANDS))
     return [band_N.astype(np.uint16).astype(np.int64) for band_N in shifted]
 
 
 @cache
 def _flips(reach: int) -> list[int]:
-    """The XOR masks that turn a band into every band that differs in at most `reach` bits."""
+    """Return all XOR masks that flip at most `reach` bits of a band."""
     bits = [1 << bit for bit in range(BAND_BITS)]
     return [sum(chosen) for count in range(reach + 1) for chosen in combinations(bits, count)]

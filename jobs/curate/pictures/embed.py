@@ -1,10 +1,11 @@
-"""t2i/embedded, subject/embedded: an embedding and an aesthetic score for each decodable picture.
+"""The stages t2i/embedded and subject/embedded: compute an embedding and an aesthetic score per image.
 
-The inputs are the measures, the encoder and the original bytes from the source. No threshold decides what is
-embedded, so changing one embeds nothing again. The exception is a trained encoder, which learns from the
-filtered pictures: changed filters retrain it and embed everything again. A network has one CPU thread,
-and a batch never spans two units, so a kill changes no embedding. Those of images that an earlier output has
-are taken from there.
+The inputs are the measures, the encoder and the original bytes from the source. Every decodable image is
+embedded, so changing a threshold does not embed anything again. The exception is an encoder that the project
+trains: it learns from the filtered images, so changed filters retrain it and embed everything again.
+
+Each network uses one CPU thread and a batch never spans two units, so an interrupted run gives the same
+embeddings. Embeddings that an earlier output already has are copied from that output.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ from nextscale.jobs.sources.shards import read_shards
 
 SHEET_PICTURES = 24
 SEMANTIC = "tokenizer/semantic"
-"""The encoder, if the project trains one."""
+"""The asset key of the semantic encoder, which is an input only if the project trains that encoder."""
 
 _COLUMNS = ("sample_id", "source", "status", "reason", "detail", "shard", "width", "height")
 _ROW = ("sample_id", "source", "shard", "bytes", "sha256", "width", "height", *RATED)
@@ -61,7 +62,7 @@ _SCORES = pa.schema([SCHEMA.field("source"), SCHEMA.field("aesthetic")])
 
 
 def run(spec: JobSpec[EmbedSettings], report: Reporter) -> Manifest:
-    """Embed every decodable picture of the drop; rejects nothing.
+    """Compute an embedding and an aesthetic score for every decodable image of the drop, rejecting none.
 
     Raises:
         UserError: there is no encoder, or its output is not finite.
@@ -71,7 +72,7 @@ def run(spec: JobSpec[EmbedSettings], report: Reporter) -> Manifest:
     (folder,) = (place for key, places in spec.inputs.items() if key != SEMANTIC for place in places)
     kept = kept_rows(read_catalogue(folder))
     identity, encoder = _identify(spec.settings.embedding, spec.settings.pretrained, trained)
-    # The small encoder is faster than a cache on S3.
+    # Running the project's own small encoder is faster than reading a cache on S3.
     cache = (spec.cache, identity) if spec.cache and encoder != OWN else None
     units = plan_units(kept.select(_ROW).to_pylist(), read_shards(folder))
     arguments = (output, spec.settings, trained, cache, spec, earlier_rows(spec.earlier, SUFFIX))
@@ -99,7 +100,7 @@ def run(spec: JobSpec[EmbedSettings], report: Reporter) -> Manifest:
 
 
 class EmbedWorker:
-    """A worker that loads each model once, when it first needs it, and embeds unit after unit."""
+    """A worker that computes images' embeddings and aesthetic scores, loading each model on first use."""
 
     def __init__(
         self,
@@ -110,9 +111,9 @@ class EmbedWorker:
         spec: JobSpec[EmbedSettings] | None = None,
         earlier: Earlier[Row] | None = None,
     ) -> None:
-        """`cache` is the folder of the home's cache, and the encoder's hash.
+        """Set up the worker without loading any model.
 
-        Without a `spec`, it runs on a CPU.
+        `cache` is the home's cache folder and the encoder's hash. Without a `spec`, the worker runs on a CPU.
         """
         torch.set_num_threads(1)
         self._output, self._settings, self._trained = output, settings, trained
@@ -121,7 +122,7 @@ class EmbedWorker:
         self._cache = EmbeddingCache(*cache, self._runner) if cache else None
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
-        """Publish the embeddings of one unit."""
+        """Embed the images of one unit, and publish a table of their embeddings and aesthetic scores."""
         originals = list(read_originals(unit.payload, self._settings.source, skip_changed=True))
         found = {row["source"]: self._earlier and self._earlier.get(row["sample_id"]) for row, _ in originals}
         if left := [(row, data) for row, data in originals if not found[row["source"]]]:
@@ -135,7 +136,7 @@ class EmbedWorker:
         return Receipt(unit=unit.name, files=(entry,), counts=counts)
 
     def _embed(self, originals: list[tuple[Row, bytes]]) -> tuple[Halves, list[float]]:
-        """The embeddings [N, D] and aesthetic scores. An image is decoded once for both, or not at all."""
+        """Return the embeddings [N, D] and aesthetic scores of images, decoding each at most once."""
         rows = [row for row, _ in originals]
         vectors_ND = self._cache.read(rows) if self._cache else None
         models = (self._embedder if vectors_ND is None else None, self._predictor)
@@ -179,7 +180,7 @@ class EmbedWorker:
 
 
 def _worker_bytes(settings: EmbedSettings, trained: list[str]) -> int:
-    """The memory of a worker on a CPU. This also downloads the models once, before all workers would."""
+    """Estimate a CPU worker's memory in bytes. This also downloads the models once, before workers start."""
     embedding = settings.embedding
     names = [_weights_of(embedding, settings.pretrained, trained)[0]]
     if isinstance(embedding.aesthetic, LaionAesthetic):
@@ -188,7 +189,7 @@ def _worker_bytes(settings: EmbedSettings, trained: list[str]) -> int:
 
 
 def _show(output: Output, report: Reporter, catalogue: pa.Table, scored: str) -> None:
-    """Show the distribution of aesthetic scores, and the pictures with the lowest and the highest."""
+    """Publish a histogram of the aesthetic scores, and contact sheets of the best and the worst images."""
     if not len(catalogue):
         return
     png = histogram(catalogue["aesthetic"].to_numpy(), "Aesthetic scores", "score")

@@ -1,6 +1,8 @@
-"""Embedders of pictures and words: the project's semantic encoder, or a model of transformers or open_clip.
+"""Load the model that embeds images and texts for curation.
 
-Shapes: B pictures or texts, D width of an embedding.
+The model is the project's semantic encoder, or a pretrained model loaded with transformers or open_clip.
+
+Shapes: B images or texts, D width of an embedding.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ LOADING_ERRORS = (
     SafetensorError,
     UnpicklingError,
 )
-"""What libraries raise for missing, damaged or unexpected weights."""
+"""The exception types that libraries raise for missing, damaged or unexpected weights."""
 
 
 def open_embedder(
@@ -54,17 +56,17 @@ def open_embedder(
     runner: Runner = ON_CPU,
     tower: Tower = "vision",
 ) -> Embedder:
-    """Load the embedder that the recipe names.
+    """Load the embedding model that the recipe names.
 
     Args:
-        embedding: the recipe's section.
-        pretrained: `tokenizer.semantic.pretrained`.
-        trained: the output of a finished `tokenizer/semantic`, if there is one.
-        runner: where and how it runs.
-        tower: the one to load now; the other is loaded if it is used.
+        embedding: the recipe's embedding settings.
+        pretrained: the value of `tokenizer.semantic.pretrained`.
+        trained: the output folder of a finished `tokenizer/semantic`, if there is one.
+        runner: the device and batch settings with which the model runs.
+        tower: the tower to load now. The other tower is loaded on first use.
 
     Raises:
-        UserError: there is none, or it cannot be loaded.
+        UserError: there is no encoder, or it cannot be loaded.
     """
     encoder, name, setting = embedding.encoder, *_weights_of(embedding, pretrained, trained)
     if isinstance(encoder, OpenClipEmbedder):
@@ -74,11 +76,14 @@ def open_embedder(
 
 
 def _identify(embedding: Embedding, pretrained: str | None, trained: Sequence[str]) -> tuple[str, str]:
-    """Which encoder `open_embedder` would load: a hash of all that determines its embeddings, and its name
-    in the table of thresholds. Loads no weights.
+    """Identify the encoder that `open_embedder` would load, without loading its weights.
+
+    Returns:
+        A hash of everything that determines the embeddings, and the encoder's name in the table of
+        thresholds.
 
     Raises:
-        UserError: there is none.
+        UserError: there is no encoder.
     """
     encoder, name, setting = embedding.encoder, *_weights_of(embedding, pretrained, trained)
     place, is_open_clip = name, isinstance(encoder, OpenClipEmbedder)
@@ -93,7 +98,7 @@ def _identify(embedding: Embedding, pretrained: str | None, trained: Sequence[st
 
 
 def _weights_of(embedding: Embedding, pretrained: str | None, trained: Sequence[str]) -> tuple[str, str]:
-    """The name of the encoder's weights, and the setting that errors name."""
+    """Return the name or location of the encoder's weights, and the recipe key to cite in error messages."""
     if not isinstance(embedding.encoder, SemanticEmbedder):
         return embedding.encoder.model, "curation, encoder.model"
     if (place := pretrained or next(iter(trained), None)) is None:
@@ -103,24 +108,26 @@ def _weights_of(embedding: Embedding, pretrained: str | None, trained: Sequence[
 
 
 class OpenClip:
-    """A published model. Its weights are read as data, and none of its code runs.
+    """An image and text embedder that wraps a pretrained open_clip model.
 
-    On a CPU, it embeds by default one picture or text at a time, so that no result depends on a batch.
+    The weights are read as data, and no code from the model's repository runs. On a CPU, the default is to
+    embed one image or text at a time, so that no result depends on its batch.
     """
 
     def __init__(self, name: str, setting: str, runner: Runner = ON_CPU, tower: Tower = "vision") -> None:
-        """Load `name`.
+        """Load one tower of an open_clip model.
 
         Args:
-            name: as open_clip knows it: `hf-hub:owner/name` or `local-dir:folder`.
-            setting: the setting of the recipe that errors name.
-            runner: where and how it runs.
-            tower: the one to load now; the other is loaded when it is first used.
+            name: the model's name in open_clip: `hf-hub:owner/name` or `local-dir:folder`.
+            setting: the recipe key to cite in error messages.
+            runner: the device and batch settings with which the model runs.
+            tower: the tower to load now. The other tower is loaded on first use.
 
         Raises:
-            UserError: it cannot be loaded.
+            UserError: the model cannot be loaded.
         """
-        from nextscale.jobs.encoders.open_clip_model import Towers  # takes seconds; other encoders do without
+        # This import takes seconds, and other encoders do not need it.
+        from nextscale.jobs.encoders.open_clip_model import Towers
 
         self._shown, self._setting, self._runner = name.partition(PIN)[0], setting, runner
         with self._loading():
@@ -128,19 +135,19 @@ class OpenClip:
             self._towers.with_tower(tower)
         self._of_texts = Network(self._embed_texts, finish=unit_length, gpu_batch=256)
         self.network = Network(self._embed_images, self._towers.prepare, unit_length)
-        """From RGB images to unit-length embeddings [D]."""
+        """The network that maps RGB images to unit-length embeddings [D]."""
 
     def images(self, pictures: Iterable[AnyImage], /) -> Tensor:
-        """Unit-length embeddings [B, D] of RGB pictures, preprocessed as the model expects."""
+        """Preprocess RGB images as the model expects, and return their unit-length embeddings [B, D]."""
         return torch.stack(self._runner.over_images(pictures, self.network)[0]).cpu()
 
     def texts(self, texts: Sequence[str], /) -> Tensor:
-        """Unit-length embeddings [B, D]."""
+        """Return the unit-length embeddings [B, D] of the texts."""
         return torch.stack(list(self._runner.over(texts, self._of_texts))).cpu()
 
     @property
     def scale(self) -> float:
-        """The factor that turns a cosine into a logit."""
+        """The model's logit scale: the factor that turns a cosine similarity into a logit."""
         return float(self._with("text").logit_scale.detach().exp())
 
     def _embed_images(self, batch: list[Tensor]) -> Any:
@@ -169,4 +176,4 @@ class OpenClip:
 
 
 Embedder = OpenClip | DualEncoder | PublishedEncoder
-"""Embeds pictures and texts in one space."""
+"""Any model that embeds images and texts in a shared space."""

@@ -1,8 +1,8 @@
-"""Embeddings of whole units, shared by all stages and drops of a home: text-to-image and subject pairs of one
-source embed it once, and a drop that grows embeds only the shards that changed.
+"""A cache of the image embeddings of whole units, shared by all stages and drops of a home.
 
-Rounding depends on an image's batch. So an entry is named by all images of a unit, and holds exactly what
-embedding them again would give.
+With this cache, a source that feeds both text-to-image and subject pairs is embedded once, and a drop that
+grows embeds only the shards that changed. Rounding errors depend on an image's batch. An entry is therefore
+keyed by all images of a unit, and holds exactly the values that embedding the unit again would give.
 
 Shapes: N images, D width of an embedding.
 """
@@ -22,26 +22,26 @@ from nextscale.jobs.curate.pictures.embeddings import Halves
 from nextscale.jobs.runtime.batch_runner import Runner
 
 _FORMAT = 1
-"""Raise it when the same encoder gives other embeddings."""
+"""The version of the cache entries. Increase it when a code change alters the embeddings of an encoder."""
 
 _CHECKSUM = 64
 
 
 class EmbeddingCache:
-    """The entries of one encoder on one type of device, in one precision and batch size."""
+    """A file cache of embeddings for one combination of encoder, device type, precision and batch size."""
 
     def __init__(self, folder: str, encoder: str, runner: Runner) -> None:
         rounding = runner.settings.model_dump(include={"precision", "batch_size"}, exclude_defaults=True)
         self._folder, self._key = folder, [_FORMAT, encoder, runner.device, *sorted(rounding.items())]
 
     def read(self, rows: Sequence[Row]) -> Halves | None:
-        """The embeddings [N, D] that were stored for these rows; None if there are none, or damaged ones."""
+        """Read the cached embeddings [N, D] of these rows, or return None if missing or damaged."""
         data = storage.find_bytes(self._uri(rows)) or b""
         checksum, content = data[:_CHECKSUM], data[_CHECKSUM:]
         return np.load(io.BytesIO(content)) if checksum == _checksum(content) else None
 
     def store(self, rows: Sequence[Row], vectors_ND: Halves) -> None:
-        """Write an entry atomically."""
+        """Write the embeddings of these rows to the cache atomically, with a checksum."""
         file = io.BytesIO()
         np.save(file, vectors_ND)
         storage.publish_bytes(self._uri(rows), _checksum(file.getvalue()) + file.getvalue())

@@ -1,6 +1,6 @@
-"""Stored embeddings: Parquet with half floats as bytes, one row per decodable picture of a drop.
+"""The storage format of embeddings: Parquet tables with one row per decodable image, in half precision.
 
-Shapes: N pictures, D width of an embedding.
+Shapes: N images, D width of an embedding.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ Halves = npt.NDArray[np.float16]
 
 
 def read_embeddings(folder: str, sources: Sequence[str]) -> Halves:
-    """The embeddings [N, D] of some pictures in a finished `t2i/embedded`, in the order of `sources`."""
+    """Read the embeddings [N, D] of the named images from a finished `t2i/embedded`, in the given order."""
     numbers = {source: number for number, source in enumerate(sources)}
     vectors_ND: Halves = np.empty((len(sources), 0), np.float16)
     for path in read_manifest(folder).paths(SUFFIX):

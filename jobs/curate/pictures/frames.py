@@ -1,13 +1,13 @@
-"""Bands along the sides of a picture: letterboxes, frames, captions and watermarks around the content.
+"""Detect borders and bands along the sides of an image, such as letterboxes, caption bars and watermarks.
 
-A band has one colour except for writing, covers at most a third of the picture, and ends in a straight edge:
-just outside the edge nearly everything has the band's colour, just inside little does, and pixels change a
-lot along most of its length. A fading sky has several colours; the background of a drawing or a page of text
-continues inside. A straight horizon under a sky of a single colour can still be mistaken for a band. Writing
-over the content itself is not detected.
+A *band* has one colour except for any writing on it, covers at most a third of the image, and ends in a
+straight edge. Just outside the edge nearly all pixels have the band's colour, just inside few do, and pixels
+change strongly along most of the edge. This excludes a fading sky, which has several colours, and the
+background of a drawing or a page of text, which continues inside. A straight horizon under a sky of a single
+colour can still be mistaken for a band. Writing over the content itself is not detected.
 
-A plain background is neither band nor border. What these surround is a rectangle with sharp corners, and if
-they surround it on all sides, they are equally thick or keep its proportions.
+The plain background of an object is neither a band nor a border. Bands and borders surround a rectangle with
+sharp corners. If they surround it on all sides, they are equally thick or preserve its aspect ratio.
 
 Shapes: H W pixels, N rows at which a band may end.
 """
@@ -19,40 +19,55 @@ import numpy as np
 import numpy.typing as npt
 
 TOLERANCE = 16
-"""Steps of 0..255 within which a pixel has the band's colour: JPEG blurs writing into the background."""
+"""The largest channel difference (0..255) at which a pixel still counts as having the band's colour.
+
+The tolerance is needed because JPEG blurs writing into the background.
+"""
 
 LEAST_STEP = 32
-"""Minimum change of a pixel at the edge, in steps of 0..255."""
+"""The minimum change of a pixel's value (0..255) across the edge of a band."""
 
 LEAST_SIDE = 12
 THINNEST = 3
-"""Minimum thickness of a band, in pixels; scaling smears thinner ones."""
+"""The minimum thickness of a band, in pixels. Scaling smears thinner bands."""
 
 WRITING, EDGE = 0.05, 0.9
-"""Minimum share of the band's colour in each of its rows, and in one of the last two before the content."""
+"""The minimum fraction of pixels with the band's colour in every row of a band, and in its edge.
+
+The edge is either of the band's last two rows before the content.
+"""
 
 CHANGE = 0.65
-"""Minimum share of the edge's length along which pixels change."""
+"""The minimum fraction of the edge's length along which the pixels change."""
 
 INSIDE, CONTENT = 0.35, 0.4
-"""Maximum share of the band's colour in the first rows of the content, and in the quarter of the picture
-behind."""
+"""The maximum fraction of pixels with the band's colour just inside the edge, and further inside.
+
+`INSIDE` applies to the first rows of the content, and `CONTENT` to the following quarter of the image.
+"""
 
 BORDER_TOLERANCE = 8
-"""Steps of 0..255 by which the pixels of a border may differ from the colour of its corner."""
+"""The largest channel difference (0..255) between a border's pixels and the colour of its corner."""
 
 _RIPPLES = 0.1
-"""Share of a row next to an edge that JPEG may change."""
+"""The fraction of a row next to an edge that JPEG artefacts may change."""
 
 _OUTLINE = 0.2
-"""Maximum share of the background's colour along the sides of a rectangle."""
+"""The maximum fraction of background-coloured pixels along the sides of a framed rectangle."""
 
 _SPECK, _FEWEST = 0.06, 0.047
-"""Shares of the area below which something is no subject, and its image is nearly empty: of its box, and of
-its pixels. They are what the recipes of scenes reject, with `max_border: 0.94` and `min_entropy: 0.27`."""
+"""The area fractions below which the content is a mere speck, so that the image is nearly empty.
+
+`_SPECK` applies to the content's bounding box, and `_FEWEST` to its pixels. They match what the recipes for
+the shapes dataset reject, with `max_border: 0.94` and `min_entropy: 0.27`.
+"""
 
 _UNEVEN, _LARGE = 1.3, 0.55
-"""A rectangle is an object if its margins differ by this factor, and it spans this share of a side."""
+"""The thresholds that tell a rectangular object from a framed image.
+
+A rectangle is an object if its margins differ by more than the factor `_UNEVEN` and it spans at least the
+fraction `_LARGE` of a side.
+"""
 
 Pixels = npt.NDArray[np.uint8]
 Floats = npt.NDArray[np.float64]
@@ -61,7 +76,7 @@ Box = tuple[slice, slice]
 
 
 def frame_share(pixels_hwc: Pixels) -> float:
-    """The share of an RGB picture's area that bands along its sides cover."""
+    """Return the fraction of an RGB image's area that is covered by single-colour bands along its sides."""
     height, width = pixels_hwc.shape[:2]
     top, bottom = _bands(np.ascontiguousarray(pixels_hwc))
     left, right = _bands(np.ascontiguousarray(pixels_hwc.transpose(1, 0, 2)))
@@ -77,7 +92,7 @@ def frame_share(pixels_hwc: Pixels) -> float:
 
 
 def border_share(pixels_hwc: Pixels) -> float:
-    """The share of an RGB image's area that a border in the colour of its top left corner covers."""
+    """Return the fraction of an RGB image's area covered by a border in the colour of its top left corner."""
     plain_hw = _plain(pixels_hwc, pixels_hwc[0, 0].astype(np.float64))
     whole = 0, plain_hw.shape[0], 0, plain_hw.shape[1]
     if (used := plain_hw[_content(plain_hw, *whole, least=0)].size / plain_hw.size) < _SPECK:
@@ -87,7 +102,10 @@ def border_share(pixels_hwc: Pixels) -> float:
 
 
 def subject_box(pixels_hwc: Pixels) -> Box:
-    """The rows and columns of what is on a plain background; all of them if that is only a speck."""
+    """Return the bounding box of the content on a plain background, as row and column slices.
+
+    If the content is only a speck, the box is the whole image.
+    """
     plain_hw = _plain(pixels_hwc, pixels_hwc[0, 0].astype(np.float64))
     if plain_hw.mean() > 1 - _FEWEST:
         return slice(None), slice(None)
@@ -95,12 +113,13 @@ def subject_box(pixels_hwc: Pixels) -> Box:
 
 
 def _plain(pixels_hwc: Pixels, colour: Floats) -> Mask:
+    """Return a mask of the pixels that are within `BORDER_TOLERANCE` of the background colour."""
     near_hw = cv2.inRange(pixels_hwc, tuple(colour - BORDER_TOLERANCE), tuple(colour + BORDER_TOLERANCE))
     return np.asarray(near_hw > 0)
 
 
 def _content(plain_hw: Mask, top: int, bottom: int, left: int, right: int, least: float = _RIPPLES) -> Box:
-    """Within a box, that around the rows and columns of which more than a share, `least`, is not plain."""
+    """Shrink a box to the rows and columns in which more than the fraction `least` of pixels is not plain."""
     within_hw = plain_hw[top:bottom, left:right]
     rows, columns = (np.flatnonzero(within_hw.mean(axis=axis) < 1 - least) for axis in (1, 0))
     if not (len(rows) and len(columns)):
@@ -110,8 +129,8 @@ def _content(plain_hw: Mask, top: int, bottom: int, left: int, right: int, least
 
 
 def _is_framed(plain_hw: Mask, box: Box) -> bool:
-    """Whether a box holds an image of its own, and not an object on a plain background."""
-    inside_hw = plain_hw[box][1:-1, 1:-1]  # scaling smears the edge
+    """Return whether a box contains a framed image, as opposed to an object on a plain background."""
+    inside_hw = plain_hw[box][1:-1, 1:-1]  # Skip the outermost pixels, which scaling smears.
     if not inside_hw.size:
         return False
     sides = (inside_hw[0], inside_hw[-1], inside_hw[:, 0], inside_hw[:, -1])
@@ -127,7 +146,7 @@ def _is_framed(plain_hw: Mask, box: Box) -> bool:
 
 
 def _bands(pixels_hwc: Pixels) -> tuple[int, int]:
-    """The thickness of the bands at the top and at the bottom, in rows."""
+    """Return the thickness of the bands at the top and at the bottom, in rows."""
     if len(pixels_hwc) < LEAST_SIDE:
         return 0, 0
     # Scaling smears an edge over two rows, so the rows on either side of them are compared.
@@ -137,12 +156,15 @@ def _bands(pixels_hwc: Pixels) -> tuple[int, int]:
 
 
 def _thickness(pixels_hwc: Pixels, change_h: Floats) -> int:
-    """Rows of the thickest band at the top. `change_h`: share of a row that differs from the third below."""
-    ends_n = np.arange(THINNEST, len(pixels_hwc) // 3 + 1)  # the first row inside
+    """Return the thickness, in rows, of the thickest band at the top of the image, or 0 if there is none.
+
+    `change_h` is the fraction of each row that differs from the third row below it.
+    """
+    ends_n = np.arange(THINNEST, len(pixels_hwc) // 3 + 1)  # The candidates for the content's first row.
     ends_n = ends_n[change_h[ends_n - 2] >= CHANGE]
-    if not len(ends_n):  # the usual case: without an edge there is no band
+    if not len(ends_n):  # Most images have no straight edge, and therefore no band.
         return 0
-    # The share of each row that has the colour of the first rows.
+    # Compute the fraction of each row that has the colour of the first rows.
     colour = np.median(pixels_hwc[: max(2, len(pixels_hwc) // 32)].reshape(-1, 3), axis=0)
     near_hw = cv2.inRange(pixels_hwc, tuple(colour - TOLERANCE), tuple(colour + TOLERANCE))
     share_h = near_hw.mean(axis=1) / 255

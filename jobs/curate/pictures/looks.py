@@ -1,16 +1,17 @@
-"""Decide whether two pictures look the same, from the 1,224 bytes that scoring stores for each.
+"""Decide whether two images look the same, from a 1,224-byte visual signature that scoring stores.
 
-There are three tests, the cheapest first. A 64-bit *hash* of the luminance's rough shape finds candidates.
-The *colours* of 8x8 cells tell a red disc from a blue one, whose hashes are alike. The *luminance* of 32x32
-cells tells apart pictures that differ only in detail: pages of text, charts, signs, sheet music.
+There are three tests, the cheapest first. A 64-bit perceptual *hash* of the luminance finds candidates. The
+*colours* of 8x8 cells tell a red disc from a blue disc, whose hashes are alike. The *luminance* of 32x32
+cells tells apart images that differ only in detail: pages of text, charts, signs, sheet music.
 
-Details count as the same if small changes turn one picture's into the other's: moved or scaled by up to about
-a cell, brighter, paler, sharper or softer. Scaling, compression, a slight crop or a faint watermark make such
-changes; different words on a page do not. The best change is a least-squares fit, as in image registration
-(Lucas and Kanade, 1981), here without a search: the change is linear in the cell's neighbours.
+The details of two images count as the same if small changes turn one image into the other. Small changes are
+a shift or scaling by up to about a cell, and changes of brightness, contrast or sharpness. Resizing,
+compression, a slight crop or a faint watermark make such changes, but different words on a page do not. The
+best change is found by a least-squares fit, as in image registration (Lucas and Kanade, 1981). No search is
+needed here, because the change is linear in each cell's neighbours.
 
-Shapes: N pictures, M others, C bytes of 8x8 colours, L = S*S bytes of luminance, P cells away from the sides,
-G cells of colour, K kinds of change.
+Shapes: N images, M other images, C bytes of 8x8 colours, L = S*S bytes of luminance, P cells away from the
+sides, G cells of colour, K kinds of change.
 """
 
 from __future__ import annotations
@@ -31,17 +32,20 @@ COLOUR_SIDE = 8
 LUMINANCE_SIDE = 32
 
 COLUMNS = ("perceptual_hash", "colours", "luminance")
-"""The columns of the stored measures that are compared."""
+"""The columns of the stored measures that make up an image's visual signature."""
 
 MAX_OTHER_DETAIL = 0.11
-"""Share of a picture's details that a copy may lack. Among different pages, charts, signs and screenshots,
-the closest pair lacked 0.12; resized and compressed copies lack at most 0.04."""
+"""The largest fraction of an image's detail that may stay unexplained when it is matched with a copy.
+
+Among different pages, charts, signs and screenshots, the closest pair left 0.12 unexplained. Resized and
+compressed copies leave at most 0.04.
+"""
 
 NOISE = 4.0
-"""Variance of a cell due to compression alone."""
+"""The variance of a cell's luminance that compression alone causes."""
 
 _PALER = 0.15
-"""Share of its saturation by which a copy may differ at no cost."""
+"""The fraction by which a copy's saturation may differ without counting as a change of tint."""
 
 _EDGE = 2
 _SIDE = LUMINANCE_SIDE - 2 * _EDGE
@@ -52,7 +56,7 @@ _Y, _X = (axis.ravel() for axis in np.mgrid[-1 : 1 : _SIDE * 1j, -1 : 1 : _SIDE 
 
 @dataclass(frozen=True)
 class Looks:
-    """What N pictures look like."""
+    """The visual signatures of N images: perceptual hashes, 8x8 colours and 32x32 luminance."""
 
     hashes_N: npt.NDArray[np.uint64]
     colours_NC: Bytes
@@ -63,36 +67,39 @@ class Looks:
 
     @classmethod
     def of(cls, scores: pa.Table) -> Looks:
-        """Read the looks from a table with COLUMNS."""
+        """Read the visual signatures from a table that has the columns in `COLUMNS`."""
         colours_NC = _as_matrix(scores["colours"], COLOUR_SIDE**2 * 3)
         luminance_NL = _as_matrix(scores["luminance"], LUMINANCE_SIDE**2)
         return cls(scores["perceptual_hash"].to_numpy(), colours_NC, luminance_NL)
 
     @cached_property
     def _tones(self) -> npt.NDArray[np.int32]:
-        """The sum of each channel over all cells, as [3, N]."""
+        """The sum of each colour channel over all cells of each image, as [3, N]."""
         cells = self.colours_NC.reshape(len(self), COLOUR_SIDE**2, 3)
         return np.asarray(np.einsum("nck->kn", cells, dtype=np.int32, order="C"))
 
     @cached_property
     def details(self) -> Floats:
-        """The detail of each picture: the mean square of a cell's difference from the mean of its 3x3."""
+        """The amount of detail in each image: the mean squared deviation of cells from their 3x3 mean."""
         blocks = (self.luminance_NL[n : n + _BLOCK] for n in range(0, len(self), _BLOCK))
         return np.concatenate([np.empty(0), *map(_details, blocks)])
 
     def first_like(
         self, others: Looks, one: int, near: Sequence[int] | Ints, max_colour_difference: float
     ) -> int | None:
-        """The first picture with the colours and details of picture `one` of `others`, or None.
+        """Return the index of the first candidate that looks the same as image `one` of `others`, or None.
 
-        Only the pictures `near`, those with near hashes, are compared.
+        The candidates, `near`, are the indices of this object's images with similar hashes. A candidate must
+        match in both colours and details.
         """
         one_C, one_L = others.colours_NC[one], others.luminance_NL[one]
-        start, size = 0, _FEW  # a copy is usually among the first
+        # Start with a small batch, because a copy is usually among the first candidates.
+        start, size = 0, _FEW
         while start < len(near):
             rows = np.asarray(near[start : start + size])
             start, size = start + size, _BLOCK
-            if len(rows) > _FEW:  # flat images share a hash; if all cells are alike, so are their sums
+            # Flat images all share a hash, so prune cheaply: if all cells are alike, so are their sums.
+            if len(rows) > _FEW:
                 tones_31 = one_C.reshape(-1, 3).sum(0, dtype=np.int32)[:, None]
                 apart = np.abs(self._tones.take(rows, axis=1) - tones_31).sum(0)
                 rows = rows[apart <= len(one_C) * max_colour_difference + 1]
@@ -105,7 +112,7 @@ class Looks:
         return None
 
     def _other_detail(self, one_L: Bytes, rows: Ints) -> Floats:
-        """The share of each picture's details that no small change of the given one reproduces."""
+        """Return the fraction of each candidate's detail that no small change of image `one_L` reproduces."""
         cells_MP = _inner(self.luminance_NL[rows])
         changed_PK = _changes(one_L)
         left = np.einsum("mp,mp->m", cells_MP, cells_MP) - ((cells_MP @ changed_PK) ** 2).sum(1)
@@ -113,7 +120,7 @@ class Looks:
 
 
 def _as_matrix(column: pa.Array | pa.ChunkedArray, width: int) -> Bytes:
-    """A binary column whose values all have `width` bytes, as [N, width]."""
+    """Convert a binary column whose values all have `width` bytes to an array [N, width]."""
     if not len(column):
         return np.empty((0, width), np.uint8)
     fixed = column.cast(pa.binary(width))
@@ -124,9 +131,10 @@ def _as_matrix(column: pa.Array | pa.ChunkedArray, width: int) -> Bytes:
 
 
 def colour_difference(one_C: Bytes, others_MC: Bytes) -> Floats:
-    """The largest difference of a cell's colour between one picture and each of M others.
+    """Return the largest colour difference in any of the 8x8 cells, between one image and each of M others.
 
-    It is the mean change of the channels, or the change of tint: the mean alone takes navy for black.
+    A cell's difference is the mean change of its channels or its change of tint, whichever is larger. The
+    mean alone would confuse navy with black.
     """
     others_3MG = np.stack([others_MC[:, channel::3] for channel in range(3)]).astype(np.int16)
     one_31G = one_C.reshape(-1, 3).T[:, None].astype(np.int16)
@@ -137,7 +145,7 @@ def colour_difference(one_C: Bytes, others_MC: Bytes) -> Floats:
 
 
 def _changes(one_L: Bytes) -> Floats:
-    """An orthonormal basis [P, K] of all results of small changes to a picture."""
+    """Return an orthonormal basis [P, K] of the images that small changes of the given image can produce."""
     middle, left, right, above, below = (
         _inner(one_L[None], down, across)[0] for down, across in ((0, 0), (0, -1), (0, 1), (-1, 0), (1, 0))
     )
@@ -157,7 +165,10 @@ def _details(luminance_NL: Bytes) -> Floats:
 
 
 def _inner(luminance_NL: Bytes, down: int = 0, across: int = 0) -> Floats:
-    """The cells [N, P] away from the sides, where a crop removes something; or their neighbours."""
+    """Return the luminance cells [N, P] away from the sides, optionally shifted by `down` and `across`.
+
+    The cells at the sides are left out because a crop may remove them.
+    """
     cells = luminance_NL.reshape(-1, LUMINANCE_SIDE, LUMINANCE_SIDE)
     rows, columns = (slice(_EDGE + by, _EDGE + by + _SIDE) for by in (down, across))
     return cells[:, rows, columns].reshape(len(cells), -1).astype(np.float64)

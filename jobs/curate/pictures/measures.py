@@ -1,9 +1,8 @@
-"""Measure pictures, and build their rows of the catalogue.
+"""Compute the statistics of images, and build their catalogue rows. No thresholds are applied here.
 
 Everything except the size is measured on a copy of at most 256 pixels a side, so measures depend little on
-resolution and cost the same for every picture. Sharpness depends most on how the copy was made: a JPEG is
-decoded at reduced size and tends to score higher than the same pixels in another format. Nothing is judged
-here.
+resolution and cost the same for every image. Sharpness depends most on how the copy was made: a JPEG is
+decoded at reduced size and tends to score higher than the same pixels in another format.
 """
 
 from __future__ import annotations
@@ -36,18 +35,22 @@ from nextscale.jobs.sources.read import read_pictures
 Pixels = npt.NDArray[np.uint8]
 
 SCORE_SIDE = 256
-"""Longer side, in pixels, of the copy that is measured. Smaller pictures are not enlarged."""
+"""The longer side, in pixels, of the downscaled copy that is measured. Smaller images are not enlarged."""
 
 THUMBNAIL_SIDE = 96
 
 COLOURFUL, CONTRASTY, SHARP = 110.0, 90.0, 10_000.0
-"""Caps on Hasler and Süsstrunk's M3, the luminance's deviation and the Laplacian's variance."""
+"""The values of colourfulness, contrast and sharpness at which the heuristic aesthetic score saturates.
+
+The three measures are Hasler and Süsstrunk's M3, the luminance's standard deviation and the Laplacian's
+variance.
+"""
 
 RATED = ("colourfulness", "contrast", "sharpness")
-"""The measures that `measured_score` needs."""
+"""The measures from which `measured_score` computes the heuristic aesthetic score."""
 
 _OPPONENTS = np.array([[1, -1, 0], [0.5, 0.5, -1]], np.float32)
-"""Red against green and yellow against blue, from red, green and blue."""
+"""The matrix that maps RGB to the opponent colour channels red-green and yellow-blue."""
 
 FAMILY: Final = "t2i"
 
@@ -63,27 +66,27 @@ SCORES_SCHEMA = pa.schema(
         ("format", pa.string()),
         ("width", pa.int32()),
         ("height", pa.int32()),
-        ("entropy", pa.float64()),  # of the luminance histogram within `subject_box`, in bits
+        ("entropy", pa.float64()),  # entropy of the luminance histogram within `subject_box`, in bits
         ("sharpness", pa.float64()),  # variance of the luminance's Laplacian
-        ("contrast", pa.float64()),  # standard deviation of the luminance, in steps of 0..255
-        ("colourfulness", pa.float64()),  # 0 is grey, from about 80 a picture is highly colourful
-        ("border", pa.float64()),  # share of the area in a uniform border, see `frames.py`
-        ("frame", pa.float64()),  # share of the area in bands along the sides, see `frames.py`
+        ("contrast", pa.float64()),  # standard deviation of the luminance, on a scale of 0..255
+        ("colourfulness", pa.float64()),  # 0 is grey, and about 80 or more is highly colourful
+        ("border", pa.float64()),  # fraction of the area in a uniform border, see `frames.py`
+        ("frame", pa.float64()),  # fraction of the area in bands along the sides, see `frames.py`
         ("perceptual_hash", pa.uint64()),
         ("colours", pa.binary()),  # 8x8 cells, RGB bytes
         ("luminance", pa.binary()),  # 32x32 cells, a byte each
         ("thumbnail", pa.binary()),  # a small JPEG
     ]
 )
-"""One row per input record. `reason` comes from the source or from decoding, not from a threshold."""
+"""The schema of the image measures, one row per record. `reason` comes from the source or from decoding."""
 
 HIDDEN = ("colours", "luminance", "thumbnail")
-"""Columns too large for a catalogue."""
+"""The columns that are stored only in the per-shard tables, because they are too large for the catalogue."""
 
 
 def measure(picture: Image.Image) -> dict[str, Any]:
-    """Measure an RGB picture; see the columns of SCORES_SCHEMA from `entropy` on."""
-    factor = max(picture.size) // SCORE_SIDE  # blocks of pixels are averaged first
+    """Compute an RGB image's statistics, signature and thumbnail: `SCORES_SCHEMA` from `entropy` onwards."""
+    factor = max(picture.size) // SCORE_SIDE  # Blocks of pixels are averaged first.
     pixels_hwc = _fit(np.asarray(picture.reduce(factor) if factor > 1 else picture), SCORE_SIDE)
     grey_hw = cv2.cvtColor(pixels_hwc, cv2.COLOR_RGB2GRAY)
     subject_hw = grey_hw[subject_box(pixels_hwc)]
@@ -105,7 +108,7 @@ def measure(picture: Image.Image) -> dict[str, Any]:
 
 
 def _fit(pixels_hwc: Pixels, side: int) -> Pixels:
-    """Scale pixels down to at most `side` a side."""
+    """Downscale an image so that its longer side is at most `side` pixels."""
     height, width = pixels_hwc.shape[:2]
     share = side / max(height, width)
     if share >= 1:
@@ -117,27 +120,30 @@ def _fit(pixels_hwc: Pixels, side: int) -> Pixels:
 
 
 def _cells(pixels: Pixels, side: int) -> bytes:
-    """The mean of each of `side` x `side` cells, whatever the picture's shape."""
+    """Resize an image of any shape to `side` x `side` cells by averaging, and return the raw bytes."""
     return bytes(cv2.resize(pixels, (side, side), interpolation=cv2.INTER_AREA))
 
 
 def _spread(values_hw: npt.NDArray[Any]) -> float:
-    """Standard deviation."""
+    """Return the standard deviation of a 2D array."""
     return float(cv2.meanStdDev(values_hw)[1][0, 0])
 
 
 def _colourfulness(pixels_hwc: Pixels) -> float:
-    """M3 of Hasler and Süsstrunk, "Measuring colourfulness in natural images" (2003), equation 10."""
+    """Return the metric M3 of Hasler and Süsstrunk, "Measuring colourfulness in natural images" (2003).
+
+    The formula is equation 10 of that paper.
+    """
     opponents_hw2 = cv2.transform(pixels_hwc.astype(np.float32), _OPPONENTS)
     mean_21, spread_21 = cv2.meanStdDev(opponents_hw2)
     return float(np.hypot(*spread_21[:, 0]) + 0.3 * np.hypot(*mean_21[:, 0]))
 
 
 def measured_score(_picture: Image.Image | None, measures: Mapping[str, float], /) -> float:
-    """A score from 0 to 10: the mean of colourfulness, contrast and sharpness, each capped.
+    """Compute a heuristic aesthetic score from 0 to 10: the mean of colourfulness, contrast and sharpness.
 
-    Sharpness counts by its logarithm. The score tells lively pictures from dull ones, which is only a rough
-    guide to quality: noise scores high, a fine portrait in fog low.
+    Each measure is capped, and sharpness counts by its logarithm. The score tells lively images from dull
+    images, which is only a rough guide to quality: noise scores high, and a fine portrait in fog scores low.
     """
     sharpness = math.log1p(measures["sharpness"]) / math.log1p(SHARP)
     parts = (measures["colourfulness"] / COLOURFUL, measures["contrast"] / CONTRASTY, sharpness)
@@ -145,7 +151,10 @@ def measured_score(_picture: Image.Image | None, measures: Mapping[str, float], 
 
 
 def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[Record]:
-    """How the pictures of a source are measured; not again if one of the `earlier` outputs has the file."""
+    """Build the `Measures` that read and measure the images of a source.
+
+    A file that one of the `earlier` outputs already contains is not measured again.
+    """
     known = earlier_rows(earlier, SUFFIX, "sha256")
     return Measures(
         Record,
@@ -159,7 +168,10 @@ def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[R
 def score_row(
     record: Record, shard: str, max_bytes: int, max_pixels: int, earlier: Earlier[Row] | None = None
 ) -> dict[str, Any]:
-    """The SCORES_SCHEMA row of a record; an unusable record has a reason and no measures."""
+    """Decode and measure a record's image, and return its row in `SCORES_SCHEMA`.
+
+    The row of an unusable record has a reason and no measures.
+    """
     caption = (record.caption or "").encode()
     content = [caption, record.image] if record.image else [caption, b"", record.source.encode()]
     row: dict[str, Any] = {

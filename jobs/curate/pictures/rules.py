@@ -1,4 +1,4 @@
-"""Limits that a picture must meet to be kept.
+"""The filter rules that an image must pass to be kept.
 
 To add a filter, add its limit to `Filters` in `settings.py`, its measure to `measure` and `SCORES_SCHEMA` in
 `measures.py` unless it exists already, and a line to RULES below.
@@ -13,12 +13,12 @@ from nextscale.jobs.curate.rules import Rule
 
 
 def shorter_side(pictures: pa.Table) -> pa.ChunkedArray:
-    """The shorter side, in pixels."""
+    """Return the length of each image's shorter side, in pixels."""
     return pc.min_element_wise(pictures["width"], pictures["height"])
 
 
 def aspect_ratio(pictures: pa.Table) -> pa.ChunkedArray:
-    """Longer side over shorter side."""
+    """Return the aspect ratio of each image, as the longer side divided by the shorter side."""
     longer = pc.max_element_wise(pictures["width"], pictures["height"])
     return pc.divide(longer.cast(pa.float64()), shorter_side(pictures))
 
@@ -41,7 +41,7 @@ RULES = (
     Rule("border", "max_border", "border", "share of the area in a uniform frame around the content"),
     Rule("frame", "max_frame", "frame", "share of the area in bands along the sides, blank or with writing"),
 )
-"""In the order in which they are tried; a rejected picture has one reason."""
+"""The image filter rules, in the order in which they are applied. The first broken rule is the reason."""
 
 REASONS = (*dict.fromkeys(rule.reason for rule in RULES), "exact_duplicate", "near_duplicate")
-"""The reasons that `jobs.curate.pictures.decisions` gives, in order."""
+"""The rejection reasons that `jobs.curate.pictures.decisions` gives, in the order in which they apply."""

@@ -1,7 +1,7 @@
-"""Each encoder's own thresholds, which `auto` stands for: the scale of cosines differs between encoders.
+"""The cosine similarity thresholds that `auto` stands for, which differ from encoder to encoder.
 
-`bench/curation/encoder_thresholds.py` measures them. A stage that applies them names the encoder in its
-manifest, so that whatever reads its limits later finds the same values.
+`bench/curation/encoder_thresholds.py` measures the thresholds. A stage that applies them records the
+encoder's name in its manifest, so that later readers of the stage's limits get the same values.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from nextscale.jobs.curate.pictures.settings import AUTO
 S = TypeVar("S", bound=Section)
 
 ENCODER: Final = "encoder"
-"""The key in a manifest's metadata: `OWN`, or an `EncoderConfig.variant`, or `OTHER`."""
+"""The manifest metadata key that names the encoder. Its value is `OWN`, `OTHER` or an encoder's `variant`."""
 
 OWN: Final = "own"
 OTHER: Final = "other"
@@ -25,12 +25,12 @@ OTHER: Final = "other"
 
 @dataclass(frozen=True)
 class Thresholds:
-    """Cosines of two images' embeddings."""
+    """One encoder's thresholds on the cosine similarity of two image embeddings."""
 
     subject: float
-    """From which they show the same kind of thing."""
+    """The similarity at or above which two images show the same kind of subject."""
     copy: float
-    """From which one is a copy of the other."""
+    """The similarity at or above which one image is a copy of the other."""
     is_measured: bool = False
 
 
@@ -43,22 +43,29 @@ _SIGLIP, _DINOV2, _ = _BY_VARIANT.values()
 
 
 def thresholds_of(encoder: str) -> Thresholds:
-    """The encoder's own; if it was not measured, those of the measured one that was trained most alike."""
+    """Return the similarity thresholds for an encoder.
+
+    An encoder without an entry gets the thresholds of the most similar measured encoder, DINOv2 or SigLIP.
+    """
     alike = _DINOV2 if encoder.startswith("dinov2/") else _SIGLIP
     return _BY_VARIANT.get(encoder, Thresholds(alike.subject, alike.copy))
 
 
 def encoder_figures(embedded: str, limits: Section) -> dict[str, Any]:
-    """What a stage that compares the embeddings in a folder adds to its manifest."""
-    # Releases before 0.2.0 named none. Where the encoder is known to be our own, no `auto` is left.
+    """Return the manifest metadata that names the encoder which produced the embeddings in `embedded`."""
+    # Releases before 0.2.0 did not record the encoder. If it is known to be the project's own, every `auto`
+    # has already been replaced.
     unnamed = OTHER if AUTO in dict(limits).values() else OWN
     return {ENCODER: read_manifest(embedded).metadata.get(ENCODER, unnamed)}
 
 
 def with_thresholds(limits: S, metadata: Mapping[str, Any]) -> S:
-    """A section with each `auto` replaced, for the encoder that a manifest's metadata names."""
+    """Return a copy of `limits` in which each `auto` is replaced by the threshold for the encoder.
+
+    The encoder's name is read from `metadata`, which is a manifest's metadata.
+    """
     own = thresholds_of(metadata.get(ENCODER, OWN))
-    # Pairs lie between the two thresholds; for duplicates, the only limit is the upper one.
+    # Subject pairs must lie between the two thresholds. Deduplication uses only the upper threshold.
     is_range = hasattr(limits, "max_similarity")
     values = {"min_similarity": own.subject if is_range else own.copy, "max_similarity": own.copy}
     return limits.model_copy(update={k: v for k, v in values.items() if getattr(limits, k, None) == AUTO})

@@ -15,11 +15,11 @@ from nextscale.jobs.media.images import DecodeError, decode
 
 
 def thumbnails_of(folder: str, rows: Iterable[Mapping[str, Any]]) -> dict[str, Image.Image]:
-    """The thumbnails of some rows of a catalogue, by source; they are read shard by shard.
+    """Read the thumbnails of the given catalogue rows, shard by shard, and return them by record name.
 
     Args:
-        folder: the finished stage that measured them.
-        rows: with `shard` and `source`.
+        folder: the output folder of the finished stage that measured the images.
+        rows: catalogue rows with the columns `shard` and `source`.
     """
     shards: dict[str, set[str]] = {}
     for row in rows:
@@ -31,12 +31,12 @@ def thumbnails_of(folder: str, rows: Iterable[Mapping[str, Any]]) -> dict[str, I
 
 
 def read_thumbnails(folder: str, shard: str, sources: Collection[str]) -> Iterator[tuple[str, Image.Image]]:
-    """The thumbnails of some records of a shard, each with its source, in the shard's order.
+    """Yield the name and the thumbnail of each requested record of one shard, in the shard's order.
 
     Args:
-        folder: a finished `t2i/scored`.
+        folder: the output folder of a finished `t2i/scored`.
         shard: the shard's name.
-        sources: the sources of the records.
+        sources: the names of the requested records.
 
     Raises:
         UserError: a thumbnail cannot be decoded.
