@@ -1,4 +1,6 @@
-"""`builtin:hashes`: whether a file of a record is on a block list, by its checksum or its perceptual hash.
+"""The score `builtin:hashes`, which looks up a record's files in a block list of hashes.
+
+The list may contain checksums and perceptual hashes.
 
 Shapes: N perceptual hashes.
 """
@@ -18,7 +20,7 @@ from nextscale.infra import storage
 from nextscale.jobs.fetch.block_list import BlockList
 
 _ALGORITHMS = {32: "md5", 40: "sha1", 64: "sha256"}
-"""By the number of hex digits."""
+"""The name of each checksum algorithm, by the number of hex digits in its digest."""
 
 _PERCEPTUAL = "phash:"
 _LINE = re.compile(r'["\\]?(?:(md5|sha-?1|sha-?256|phash):)?([0-9a-f]+)"?(?:[\s,;].*)?')
@@ -26,10 +28,10 @@ _CHUNK = 1 << 20
 
 
 def hashes_in(line: str) -> list[str]:
-    """The hash that a line of a list starts with, as `md5sum` and the first column of a CSV file have it.
+    """Parse the hash at the start of a block list line, such as a line of `md5sum` output or a CSV row.
 
     Raises:
-        ValueError: it has none.
+        ValueError: the line does not start with a hash.
     """
     if found := _LINE.fullmatch(line.lower()):
         kind, digits = (found[1] or "").replace("-", ""), found[2]
@@ -41,10 +43,10 @@ def hashes_in(line: str) -> list[str]:
 
 
 def perceptual_hash(data: bytes) -> int:
-    """The column `perceptual_hash` of an image file.
+    """Compute the perceptual hash of an image file, exactly as in the catalogue column `perceptual_hash`.
 
     Raises:
-        DecodeError: it is no image.
+        DecodeError: the data is not an image.
     """
     from nextscale.jobs.curate.pictures.measures import SCORE_SIDE, measure
     from nextscale.jobs.media.images import decode_reduced
@@ -53,7 +55,9 @@ def perceptual_hash(data: bytes) -> int:
 
 
 class BlockedHashes:
-    """The plug-in; see `Hashes` for its options.
+    """The scorer behind `builtin:hashes`, which flags records with a file on a block list of hashes.
+
+    See `Hashes` for its options.
 
     Raises:
         UserError: the list is missing or malformed.
@@ -65,7 +69,10 @@ class BlockedHashes:
         self._perceptual_N = np.fromiter((int(one, 16) for one in digits), np.uint64)
 
     def __call__(self, files: list[list[bytes | str]]) -> list[bool]:
-        """For each record, whether one of its files is listed. A string is the location of a large file."""
+        """Return, for each record, whether any of its files is on the block list.
+
+        A file is given as bytes or, if it is large, as its location.
+        """
         return [any(map(self._is_listed, record)) for record in files]
 
     def _is_listed(self, file: bytes | str) -> bool:
@@ -82,12 +89,13 @@ class BlockedHashes:
         try:
             own = np.uint64(perceptual_hash(data))
         except DecodeError:
-            return False  # a text or a video: a record with a damaged image does not get here
+            # The file is a text or a video. Records with damaged images are rejected before this stage.
+            return False
         parts = np.split(self._perceptual_N, range(_CHUNK, len(self._perceptual_N), _CHUNK))
         return any(np.bitwise_count(part ^ own).min() <= self._max_distance for part in parts)
 
 
-@lru_cache(maxsize=16)  # the clips of one video follow each other
+@lru_cache(maxsize=16)  # The clips of one video arrive consecutively.
 def _checksums_at(uri: str) -> list[str]:
     with storage.open_input(uri) as stream:
         return _checksums(stream)

@@ -1,7 +1,8 @@
-"""The scores that come with nextscale, `target: builtin:<name>`: their options, and what runs them.
+"""The options and entry points of the scores that come with nextscale (`target: builtin:<name>`).
 
-They run like any plug-in. But their options are typed, so that models are pinned and checked and files count
-by their content, and a `version` stands for their source.
+Built-in scores run like any plug-in, with two differences. Their options are typed, so that models are pinned
+and checked, and files enter the fingerprint by their content. A `version` replaces the hash of their source
+code.
 """
 
 from __future__ import annotations
@@ -23,33 +24,34 @@ Input = Literal["image", "text", "file", "metadata"]
 
 
 class Builtin(Section):
-    """The `options` of a built-in score."""
+    """The base class for the `options` of a built-in score, which also names the score's implementation."""
 
     runs: ClassVar[str]
-    """The class, as `module:Name`, that is built with these options in the plug-in's process."""
+    """The implementation, as `module:Name`, which receives these options in the plug-in's process."""
     version: ClassVar[str] = "1"
-    """Raise it when the values change, and stored ones must not be used."""
+    """The score's version. Increase it when the computed values change and stored values must not be reused.
+    """
     corrected: ClassVar[str] = ""
-    """What has changed since 0.2.0, whose values stay in use until they are rebuilt."""
+    """A note on how the score has changed since 0.2.0, whose values stay in use until they are rebuilt."""
     of: ClassVar[Input] = "image"
     limits: ClassVar[dict[str, float]] = {}
-    """Its `min` and `max`, where the recipe states none."""
+    """The score's default `min` and `max`, which apply unless the recipe sets them."""
     label: ClassVar[str | None] = None
-    """A column of texts next to the score. If there is one, the class returns (number, text) pairs."""
+    """The name of a text column stored next to the score. If set, the scorer returns (number, text) pairs."""
 
 
 class _Classifier(Builtin):
-    """The probability of a forbidden label, for the image of a record that has the highest."""
+    """The options of a score that is the highest probability of a forbidden label among a record's images."""
 
     runs = "nextscale.jobs.curate.scores.classifier:Classifier"
     limits: ClassVar[dict[str, float]] = {"max": 0.5}
 
     model: Annotated[str, Weights()]
-    """An image classifier of transformers, or with `allowed` an image-text model such as SigLIP or CLIP."""
+    """A transformers image classifier or, with `allowed`, an image-text model such as SigLIP or CLIP."""
     forbidden: list[str] = Field(min_length=1)
-    """The classifier's labels whose probabilities are added; with `allowed`, descriptions of images."""
+    """The labels to reject, whose probabilities are summed. With `allowed`: descriptions of images."""
     allowed: list[str] = Field(default=[])
-    """For zero-shot classification: descriptions of the images to keep."""
+    """Descriptions of the images to keep. Setting them switches to zero-shot classification."""
 
     @model_validator(mode="after")
     def _labels_differ(self) -> Self:
@@ -62,18 +64,18 @@ class Unsafe(_Classifier):
     """`builtin:unsafe`: the probability that an image is not safe for work (NSFW)."""
 
     model: Annotated[str, Weights()] = "Falconsai/nsfw_image_detection"
-    """An image classifier of transformers, or with `allowed` an image-text model such as SigLIP or CLIP."""
+    """A transformers image classifier or, with `allowed`, an image-text model such as SigLIP or CLIP."""
     forbidden: list[str] = Field(default=["nsfw"], min_length=1)
-    """The classifier's labels whose probabilities are added; with `allowed`, descriptions of images."""
+    """The labels to reject, whose probabilities are summed. With `allowed`: descriptions of images."""
 
 
 class Watermark(_Classifier):
     """`builtin:watermark`: the probability that an image has a visible watermark."""
 
     model: Annotated[str, Weights()] = "prithivMLmods/Watermark-Detection-SigLIP2"
-    """An image classifier of transformers, or with `allowed` an image-text model such as SigLIP or CLIP."""
+    """A transformers image classifier or, with `allowed`, an image-text model such as SigLIP or CLIP."""
     forbidden: list[str] = Field(default=["Watermark"], min_length=1)
-    """The classifier's labels whose probabilities are added; with `allowed`, descriptions of images."""
+    """The labels to reject, whose probabilities are summed. With `allowed`: descriptions of images."""
 
 
 class Hashes(Builtin):
@@ -84,13 +86,13 @@ class Hashes(Builtin):
     limits: ClassVar[dict[str, float]] = {"max": 0}
 
     path: Annotated[str, _BlockList, Weights("path")]
-    """A file, or a folder of files, with one MD5, SHA-1, SHA-256 or perceptual hash in each line."""
+    """The block list: a file or folder of files with one MD5, SHA-1, SHA-256 or perceptual hash per line."""
     max_distance: int = Field(default=4, ge=0, le=16)
-    """The Hamming distance, of 64 bits, up to which a perceptual hash matches."""
+    """The maximum Hamming distance, out of 64 bits, at which a perceptual hash matches."""
 
 
 class Licences(Builtin):
-    """`builtin:licence`: 1 if the record's licence is not allowed, else 0; and the column `licence`."""
+    """`builtin:licence`: 1 if the record's licence is not allowed, else 0. It adds the column `licence`."""
 
     runs = "nextscale.jobs.curate.scores.licences:Unlicensed"
     of = "metadata"
@@ -99,18 +101,21 @@ class Licences(Builtin):
     label = COLUMN
 
     key: str | None = None
-    """The key of the source's metadata that has the licence, with dots if it is nested; null: guessed."""
+    """The metadata key that holds the licence, with dots if it is nested. Null: common keys are tried."""
     default: Licence = UNKNOWN
-    """The licence of records that neither state one nor are `declared`."""
+    """The licence assumed for records that state no licence and are not covered by `declared`."""
     declared: dict[str, Licence] = Field(default={})
-    """Licences of records that state none, by part of a mix, folder or file; the longest match counts."""
+    """The licences of records that state none, by part of a mix, folder or file. The longest match wins."""
     allow: list[Licence] | None = Field(default=None, min_length=1)
-    """The licences to keep; one without a version stands for all its versions. Null: all."""
+    """The licences to keep. A name without a version covers all its versions. Null: all licences are kept."""
 
 
 class Language(Builtin):
-    """`builtin:language`: from 0 to 1, how much likelier an allowed language is than any other; 0.5 is a tie.
-    It also gives the column `language`."""
+    """`builtin:language`: the confidence, from 0 to 1, that a text is in an allowed language.
+
+    At 0.5, the best allowed language and the best other language are equally likely. The score also adds the
+    column `language`.
+    """
 
     runs = "nextscale.jobs.curate.scores.language:Identifier"
     of = "text"
@@ -119,7 +124,7 @@ class Language(Builtin):
     label = "language"
 
     allow: list[Annotated[str, Field(pattern="^[a-z]{2,3}$")]] = Field(default=["en"], min_length=1)
-    """The languages to keep, as codes of ISO 639."""
+    """The languages to keep, as ISO 639 codes."""
 
 
 class Personal(Builtin):
@@ -134,31 +139,41 @@ class Personal(Builtin):
 
 
 class Overlap(Builtin):
-    """`builtin:benchmarks`: 1 for a copy of a benchmark's image, else the largest share of a benchmark's
-    prompt that the text has. It also gives the column `overlaps`, which names the benchmark and the item."""
+    """`builtin:benchmarks`: a record's overlap with benchmark items, for decontamination.
 
-    of = "file"  # it has a job of its own, and so no `runs`
+    The score is 1 for a copy of a benchmark's image. Otherwise it is the largest fraction of a benchmark
+    prompt that the text contains. It also adds the column `overlaps`, which names the benchmark and the item.
+    """
+
+    of = "file"  # This score has a job of its own, so it does not set `runs`.
     limits: ClassVar[dict[str, float]] = {"max": 0.5}
     label = "overlaps"
 
     skip: list[str] = Field(default=[])
-    """Benchmarks of the recipe, or tasks of lmms-eval, to leave out."""
+    """The recipe's benchmarks or lmms-eval tasks to leave out of the comparison."""
     datasets: dict[Annotated[str, Field(pattern=r"^\w+(-\w+)*$")], Dataset] = Field(default={})
-    """Further benchmarks, by name. Each task of lmms-eval needs one of its name, unless it is skipped."""
+    """Further benchmark datasets to compare with, by name. Each lmms-eval task needs an entry with its name,
+    unless the task is skipped.
+    """
     prompts: bool = True
-    """Whether texts are compared."""
+    """Whether the records' texts are compared with the benchmarks' prompts."""
     images: bool = True
-    """Whether images are compared."""
+    """Whether the records' images are compared with the benchmarks' images."""
     ngram: int = Field(default=8, ge=2, le=64)
-    """Consecutive words that a text must share with a prompt."""
+    """The number of consecutive words that a text must share with a prompt to count as overlapping."""
     max_distance: int = Field(default=10, ge=0, le=32)
-    """The Hamming distance, of 64 bits, up to which colours and details of two images are compared."""
+    """The maximum Hamming distance, out of 64 bits, between the perceptual hashes of two images whose colours
+    and details are then compared.
+    """
 
     def among(self, benchmarks: Mapping[str, Any]) -> dict[str, Dataset | None]:
-        """What is compared with, given the recipe's benchmarks; None stands for `prompts/<name>`.
+        """Return the datasets to compare records with, by name, given the recipe's benchmarks.
+
+        The value None means that the items are in the asset `prompts/<name>`.
 
         Raises:
-            ValueError: a benchmark would be left out without being skipped, or there is none.
+            ValueError: a benchmark would be left out without being skipped, or there is nothing to compare
+                with.
         """
         tasks = {name: getattr(one, "tasks", ()) for name, one in benchmarks.items()}
         if unknown := sorted(set(self.skip).difference(tasks, *tasks.values())):
@@ -192,7 +207,7 @@ BUILTINS: dict[str, type[Builtin]] = {
 
 
 def builtin_of(target: object) -> type[Builtin] | None:
-    """The options of a built-in target; None for any other.
+    """Return the options class of a `builtin:<name>` target, or None for any other target.
 
     Raises:
         ValueError: there is no built-in score of that name.

@@ -1,4 +1,4 @@
-"""`builtin:unsafe` and `builtin:watermark`: the probability of forbidden labels, by a model of transformers.
+"""The scores `builtin:unsafe` and `builtin:watermark`, which classify images with a transformers model.
 
 Shapes: B images, L labels, D embedding width.
 """
@@ -22,7 +22,9 @@ _LARGEST_SIDE = 1024
 
 
 class Classifier:
-    """The plug-in; see `Unsafe` for its options.
+    """The scorer that computes the probability of forbidden labels with a classifier or a zero-shot model.
+
+    See `Unsafe` for its options.
 
     Raises:
         UserError: the model is missing, is of another kind, or lacks a label.
@@ -36,18 +38,18 @@ class Classifier:
         self._model, info = kind.from_pretrained(
             folder, dtype=torch.float32, use_safetensors=True, output_loading_info=True
         )
-        if info["missing_keys"]:  # they would be random, and so would the scores
+        if info["missing_keys"]:  # Missing weights would be random, and so would the scores.
             raise _refused(model, f"its weights lack {min(info['missing_keys'])}", "Use a trained model")
         self._model.to(device).eval()
         self._processor = transformers.AutoImageProcessor.from_pretrained(folder)
         self._texts_LD = self._embedded(folder, [*forbidden, *allowed]) if allowed else None
 
     def __call__(self, images: list[Image.Image], others: list[list[Image.Image]]) -> list[float]:
-        """For each record, the highest probability among its images."""
+        """Return, for each record, the highest probability of a forbidden label among its images."""
         records = [[first, *rest] for first, rest in zip(images, others, strict=True)]
         every, size = [image for record in records for image in record], max(len(images), 4)
         found = [self._probabilities(every[start : start + size]) for start in range(0, len(every), size)]
-        # Unlike Python's, torch's maximum passes NaN on, so that the record errors.
+        # Unlike Python's `max`, torch's propagates NaN, so that the record is marked as errored.
         return [float(part.max()) for part in torch.split(torch.cat(found).cpu(), list(map(len, records)))]
 
     @torch.inference_mode()
@@ -64,7 +66,10 @@ class Classifier:
         return logits_BL.softmax(1)[:, self._forbidden].sum(1).clamp(max=1)
 
     def _uncropped(self, image: Image.Image) -> Image.Image:
-        """A square, for processors that keep only the centre: watermarks are mostly at the edges."""
+        """Resize an image to a square if the processor would otherwise keep only its centre.
+
+        Watermarks are mostly at the edges, so a centre crop would remove them.
+        """
         size = dict(getattr(self._processor, "size", None) or {})
         if not size.get("shortest_edge"):
             return image
@@ -73,7 +78,8 @@ class Classifier:
 
     @torch.inference_mode()
     def _embedded(self, folder: str, texts: list[str]) -> torch.Tensor:
-        length = self._model.config.text_config.max_position_embeddings  # SigLIP was trained with padding
+        # SigLIP was trained with padding to the full length.
+        length = self._model.config.text_config.max_position_embeddings
         tokens = transformers.AutoTokenizer.from_pretrained(folder)(
             texts, padding="max_length", max_length=length, truncation=True, return_tensors="pt"
         )
@@ -81,9 +87,9 @@ class Classifier:
 
 
 def forbidden_positions(model: str, forbidden: Sequence[str], allowed: Sequence[str]) -> list[int]:
-    """The positions of the forbidden labels among all. Reads only the model's configuration.
+    """Return the indices of the forbidden labels among the model's labels, reading only its configuration.
 
-    Of a label such as `tabby, tabby cat`, one name will do, in any case.
+    Case is ignored, and either name of a label such as `tabby, tabby cat` matches.
 
     Raises:
         UserError: the model is missing, is of another kind, or lacks a label.

@@ -1,6 +1,6 @@
-"""What a plug-in gets of a record, family by family.
+"""Read the text, images and files that a scoring plug-in receives for each record of any family.
 
-A family's modules are imported when it is read, so that a worker for images loads nothing for videos.
+A family's modules are imported only when its records are read, so an image worker loads no video code.
 """
 
 from __future__ import annotations
@@ -21,30 +21,34 @@ from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.read import read_dialogues, read_texts
 
 _ANY_SIZE = sys.maxsize
-"""The stage that measured the records has applied the limits."""
+"""A pixel limit that allows any image, because the measuring stage has already applied the real limits."""
 
 OTHER_FRAMES = 8
-"""Frames of a clip, evenly spaced from its start, that a plug-in gets as `others`."""
+"""The number of evenly spaced frames of a video clip that a plug-in receives as `others`."""
 
 
 @dataclass(frozen=True)
 class Item:
-    """A record's row, its text, and its images by the plug-in's parameter; `image` is the first."""
+    """One record as input to a plug-in: its row, its text, and lazy loaders of its images and files."""
 
     row: Row
     text: str
     images: Mapping[str, Callable[[], Any]] = field(default_factory=dict)
-    """`others` gives a list: all that is not `image`."""
+    """The image loaders, by the name of the plug-in's parameter.
+
+    `image` loads the main image, and `others` loads a list of all remaining images.
+    """
     files: Callable[[], Sequence[bytes | str]] = list
-    """What it consists of: bytes, or the location of a video."""
+    """A function that returns the record's files, each as bytes or as the location of a video."""
 
 
 def read_items(
     family: str, part: ShardRows, settings: PerRecordSettings, with_images: bool
 ) -> Iterator[Item]:
-    """The records of a unit, in a fixed order; without images, the source is read only for its texts.
+    """Yield the plug-in inputs for the records of a unit, in a fixed order.
 
-    Records that have changed or vanished since they were measured are left out.
+    Without `with_images`, the source is re-read only for texts and dialogues. Records that have changed or
+    vanished since they were measured are left out.
     """
     kind = SOURCE_SPECS[family].record_kind
     if kind == "text":
@@ -65,7 +69,7 @@ def _later(data: bytes) -> Callable[[], Image.Image]:
 
 
 def _item(row: Row, text: str, files: Sequence[bytes], **named: bytes) -> Item:
-    """A record that consists of image files, of which the first is `image`."""
+    """Build the `Item` for a record made of image files. The first becomes `image`, the rest `others`."""
     images: dict[str, Callable[[], Any]] = {name: _later(data) for name, data in named.items()}
     if files:
         images |= {"image": _later(files[0]), "others": lambda: [_later(one)() for one in files[1:]]}

@@ -1,4 +1,4 @@
-"""Joins what plug-ins have stored to the table of a stage that decides."""
+"""Join the stored scores of plug-ins to the table of measures that a filter stage uses."""
 
 from __future__ import annotations
 
@@ -13,9 +13,13 @@ from nextscale.jobs.curate.scores.settings import score_key
 
 
 def with_scores(records: pa.Table, spec: JobSpec[Any]) -> pa.Table:
-    """Add the columns of each score that the settings limit. Where one failed, add its reason and detail."""
+    """Add the columns of every plug-in score that has limits in the job's settings to the records.
+
+    If a score failed for a record, the record gets the reason and detail of that failure.
+    """
     family = spec.asset.partition("/")[0]
-    for name in sorted(spec.settings.scores, reverse=True):  # of several failures, the first stays
+    # Go in reverse, so that the first of several failures is the one that stays.
+    for name in sorted(spec.settings.scores, reverse=True):
         found = rows_for(records, only_input(spec, score_key(family, name)))
         for column in ("reason", "detail"):
             merged = pc.coalesce(found[column], records[column])
@@ -27,7 +31,7 @@ def with_scores(records: pa.Table, spec: JobSpec[Any]) -> pa.Table:
 
 
 def rows_for(records: pa.Table, folder: str) -> pa.Table:
-    """The rows of a plug-in's catalogue for some records, in their order."""
+    """Read the rows that match `records` from a plug-in's catalogue, in the order of `records`."""
     stored = read_catalogue(folder)
     rows = pc.index_in(records["source"], stored["source"].combine_chunks())
     assert not rows.null_count, "the plug-in got every record that was measured"

@@ -1,7 +1,8 @@
 """The score `builtin:language`: language identification with py3langid, whose model is in its package.
 
-A few words rarely identify a language: the most probable one is wrong for most short English captions. So the
-score weighs the allowed languages against the others, and a low limit rejects only what is clearly foreign.
+A few words rarely identify a language, and the most probable language is wrong for most short English
+captions. The score therefore weighs the allowed languages against the others, and a low limit rejects only
+text that is clearly foreign.
 """
 
 from __future__ import annotations
@@ -18,21 +19,21 @@ from nextscale.jobs.media.words import letters
 UNDETERMINED = "und"
 
 _NO_LANGUAGE = "zxx"
-"""The model's class for numbers, identifiers and markup, which are foreign to no language."""
+"""The model's class for numbers, identifiers and markup, which count against no language."""
 
 _SHORT = 20
-"""Below so many letters, one name or loanword sways the model, so its log-odds count half."""
+"""The number of letters below which a text's log-odds are halved, as one name or loanword sways the model."""
 
 _NAME = regex.compile(r"\b\p{Lu}\w+(?: (?:(?:d[aeiou]|del|l[ae]|v[ao]n) )?\p{Lu}\w+)+")
 _REST = 6
-"""Letters that a caption needs besides its names to be judged without them."""
+"""The minimum number of letters that must remain for a caption to be scored without its proper names."""
 
 _EXCERPT, _EXCERPTS = 500, 5
-"""A long text is judged by so many characters, at so many evenly spaced places."""
+"""The length in characters, and the number, of the evenly spaced excerpts by which a long text is scored."""
 
 
 class Identifier:
-    """The plug-in; see `Language` for its options."""
+    """The scorer behind `builtin:language`, which identifies languages. See `Language` for its options."""
 
     def __init__(self, allow: Sequence[str]) -> None:
         self._allow = set(allow)
@@ -41,12 +42,19 @@ class Identifier:
             raise UserError(f"unknown language {unknown[0]!r}", "builtin:language", f"Use some of {known}")
 
     def __call__(self, texts: Sequence[str]) -> list[tuple[float, str]]:
-        """For each text: a / (a + b), where a and b are the probabilities of the best allowed and the best
-        other language; and its language, if one has more than half of the probability."""
+        """Return, for each text, the confidence that it is in an allowed language, and its language code.
+
+        The confidence is a / (a + b), where a and b are the probabilities of the best allowed language and
+        the best other language. The code is `und` unless one language has more than half of the probability.
+        """
         return [self._without_names(text) for text in texts]
 
     def _without_names(self, text: str) -> tuple[float, str]:
-        """`Rio de Janeiro at night` is English. In a long text, names have little weight."""
+        """Score a text with and without its multi-word proper names, and return the higher result.
+
+        This makes `Rio de Janeiro at night` English. Long texts are scored only once, because names have
+        little weight in them.
+        """
         rest, names = _NAME.subn(" ", text) if len(text) <= _EXCERPT else (text, 0)
         found = [
             self._identify(text),
@@ -55,7 +63,7 @@ class Identifier:
         return max(found, key=lambda pair: pair[0])
 
     def _identify(self, text: str) -> tuple[float, str]:
-        sample = _sample(text).lower()  # the model has seen few capitals
+        sample = _sample(text).lower()  # The model was trained on few capital letters.
         if not any(map(str.isalpha, sample)):
             return 1.0, UNDETERMINED
         ranked = [pair for pair in _model().rank(sample) if pair[0] != _NO_LANGUAGE]

@@ -1,7 +1,7 @@
-"""Licences as recipes and catalogues name them: one spelling for each.
+"""Normalise licence names, so that recipes and catalogues use one spelling for each licence.
 
-Names are SPDX identifiers in lower case, where one is recognised. Any other text stays a name of its own, so
-that it is never taken for a licence that allows more.
+A recognised licence is named by its SPDX identifier in lower case. Any other text becomes a name of its own,
+so that it is never mistaken for a more permissive licence.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ UNKNOWN = "unknown"
 
 _ADDRESS = re.compile(
     r"(?:https?://)?(?:www\.)?creativecommons\.org/(?:licenses|publicdomain)/([a-z-]+)(?:/(\d\.\d))?"
-    r"(?:/[\w./-]*)?(?:[?#][\w=&.-]*)?"  # not any rest, which may name a second licence
+    # Arbitrary trailing text must not match, because it may name a second licence.
+    r"(?:/[\w./-]*)?(?:[?#][\w=&.-]*)?"
 )
 _WORDS = {
     "creative-commons": "cc",
@@ -31,7 +32,7 @@ _WORDS = {
 }
 _CC = re.compile(r"(?:cc-)?(by(?:-(?:nc|nd|sa))*)(-\d\.\d)?(?:-[a-z]{2}(?<!nc|nd|sa))?")
 _CC0 = re.compile(r"(?:cc-)?cc0|cc-(?:0|zero)|public-domain-dedication|1\.0|-")
-"""The parts of its names."""
+"""The pattern for the fragments that make up the names of the CC0 licence."""
 
 _OTHERS = re.compile(r"mit|apache(?:-2\.0)?|bsd-[23]-clause")
 _REGISTRY = re.compile(
@@ -43,11 +44,11 @@ _MARK = re.compile(r"(?:cc-)?(?:pdm|mark|public-domain-mark)(?:-1\.0)?")
 
 @lru_cache(maxsize=4096)
 def normalised(text: str) -> str:
-    """The name of a licence: `cc-by-nc-2.0` for `CC BY-NC 2.0`, its full title or its address."""
+    """Return a licence's canonical name, such as `cc-by-nc-2.0` for `CC BY-NC 2.0`, its title or its URL."""
     text = text.strip().lower()
     if known := _recognised(text):
         return known
-    # Issuers give a title with its short form or its address. All must name the same licence.
+    # Issuers often give a title together with its short form or URL. All parts must name the same licence.
     parts = {
         _recognised(part.strip(" .")) for part in re.split(r"[()<>,|]| - |\s(?=http)", text) if _name(part)
     }
@@ -62,7 +63,7 @@ def _name(text: str) -> str:
 
 
 def _recognised(text: str) -> str:
-    """The SPDX identifier for one title, short form or address; empty if it is not known."""
+    """Return the SPDX identifier for a licence's title, short form or URL, or "" if it is not recognised."""
     if found := _ADDRESS.fullmatch(text):
         text = f"cc-{found[1]}-{found[2] or ''}"
     elif found := _REGISTRY.fullmatch(text):

@@ -1,4 +1,4 @@
-"""Where metadata states a licence, which licences a name stands for, and the score `builtin:licence`."""
+"""Read licences from record metadata, match them against allow lists, and compute `builtin:licence`."""
 
 from __future__ import annotations
 
@@ -20,37 +20,46 @@ _KEYS = (
     "spdx",
     "rights",
 )
-"""Keys of metadata, as letters only, best first: unlike a name, an address has the version."""
+"""The metadata keys that may hold a licence, as letters only, in order of preference.
+
+The URL comes first because, unlike a name, it includes the version.
+"""
 
 _VERSION = re.compile(r"-\d+(?:\.\d+)*$")
 
 
 def stated(metadata: Mapping[str, Any], key: str | None = None) -> str:
-    """The licence in a record's metadata, or `unknown`."""
+    """Return the normalised licence that a record's metadata states, or `unknown`."""
     values = values_of(metadata, _KEYS) if key is None else [metadata.get(key, _nested(metadata, key))]
     return next((name for name in map(_name_of, values) if name != UNKNOWN), UNKNOWN)
 
 
 def values_of(metadata: Mapping[str, Any], keys: Sequence[str]) -> list[Any]:
-    """The values that a record has of some keys, given as lower-case letters only, in their order."""
+    """Return the metadata's values for the given keys, ignoring case and punctuation in the metadata's keys.
+
+    `keys` must consist of lower-case letters only. The values are in the order of `keys`.
+    """
     by_letters = {re.sub("[^a-z]", "", k.lower()).replace("licence", "license"): k for k in metadata}
     return [metadata[by_letters[name]] for name in keys if name in by_letters]
 
 
 def joined(licences: Iterable[str]) -> str:
-    """One name for licences that all apply: `cc-by-4.0+and+mit`."""
+    """Combine licences that all apply to a record into one name, such as `cc-by-4.0+and+mit`."""
     return _AND.join(sorted(set(licences))) or UNKNOWN
 
 
 def is_among(licence: str, wanted: Iterable[str]) -> bool:
-    """Whether a licence is one of some; `cc-by` stands for `cc-by-4.0`, but not for `cc-by-nc-4.0`."""
+    """Return whether a licence is in `wanted`. `cc-by` covers `cc-by-4.0`, but not `cc-by-nc-4.0`."""
     names = set(wanted)
-    parts = map(normalised, licence.split(_AND))  # an older catalogue may spell them otherwise
+    parts = map(normalised, licence.split(_AND))  # An older catalogue may spell the licences differently.
     return licence in names or all({one, _VERSION.sub("", one)} & names for one in parts)
 
 
 class Unlicensed:
-    """The plug-in; see `Licences` for its options."""
+    """The scorer behind `builtin:licence`, which flags records whose licence is not allowed.
+
+    See `Licences` for its options.
+    """
 
     def __init__(
         self, key: str | None, default: str, declared: dict[str, str], allow: list[str] | None
@@ -60,7 +69,7 @@ class Unlicensed:
         self._declared = sorted(places, key=lambda pair: -len(pair[0]))
 
     def __call__(self, metadata: Sequence[Mapping[str, Any]], names: Sequence[str]) -> list[tuple[bool, str]]:
-        """For each record: whether it is not allowed, and its licence."""
+        """Return, for each record, whether its licence is disallowed, and the licence's name."""
         found = map(self._licence, metadata, names)
         return [(self._allow is not None and not is_among(one, self._allow), one) for one in found]
 
@@ -81,7 +90,7 @@ def _name_of(value: Any) -> str:
     if isinstance(value, list):
         return joined(map(_name_of, value))
     if isinstance(value, Mapping):
-        # One of an unknown form still states something, so it must not get the default.
+        # A mapping of an unknown form still states a licence, so the record must not get the default.
         named = value.get("spdx_id") or value.get("url") or value.get("name") or value.get("value")
         return _name_of(named or " ".join(str(one) for one in value.values() if one is not None))
     return normalised(str(value))

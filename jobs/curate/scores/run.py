@@ -1,7 +1,8 @@
-"""<family>/score_<name> and t2i/described: the value that a plug-in gives each usable record of a drop.
+"""The stages <family>/score_<name> and t2i/described: call a plug-in on each usable record of a drop.
 
-No limit decides which records it gets, so moving one never calls it again. A batch never spans two units, so
-its values are the same after a kill. A record for which it fails is `errored`.
+The plug-in gets every usable record regardless of any limit, so changing a limit never calls it again. A
+batch never spans two units, so an interrupted run gives the same values. A record on which the plug-in fails
+is `errored`.
 """
 
 from __future__ import annotations
@@ -51,33 +52,37 @@ from nextscale.jobs.sources import UNREADABLE
 from nextscale.jobs.sources.shards import read_shards
 
 BATCH_PIXELS = 100_000_000
-"""A batch of large images ends early, at about 300 MB."""
+"""The maximum number of pixels in a batch, which is about 300 MB. Batches of large images are cut short."""
 
 _TEXTS = ("captions", "texts")
-"""Parameters by which a plug-in asks for the text of each image."""
+"""The parameter names through which a plug-in can request the text of each image."""
 
 _LABELS = 100
-"""The manifest counts this many of the most frequent texts that come with a score."""
+"""The number of most frequent labels (texts that come with a score) that the manifest counts."""
 
 _SUFFIX = ".values.parquet"
 _READ = "metadata_checksum"
-"""A column of the units' tables for a score of metadata, on which a sample id does not depend."""
+"""The column with a checksum of a record's metadata, stored in the units' tables for scores of metadata.
+
+It is needed because the sample id does not depend on the metadata.
+"""
 
 _NOT_NEEDED = ("signature", "truth")
 _IDENTIFY = ("source", "sample_id", "sha256", "metadata")
 
 
 def run(spec: JobSpec[PerRecordSettings], report: Reporter) -> Manifest:
-    """Call the plug-in for every record that the input kept; publish the values as a catalogue.
+    """Call the plug-in for every record that the input stage kept, and publish the values as a catalogue.
 
     Raises:
-        UserError: it cannot be loaded, or fails for most records.
+        UserError: the plug-in cannot be loaded, or fails for most records.
     """
     ((folder,),) = spec.inputs.values()
     return _score(spec, report, folder, Caller)
 
 
 def _score(spec: JobSpec[PerRecordSettings], report: Reporter, folder: str, worker: type[Caller]) -> Manifest:
+    """Run a scoring worker on the records that `folder` kept, and publish the values and a histogram."""
     output = Output(spec.output)
     kept = kept_rows(read_catalogue(folder))
     rows = kept.select([name for name in kept.column_names if name not in _NOT_NEEDED]).to_pylist()
@@ -116,7 +121,7 @@ def _schema(spec: JobSpec[PerRecordSettings]) -> pa.Schema:
 
 
 def _require_most(spec: JobSpec[PerRecordSettings], catalogue: pa.Table, receipts: list[Receipt]) -> None:
-    """If most records errored, they are not to blame: end the run, and let the next one try them again."""
+    """Raise a `UserError` if the plug-in failed for most records, and let the next run retry their units."""
     failed = catalogue.filter(pc.equal(catalogue["reason"], PLUGIN_FAILED))
     if len(failed) <= max(1, len(catalogue) // 2):
         return
@@ -129,11 +134,11 @@ def _require_most(spec: JobSpec[PerRecordSettings], catalogue: pa.Table, receipt
 
 
 class _UnreadableError(Exception):
-    """A record has metadata that cannot be read."""
+    """The error for a record whose metadata cannot be read."""
 
 
 class Caller:
-    """A worker that loads the plug-in when it first needs it, and calls it for unit after unit."""
+    """A worker that loads a scoring or captioning plug-in on first use, and calls it on each unit."""
 
     def __init__(self, spec: JobSpec[PerRecordSettings], earlier: Earlier[Row] | None = None) -> None:
         self._spec, self._plugin, self._earlier = spec, spec.settings.plugin, earlier
@@ -142,7 +147,7 @@ class Caller:
         self._first = self._plugin.of or ("text" if is_text else "image")
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
-        """Publish `data/<unit>.values.parquet`, from the cache if these very records had a turn before."""
+        """Publish the plug-in's values for a unit as `data/<unit>.values.parquet`, cached if possible."""
         spec, output = self._spec, Output(self._spec.output)
         if spec.cache is None:
             return self._publish(unit)
@@ -170,21 +175,25 @@ class Caller:
         return {name: row[name] for name in ("sample_id", "source", "shard")} | read
 
     def _known(self, row: Row) -> Row | None:
-        """The row of an earlier output, if the plug-in got the same there."""
+        """Return the record's row from an earlier output if the plug-in's input was the same, else None."""
         found = self._earlier.get(row["sample_id"]) if self._earlier else None
         if found is None or found.get(_READ) != self._identity(row).get(_READ):
             return None
         return found if found["source"] == row["source"] or "names" not in self._asked else None
 
     def _values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:
-        """Each row with its value or error; None for a dialogue without an image to score."""
+        """Run the plug-in in batches, and yield each row with its value or its error.
+
+        The value is None for a dialogue that has no image to score.
+        """
         items = read_items(self._family, part, self._spec.settings, self._first in ("image", "file"))
         batches = (
             batch
             for some in cut(items, lambda _: 1, self._plugin.batch_size)
             for batch in cut(some, self._pixels, BATCH_PIXELS)
         )
-        asked = self._asked  # here, because one thread may ask the host
+        # Read this before the threads start, because only one thread may talk to the plug-in's host.
+        asked = self._asked
 
         def decode(batch: list[Item]) -> list[tuple[Row, Any]]:
             return [(item.row, self._inputs(item, asked)) for item in batch]
@@ -199,12 +208,13 @@ class Caller:
             yield from ((row, next(values) if isinstance(one, dict) else one) for row, one in inputs)
 
     def _inputs(self, item: Item, asked: list[str]) -> dict[str, Any] | DecodeError | _UnreadableError | None:
+        """Load one record's arguments for the plug-in. Return an error if that fails, or None to skip it."""
         names = {"names": item.row["source"]} if "names" in asked else {}
         if self._first == "text":
             return {"text": item.text} | names
         if self._first == "metadata":
             metadata = json.loads(item.row.get("metadata") or "{}")
-            # It might have said "all rights reserved".
+            # Unreadable metadata is an error, because it might have said "all rights reserved".
             return (
                 _UnreadableError(metadata[UNREADABLE])
                 if UNREADABLE in metadata
@@ -240,10 +250,12 @@ class Caller:
 
     @cached_property
     def _asked(self) -> list[str]:
+        """The names of the plug-in's parameters after the first, through which it requests more inputs."""
         return self._host.parameters()[1:]
 
 
 def _outcome(columns: list[str], value: Any) -> Row:
+    """Convert a plug-in's value to its catalogue columns, or an error to a reason and a detail."""
     if isinstance(value, PluginError):
         return {"reason": PLUGIN_FAILED, "detail": value.detail}
     if isinstance(value, _UnreadableError):

@@ -1,4 +1,4 @@
-"""Scores and captions by plug-ins: their sections of the recipe, and the settings of their stages."""
+"""The recipe sections for plug-ins that compute scores or captions, and the settings of their stages."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from nextscale.jobs.curate.scores.builtin_settings import Builtin, Input, builti
 from nextscale.jobs.sources.settings import Source
 
 CAPTIONER = "t2i/described"
-"""The asset with the captions that a plug-in writes."""
+"""The key of the asset that stores the captions which a plug-in writes."""
 
 _PREFIX = "score_"
 
@@ -52,19 +52,22 @@ _TAKEN = {
     "repeated_lines top_phrase signature drop short long few_words not_words no_stop_words "
     "bullets ellipses repeated_phrase turns",
 }
-"""The columns and reasons that each family has already: a score's name becomes one of each."""
+"""The names that each family already uses for columns and rejection reasons.
+
+A score may not have such a name, because a score's name becomes both a column and a reason.
+"""
 
 _NO_REASONS = ("duplicate", "_failed", "_died", "_error", "_fetched", "_unreachable")
-"""Ends of reasons that say something else than "beyond a limit"."""
+"""The suffixes that a score's name may not have, because reasons with them mean a duplicate or an error."""
 
 
 class Bounds(Section):
-    """Inclusive limits of a score."""
+    """The inclusive lower and upper limits within which a score must lie for its record to be kept."""
 
     min: float | None = None
-    """The lowest score that is kept; null: no limit."""
+    """The lowest score that is kept. Null: no lower limit."""
     max: float | None = None
-    """The highest score that is kept; null: no limit."""
+    """The highest score that is kept. Null: no upper limit."""
 
     @model_validator(mode="after")
     def _admit_something(self) -> Self:
@@ -79,16 +82,16 @@ class PerRecord(Plugin):
     options: dict[str, JsonValue] = Field(default={}, validate_default=True)
     """Keyword arguments of the plug-in, or the options of a `builtin:` target."""
     of: Input | None = None
-    """The plug-in's input. Null: images, but texts in the families `text` and `understanding`."""
+    """The kind of input that the plug-in gets. Null: images, or texts in `text` and `understanding`."""
     batch_size: int = Field(default=16, ge=1)
-    """Maximum number of items per call."""
+    """The maximum number of items per call of the plug-in."""
     workers: int | None = Field(default=None, ge=1)
-    """Parallel workers. Null: one per core, or as many as fit the GPUs."""
+    """The number of parallel workers. Null: one per core, or as many as fit on the GPUs."""
 
     @model_validator(mode="before")
     @classmethod
     def _with_code(cls, values: Any, info: ValidationInfo) -> Any:
-        """A built-in score has no files to look for, and says what it takes."""
+        """Fill in a built-in score's input kind and default limits, or find the code of any other plug-in."""
         if not isinstance(values, dict) or not (builtin := builtin_of(values.get("target"))):
             return super()._with_code(values, info)  # type: ignore[operator]
         if values.get("of") not in (None, builtin.of):
@@ -115,7 +118,7 @@ class PerRecord(Plugin):
 
     @property
     def _builtin(self) -> Builtin | None:
-        """The options, if the target is built in."""
+        """The typed options if the target is a built-in score, otherwise None."""
         options: object = self.options
         return options if isinstance(options, Builtin) else None
 
@@ -125,11 +128,11 @@ class PerRecord(Plugin):
 
     @property
     def _label(self) -> str | None:
-        """The column of texts that comes with the score, if any."""
+        """The name of the text column that a built-in score stores next to its number, if any."""
         return self._builtin.label if self._builtin else None
 
     def _runnable(self) -> Plugin:
-        """What a `Host` loads."""
+        """Return the plug-in for a `Host` to load, resolving a `builtin:` target to its implementation."""
         if self._builtin is None:
             return self
         known = {"target": self._builtin.runs, "options": self._builtin.model_dump(mode="json")}
@@ -137,11 +140,11 @@ class PerRecord(Plugin):
 
     @property
     def identity(self) -> str:
-        """What stands for it in fingerprints, in words."""
+        """A readable description of the plug-in's identity in fingerprints, such as target and version."""
         return f"{self.target}, version {self.as_compared().version}" if self._builtin else super().identity
 
     def as_compared(self) -> Self:
-        """With only what determines its results."""
+        """Return a copy with only the settings that determine the plug-in's results, for fingerprints."""
         version = ".".join(filter(None, (self._builtin.version if self._builtin else None, self.version)))
         return super().as_compared().model_copy(update={"workers": None, "version": version or self.version})
 
@@ -152,7 +155,7 @@ class Score(PerRecord, Bounds):
 
     @property
     def without_limits(self) -> PerRecord:
-        """What computes the column."""
+        """The score's plug-in settings without `min` and `max`, which do not affect the computed values."""
         return PerRecord.model_construct(**{name: getattr(self, name) for name in PerRecord.model_fields})
 
 
@@ -169,7 +172,7 @@ def _check_scores(family: str, scores: dict[str, Score]) -> dict[str, Score]:
 
 
 def scores_of(family: str) -> Any:
-    """What checks the field `scores` of a family's section."""
+    """Return the validator for a family's `scores` setting, which refuses names that are already taken."""
     assert family in _TAKEN, f"add the columns and reasons of {family} to _TAKEN in {__name__}"
     return AfterValidator(partial(_check_scores, family))
 
@@ -178,26 +181,29 @@ Scores = dict[Annotated[str, Field(pattern="^[a-z][a-z0-9]*(_[a-z0-9]+)*$", max_
 
 
 def bounds_of(scores: Mapping[str, Score]) -> dict[str, Bounds]:
-    """The limits of the scores that have any. The others change no decision, and so no later stage."""
+    """Return the limits of each score that has any. Scores without limits affect no later stage."""
     found = {name: Bounds(min=score.min, max=score.max) for name, score in sorted(scores.items())}
     return {name: bounds for name, bounds in found.items() if bounds != Bounds()}
 
 
 def score_key(family: str, name: str) -> str:
-    """The asset that stores a score."""
+    """Return the key of the asset that stores a score: `<family>/score_<name>`."""
     return f"{family}/{_PREFIX}{name}"
 
 
 def score_name(key: str) -> str | None:
-    """The score that an asset stores, if any."""
+    """Return the name of the score that an asset stores, or None if the asset does not store a score."""
     family, _, stage = key.partition("/")
     return stage.removeprefix(_PREFIX) if family in _TAKEN and stage.startswith(_PREFIX) else None
 
 
 class PerRecordSettings(Section):
-    """<family>/score_<name> and t2i/described, input the family's first measures. It has no limits."""
+    """The settings of the stages <family>/score_<name> and t2i/described, which call a plug-in per record.
+
+    The input is the family's first measuring stage. The settings do not include the score's limits.
+    """
 
     source: Source
     max_bytes: int
-    """As when the records were measured."""
+    """The maximum size of a record's file, which is the same as when the records were measured."""
     plugin: PerRecord
