@@ -1,9 +1,11 @@
-"""t2i/balanced: change the distribution of topics, by a cap on each topic or by quotas.
+"""The stage t2i/balanced: change the distribution of topics, with a cap on every topic or with quotas.
 
-The cap is the largest number c for which min(n_i, c) <= share * sum_j min(n_j, c) for all topics i: the share
-is of what is *kept*, so capping one topic tightens the cap for all. Quotas split a total by the weights of a
-target. Pictures are never repeated: a topic with fewer than its quota keeps them all and is reported as
-short. How often a picture is shown is up to the training mixture.
+The cap is the largest number c for which min(n_i, c) <= share * sum_j min(n_j, c) for all topics i. The share
+is a fraction of the images that are *kept*, so capping one topic tightens the cap for all. Quotas split a
+total by the weights of a target distribution.
+
+Images are never repeated: a topic with fewer images than its quota keeps them all and is reported as short.
+The training mixture decides how often an image is seen.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from nextscale.jobs.curate.t2i.topics import _show_subtopics
 
 
 def run(spec: JobSpec[BalanceSettings], report: Reporter) -> Manifest:
-    """Apply a quota to each topic of the drop; pictures beyond it are rejected as `over_quota`."""
+    """Apply a quota to each topic of the drop, and reject the images beyond it as `over_quota`."""
     folder, balance = only_input(spec, "t2i/topics"), spec.settings.balance
     catalogue = kept_rows(read_catalogue(folder))
     topics = catalogue["topic"].to_pylist()
@@ -66,14 +68,14 @@ def run(spec: JobSpec[BalanceSettings], report: Reporter) -> Manifest:
 
 
 def topic_quotas(available: Mapping[str, int], balance: Balance) -> dict[str, int]:
-    """The most that each topic may keep, sorted by name; a topic without a quota keeps nothing."""
+    """Return the maximum number of images that each topic may keep. A topic without an entry keeps none."""
     if balance.target is None:
         cap = topic_cap(available, balance.max_share)
         return {topic: n if cap is None else min(n, cap) for topic, n in sorted(available.items())}
     weights = dict.fromkeys(available, 1.0) if balance.target == "even" else balance.target
     weights = {topic: weight for topic, weight in sorted(weights.items()) if weight > 0}
     total = balance.total
-    if total is None:  # the largest that leaves no non-empty topic short
+    if total is None:  # Use the largest total that leaves no non-empty topic short.
         whole = sum(weights.values())
         limits = [n * whole / weights[topic] for topic, n in available.items() if n and topic in weights]
         total = math.floor(min(limits, default=0) * (1 + 1e-12))
@@ -81,10 +83,10 @@ def topic_quotas(available: Mapping[str, int], balance: Balance) -> dict[str, in
 
 
 def topic_cap(available: Mapping[str, int], max_share: float) -> int | None:
-    """The most that any topic may keep so that none exceeds `max_share` of the total kept.
+    """Find the largest per-topic image count at which no topic exceeds `max_share` of the kept total.
 
     Returns:
-        The cap, or None if no cap achieves the share: there are fewer than 1 / max_share topics.
+        The cap, or None if no cap is sufficient because there are fewer than 1 / max_share topics.
     """
     low, high = 0, max(available.values(), default=0)
     # The ratio of the kept total to the cap only falls as the cap rises, so the valid caps are an interval.

@@ -1,12 +1,12 @@
-"""t2i/captioned: clean the captions, from the source, a model or a plug-in, and write the documents.
+"""The stage t2i/captioned: clean or generate the captions, and write the text-to-image documents.
 
-A vision-language model receives the original picture and the source's caption, which may name what cannot be
-seen. Its answer is judged like any caption. With `vlm.fill_captions`, it gets only the pictures without a
-usable caption.
+Captions come from the source, a plug-in or a vision-language model (VLM). The VLM receives the original image
+and the source's caption, which may name things that cannot be seen. Its answer is validated like any caption.
+With `vlm.fill_captions`, it gets only the images without a usable caption.
 
-Each unit re-reads the original bytes of its kept pictures from the source and publishes one tar. A
-picture with a crop from `t2i/typical` is cropped there, while its row still describes the original. The
-catalogue has one row per input record of the drop, including those that earlier stages rejected.
+Each unit re-reads the original bytes of its kept images from the source and publishes one tar. An image with
+a crop from `t2i/typical` is cropped at that point, while its row still describes the original. The catalogue
+has one row per input record of the drop, including the records that earlier stages rejected.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ from nextscale.jobs.vlm.usage import merge_usage
 from nextscale.jobs.vlm.worker_count import within_memory
 
 _UNITS, _FEWEST = 64, 16
-"""A local model gets a drop in about this many units or more, split into multiples of this many images."""
+"""The target number of units per drop for a local VLM, and the number that a unit's size is a multiple of."""
 
 _ANSWERS = pa.schema(
     [
@@ -74,10 +74,10 @@ _ANSWERS = pa.schema(
 
 
 def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
-    """Caption the pictures of the drop and publish its documents.
+    """Caption the drop's images, and publish them as text-to-image documents.
 
     Raises:
-        UserError: the model is not available.
+        UserError: the captioning model is not available.
     """
     output, settings, folder = Output(spec.output), spec.settings, only_input(spec, "t2i/deduplicated")
     catalogue = kept_rows(read_catalogue(folder))
@@ -118,7 +118,8 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         )
         for row, own in zip(rows, verdicts, strict=True)
     ]
-    if settings.redact:  # here, because the catalogue has all that a document holds
+    # Redact here and not in `write`, because documents must be reproducible from the catalogue.
+    if settings.redact:
         verdicts = [
             judge_caption(redact(one[0], settings.redact), None, settings.captions) if one[0] else one
             for one in verdicts
@@ -142,7 +143,7 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
 
 
 def _smaller(units: list[Unit[ShardRows]]) -> list[Unit[ShardRows]]:
-    """Split the units of a small drop, which a slow model would otherwise caption on few of the cores."""
+    """Split the units of a small drop into smaller units, so that a slow local VLM can use all cores."""
     size = _FEWEST * math.ceil(sum(unit.size for unit in units) / (_FEWEST * _UNITS))
     return [
         Unit(f"{unit.name}.{number}", ShardRows(unit.payload.shard, tuple(rows)), len(rows))
@@ -159,7 +160,7 @@ def _documents(part: ShardRows, source: Source) -> Iterator[tuple[Document, Medi
 
 
 class Describer:
-    """A worker that asks a model for captions, and keeps its connection to it between units."""
+    """A worker that requests captions from a VLM, and keeps its connection to the model between units."""
 
     def __init__(
         self, output: Output, settings: CaptionSettings, model: VlmSettings, cache: str | None
@@ -168,7 +169,7 @@ class Describer:
         self._vlm = open_vlm(model, cache)
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
-        """Publish `data/<unit>.parquet` and the model's replies."""
+        """Caption a unit's images, and publish the captions (`data/<unit>.parquet`) and the raw replies."""
         transcript = Transcript(self._output, unit.name)
         replies = transcript.ask(self._vlm, self._model, self._questions(unit.payload))
         by_id = {format_id(row["sample_id"]): row for row in unit.payload.rows}
@@ -199,10 +200,11 @@ class Describer:
 
 
 def judge_reply(reply: Reply[Caption], row: Row, limits: Captions) -> Verdict:
-    """The caption in a reply, or why there is none."""
+    """Validate the caption in a VLM's reply. Return the text, or the reason to reject the image."""
     if reply.answer is not None:
         return judge_caption(reply.answer.caption, None, limits)
-    if reply.problem == "no_answer" and not reply.attempts:  # from the source: its own caption is unusable
+    # No model was queried, and the source's own caption is unusable.
+    if reply.problem == "no_answer" and not reply.attempts:
         _, reason, detail = judge_caption(row["caption"], row["caption_problem"], limits)
         return None, reason or "vlm_no_answer", detail
     problem = unanswered(reply)

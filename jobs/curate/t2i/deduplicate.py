@@ -1,9 +1,9 @@
-"""t2i/deduplicated: reject pictures that an earlier drop already has, since crawls repeat themselves.
+"""The stage t2i/deduplicated: reject images that an earlier drop already contains, as crawls often repeat.
 
-The older copy is always kept: it may be in packs already, and a finished drop is never revised because of a
-later one. Later drops compare their pictures with `data/looks.parquet`, the looks of the kept and usable
-pictures. An index in the cache tells which of them to read, so time and memory depend on the size of a drop,
-and hardly on the number of drops.
+The older copy is always kept, because it may be in packs already, and a finished drop is never revised
+because of a later drop. Each drop stores the visual signatures ("looks") of its kept and usable images in
+`data/looks.parquet`, for later drops to compare with. An index in the cache says which signatures to read, so
+time and memory depend on the size of a drop, and hardly on the number of drops.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ from nextscale.jobs.curate.t2i.show import show_decided
 from nextscale.jobs.curate.t2i.similar_images import Embedded, find_similar
 
 GROUP_ROWS = 1 << 14
-"""Pictures of earlier drops held in memory at a time: 20 MB."""
+"""The number of earlier drops' image signatures that are held in memory at a time, which take 20 MB."""
 
 Found = dict[int, tuple[int, str]]
-"""By the row of a picture: the sample id of its copy in an earlier drop, and the name of that drop."""
+"""A map from an image's row to the sample id of its copy in an earlier drop, and that drop's name."""
 
 _ROW = np.dtype(
     [
@@ -52,7 +52,7 @@ _ROW = np.dtype(
 
 
 def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
-    """Compare the drop's pictures with those of all earlier drops, whose outputs are also inputs."""
+    """Reject the drop's images that duplicate an image of an earlier drop. Those outputs are inputs too."""
     output, wanted = Output(spec.output), spec.settings
     folder, scored = only_input(spec, "t2i/balanced"), only_input(spec, "t2i/scored")
     catalogue = kept_rows(read_catalogue(folder))
@@ -74,7 +74,7 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
     catalogue = _without_copies(catalogue, found, cosines)
     if found:
         show_decided(output, report, catalogue, scored)
-    # A picture that is about to be rejected for its caption displaces no copy in a later drop.
+    # An image that will be rejected for its caption must not displace a copy in a later drop.
     captioned = with_usable_caption(catalogue, wanted.captions)
     useful = pa.array([usable and row not in found for row, usable in enumerate(captioned)], pa.bool_())
     files = (output.publish_table(LOOKS, looks.filter(useful), GROUP_ROWS), *more)
@@ -94,14 +94,14 @@ def _without_copies(catalogue: pa.Table, found: Found, cosines: dict[int, float]
 def find_copies(
     looks: Looks, earlier: Sequence[str], limits: Duplicates, report: Reporter, cache: str | None = None
 ) -> Found:
-    """Find the first copy of each picture in the earlier drops.
+    """Find the first copy of each image in the earlier drops, by perceptual hash, colours and details.
 
     Args:
-        looks: the looks of the pictures.
+        looks: the visual signatures of the images.
         earlier: the finished `t2i/deduplicated` folders of the earlier drops, in order.
-        limits: when two pictures count as duplicates.
-        report: receives the progress by drop.
-        cache: the folder that keeps the index for the next drop; without one, all drops are indexed again.
+        limits: the thresholds within which two images count as duplicates.
+        report: the receiver of progress updates, one per drop.
+        cache: the folder that keeps the index for the next drop. Without it, all drops are indexed again.
     """
     search = HashSearch(limits.max_distance)
     found: dict[int, tuple[int, int]] = {}
@@ -122,7 +122,7 @@ def find_copies(
 
 
 def _first_copies(looks: Looks, rows: np.ndarray, theirs: Looks, limits: Duplicates) -> dict[int, int]:
-    """For those of some rows that have a copy among other pictures, the position of the first."""
+    """Map each of the given rows of `looks` that has a copy in `theirs` to the index of its first copy."""
     rows = rows[np.argsort(looks.hashes_N[rows], kind="stable")]
     hashes, firsts = np.unique(looks.hashes_N[rows], return_index=True)
     with_hash, found = np.split(rows, firsts[1:]), dict[int, int]()

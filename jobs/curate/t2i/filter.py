@@ -1,7 +1,8 @@
-"""t2i/filtered: reject low-quality and duplicate pictures, each with a reason.
+"""The stage t2i/filtered: reject low-quality and duplicate images, each with a reason.
 
-A pure function of the stored measures, computed in one place so that it sees the whole drop. It finds
-duplicates within the drop; `deduplicated` later rejects copies of pictures in earlier drops.
+The decisions are a pure function of the stored measures, computed in one process that sees the whole drop.
+This stage finds duplicates within the drop. `t2i/deduplicated` later rejects copies of images in earlier
+drops.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from nextscale.jobs.curate.t2i.show import show_filtered
 
 
 def run(spec: JobSpec[FilterSettings], report: Reporter) -> Manifest:
-    """Filter the drop's pictures; publish the catalogue and contact sheets."""
+    """Filter and deduplicate the drop's images, and publish the catalogue and contact sheets."""
     folder, wanted = only_input(spec, "t2i/scored"), spec.settings
     scores = with_scores(read_scores(folder, SCORES_SCHEMA, ("thumbnail",)), spec)
     catalogue = decide(scores, wanted.filters, wanted.duplicates, wanted.captions, wanted.scores)

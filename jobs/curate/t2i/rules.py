@@ -1,4 +1,4 @@
-"""Limits that a picture must meet to be selected, in addition to `jobs.curate.pictures.rules`."""
+"""The rule that an image must pass in t2i/selected, in addition to `jobs.curate.pictures.rules`."""
 
 from __future__ import annotations
 

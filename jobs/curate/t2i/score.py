@@ -1,7 +1,7 @@
-"""t2i/scored: decode, measure and hash every record of a drop, shard by shard, without thresholds.
+"""The stage t2i/scored: decode, measure and hash every image of a drop, without applying thresholds.
 
-`data/<shard>.scores.parquet` has the measures, the colours and luminance used to find duplicates, and a
-thumbnail. Only records that the source cannot deliver or that cannot be decoded are rejected.
+`data/<shard>.scores.parquet` has the measures, the colours and luminance that are used to find duplicates,
+and a thumbnail. Only records that the source cannot read or that cannot be decoded are rejected.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ _MEASURES = tuple(field.name for field in SCORES_SCHEMA if pa.types.is_floating(
 
 
 def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
-    """Score the drop's pictures and publish their catalogue."""
+    """Decode and measure the drop's images, and publish their catalogue and a contact sheet."""
     catalogue, files = measure(spec, report, measures(spec.settings, spec.earlier), "images")
     show_scored(Output(spec.output), report, catalogue)
     return commit(spec, files, count_rows(catalogue), {"quantiles": score_quantiles(kept_rows(catalogue))})
 
 
 def score_quantiles(kept: pa.Table) -> dict[str, dict[str, float]]:
-    """Quantiles of each measure of some decodable pictures, to help choose thresholds."""
+    """Return the quantiles of each size and measure of the given images, to help users choose thresholds."""
     return {name: quantiles(kept[name]) for name in (*_SIZES, *_MEASURES)} if len(kept) else {}

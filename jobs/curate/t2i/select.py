@@ -1,7 +1,8 @@
-"""t2i/selected: select pictures by aesthetic score and by meaning, from stored scores and embeddings alone.
+"""The stage t2i/selected: filter images by aesthetic score, and remove semantic duplicates.
 
-The reasons are `low_aesthetic`, then `embedding_duplicate`: of the pictures of a drop that mean the same, the
-most useful one is kept. No picture is opened.
+The rejection reasons are `low_aesthetic` and then `embedding_duplicate`. Among the images of a drop with
+similar embeddings, the most useful image is kept. The stage uses only stored scores and embeddings, and opens
+no image.
 """
 
 from __future__ import annotations
@@ -35,9 +36,10 @@ from nextscale.jobs.curate.t2i.show import show_decided
 
 
 def run(spec: JobSpec[SelectSettings], report: Reporter) -> Manifest:
-    """Select from the filtered pictures of the drop; publish the catalogue and contact sheets."""
+    """Reject the drop's low-scoring images and semantic duplicates. Publish the catalogue and sheets."""
     folder, embedded = only_input(spec, "t2i/filtered"), only_input(spec, "t2i/embedded")
-    catalogue, rated = kept_rows(read_catalogue(folder)), read_catalogue(embedded)  # both sorted by source
+    # Both tables are sorted by source.
+    catalogue, rated = kept_rows(read_catalogue(folder)), read_catalogue(embedded)
     rated = rated.filter(pc.is_in(rated["source"], catalogue["source"].combine_chunks()))
     assert rated["source"].equals(catalogue["source"]), "some filtered images have no embedding"
     marked = mark_changed(catalogue.append_column("aesthetic", rated["aesthetic"]), list_changed(rated))
@@ -54,13 +56,16 @@ def run(spec: JobSpec[SelectSettings], report: Reporter) -> Manifest:
 
 
 def select(catalogue: pa.Table, vectors_ND: Halves, selection: Selection, order: list[int]) -> pa.Table:
-    """Set `status`, `reason`, `detail`, `duplicate_of` and the `similarity` with that picture.
+    """Reject images with a low aesthetic score or with an embedding close to that of a preferred image.
+
+    This sets the columns `status`, `reason`, `detail`, `duplicate_of`, and `similarity` (the cosine with the
+    image in `duplicate_of`).
 
     Args:
-        catalogue: kept rows with `aesthetic`, sorted by source.
-        vectors_ND: their embeddings.
-        selection: the thresholds, as numbers.
-        order: the rows, most useful first; of several that mean the same, the first is kept.
+        catalogue: the kept rows with the column `aesthetic`, sorted by source.
+        vectors_ND: the embeddings of these rows.
+        selection: the thresholds, with any `auto` replaced by a number.
+        order: the row indices, most useful first. The first of several semantic duplicates is kept.
     """
     reasons, details = judge(catalogue, SELECTION, selection)
     ids = catalogue["sample_id"].to_pylist()

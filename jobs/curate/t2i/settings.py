@@ -1,4 +1,4 @@
-"""Text-to-image curation: its section of the recipe, and the settings of each stage."""
+"""The recipe section `curation.t2i`, and the settings of each text-to-image curation stage."""
 
 from __future__ import annotations
 
@@ -19,23 +19,27 @@ class Selection(Section):
     """Aesthetic filtering and semantic deduplication. The defaults keep everything."""
 
     min_aesthetic: float | None = None
-    """Minimum aesthetic score, on the scale of `embedding.aesthetic`."""
+    """The minimum aesthetic score of a kept image, on the scale of the scorer in `embedding.aesthetic`."""
     min_similarity: Annotated[float, Field(gt=0, le=1)] | Literal["auto"] | None = None
-    """Cosine similarity of embeddings from which two images are duplicates; one per drop is kept. `auto`: the
-    encoder's own threshold; null: no semantic deduplication."""
+    """The cosine similarity of embeddings at or above which two images of a drop are duplicates, of which one
+    is kept. `auto`: the default threshold for the encoder. Null: no semantic deduplication.
+    """
 
 
 class Balance(Section):
-    """Resampling to a flatter topic distribution: a cap for every topic, or quotas."""
+    """Downsampling to a flatter topic distribution, with either a cap for every topic or quotas."""
 
     max_share: float = Field(default=1.0, gt=0, le=1)
-    """Maximum share of any topic in the balanced set; 1 keeps everything."""
+    """The maximum fraction of the balanced set that any one topic may make up. 1 keeps everything."""
     target: Literal["even"] | dict[str, float] | None = None
-    """Quotas instead of the cap: a weight for each topic, or `even` for equal weights of all topics found. A
-    topic without a weight keeps nothing. No image is repeated, so a topic with too few keeps all it has."""
+    """The target distribution, which sets quotas instead of a cap: a weight for each topic, or `even` for
+    equal weights of all topics found. A topic without a weight keeps nothing. No image is repeated, so a
+    topic with too few images keeps them all.
+    """
     total: int | None = Field(default=None, ge=1)
-    """For `target`: images per drop, split into quotas. By default as many as possible without any non-empty
-    topic falling short."""
+    """The number of images per drop that `target` splits into quotas. The default is the largest number at
+    which no non-empty topic falls short.
+    """
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -61,40 +65,52 @@ _MAIN_SUBJECT_NAMES = (
 
 
 class MainSubject(Section):
-    """Cropping to the main subject, and keeping the typical photos of each class; both help small models."""
+    """Cropping photos to their main subject, and keeping each class's typical photos.
+
+    Both help small models.
+    """
 
     encoder: Annotated[str, Weights()] = "facebook/dinov2-small"
-    """A DINOv2, by folder or hub name. Its attention finds the subject, and its embedding compares photos."""
+    """The DINOv2 model, by folder or hub name. Its attention finds the subject, and its embedding compares
+    photos.
+    """
     crop: bool = True
-    """Crop each photo to a square around its subject. A photo without a clear subject stays whole."""
+    """Whether to crop each photo to a square around its subject. A photo without a clear subject stays whole.
+    """
     min_side: int = Field(default=112, ge=1)
-    """The smallest side of a crop, in the photo's own pixels. Keep it near the size that you train at."""
+    """The minimum side of a crop, in pixels of the original photo. Keep it near your training resolution."""
     max_images: int | None = Field(default=None, ge=1)
-    """How many photos of a drop to keep, split evenly among its folders; the least typical are rejected. A
-    folder with too few keeps all that it has. null: all."""
+    """The number of photos to keep per drop, split evenly among the drop's folders. The least typical photos
+    are rejected, and a folder with too few keeps them all. Null: all photos are kept.
+    """
 
 
 class T2ICuration(Section):
-    """Curation of text-to-image data."""
+    """The filtering, deduplication, balancing and captioning of text-to-image data."""
 
     filters: Filters = Filters()
     scores: Annotated[Scores, scores_of("t2i")] = Field(default={}, exclude_if=_is_empty)
-    """Further scores to store and filter by, by name: built-in ones or plug-ins (docs/extending.md)."""
+    """Further named scores to store and filter by, either built in or plug-ins (docs/extending.md)."""
     duplicates: Duplicates = Duplicates()
     across_drops: bool = True
-    """Also deduplicate against earlier drops, which must then be finished first."""
+    """Whether to also remove duplicates of images in earlier drops, which must then be finished first."""
     similar_across_drops: bool = False
-    """Also use embeddings across drops, with the threshold `selection.min_similarity`."""
+    """Whether to also remove semantic duplicates across drops, with the threshold `selection.min_similarity`.
+    """
     embedding: Embedding | None = None
-    """Image embeddings and aesthetic scores; null: none, unless `topics.by` is `picture`."""
+    """The models for image embeddings and aesthetic scores. Null: none are computed, unless `topics.by` is
+    `picture`.
+    """
     selection: Selection = Selection()
     main_subject: MainSubject | None = Field(default=None, exclude_if=is_none)
-    """Crop photos to their subject, and keep the typical ones (docs/photos.md); null: neither."""
+    """The cropping of photos to their subject, and the selection of typical photos (docs/photos.md). Null:
+    neither is done.
+    """
     topics: Topics = Topics()
     balance: Balance = Balance()
     captions: Captions = Captions()
     captioner: PerRecord | None = Field(default=None, exclude_if=is_none)
-    """A plug-in that writes the captions; null: see `captions.by`."""
+    """A plug-in that writes the captions. Null: `captions.by` decides where the captions come from."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -119,32 +135,37 @@ class T2ICuration(Section):
 
     @property
     def embedded(self) -> Embedding | None:
-        """How pictures are embedded, or None if nothing needs it."""
+        """The embedding settings in effect, or None if no stage needs embeddings."""
         by_picture = self.topics.by == "picture"
         return self.embedding or (Embedding() if by_picture else None)
 
 
 class FilterSettings(Section):
-    """t2i/filtered, input t2i/scored."""
+    """The settings of the stage t2i/filtered, which filters and deduplicates the images of t2i/scored."""
 
     filters: Filters
     duplicates: Duplicates
     scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
     captions: Captions | None = None
-    """What makes a caption usable: of several copies, one with a usable caption is kept. None if a model
-    writes the captions."""
+    """The requirements for a usable caption, or None if a model writes the captions.
+
+    Among several copies of an image, a copy with a usable caption is preferred.
+    """
 
 
 class SelectSettings(Section):
-    """t2i/selected, inputs t2i/filtered, t2i/embedded and t2i/scored (thumbnails)."""
+    """The settings of the stage t2i/selected, which filters by aesthetic score and embedding similarity.
+
+    The inputs are t2i/filtered, t2i/embedded, and t2i/scored for the thumbnails.
+    """
 
     selection: Selection
     captions: Captions | None = None
-    """As in t2i/filtered."""
+    """The requirements for a usable caption, which decide the duplicate to keep, as in t2i/filtered."""
 
 
 class LocateSettings(Section):
-    """t2i/located, input t2i/scored."""
+    """The settings of the stage t2i/located, which finds the main subject in each image of t2i/scored."""
 
     source: Source
     max_pixels: int
@@ -153,49 +174,66 @@ class LocateSettings(Section):
 
 
 class TypicalSettings(Section):
-    """t2i/typical, inputs t2i/selected or t2i/filtered, t2i/located and t2i/scored (thumbnails)."""
+    """The settings of the stage t2i/typical, which chooses crops and keeps the most typical photos.
+
+    The inputs are t2i/selected or t2i/filtered, t2i/located, and t2i/scored for the thumbnails.
+    """
 
     crop: bool
     max_images: int | None
 
 
 class TopicSettings(Section):
-    """t2i/topics, input the last of t2i/filtered, selected and typical; by image also t2i/embedded and,
-    if it is trained, tokenizer/semantic for the words."""
+    """The settings of the stage t2i/topics, which assigns a topic to each image.
+
+    The input is the last of t2i/filtered, t2i/selected and t2i/typical that the recipe has. Zero-shot topics
+    also need t2i/embedded and, if the project trains that encoder, tokenizer/semantic to embed the keywords.
+    """
 
     topics: Topics
     order: list[str]
-    """The topics in the order of the recipe: the first match wins, and comparing mappings ignores their
-    order."""
+    """The topic names in the recipe's order.
+
+    The order matters because the first match wins. It is stored separately because comparing mappings ignores
+    their order.
+    """
     embedding: Embedding | None = None
-    """For topics by image: how their words are embedded."""
+    """The embedding settings, whose encoder embeds the topics' keywords for zero-shot classification."""
     pretrained: Annotated[str | None, Weights()] = None
-    """The semantic encoder, if none is trained."""
+    """The name of the pretrained semantic encoder, if the project does not train its own."""
 
 
 class BalanceSettings(Section):
-    """t2i/balanced, input t2i/topics."""
+    """The settings of the stage t2i/balanced, which applies topic quotas to the images of t2i/topics."""
 
     balance: Balance
 
 
 class DeduplicateSettings(Section):
-    """t2i/deduplicated, inputs t2i/balanced, t2i/scored and its own outputs for earlier drops."""
+    """The settings of the stage t2i/deduplicated, which rejects copies of images in earlier drops.
+
+    The inputs are t2i/balanced, t2i/scored, and this stage's own outputs for the earlier drops.
+    """
 
     duplicates: Duplicates
     captions: Captions | None = None
-    """As in t2i/filtered."""
+    """The requirements for a usable caption. An image without one never displaces a later drop's copy."""
     min_similarity: float | Literal["auto"] | None = None
-    """As in t2i/selected, with the further input t2i/embedded; None compares no embeddings."""
+    """The cosine threshold for semantic duplicates, which needs the input t2i/embedded. None disables it."""
 
 
 class CaptionSettings(Blurring, Redacting):
-    """t2i/captioned, input t2i/deduplicated and, with a captioner, t2i/described: publishes the documents."""
+    """The settings of the stage t2i/captioned, which captions the images and writes the documents.
+
+    The inputs are t2i/deduplicated and, if the recipe has a captioner, t2i/described.
+    """
 
     source: Source
     captions: Captions
     vlm: VlmSettings | None = Field(default=None)
-    """The model that writes the captions, if the source's are not used."""
+    """The vision-language model that writes captions, or None if no such model is used."""
     crops: MainSubject | None = Field(default=None, exclude_if=is_none)
-    """The settings that chose the rows' crops, if there are any. Earlier outputs with other crops differ in
-    them, so their images are not reused."""
+    """The settings that chose the images' crops, if any.
+
+    They are included so that images are not reused from an earlier output with different crops.
+    """

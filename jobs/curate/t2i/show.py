@@ -1,4 +1,4 @@
-"""Charts of text-to-image curation: contact sheets of kept and rejected pictures, funnels, histograms."""
+"""Draw the charts of text-to-image curation: contact sheets, funnels and histograms."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ STAGES = (
 
 
 def show_scored(output: Output, report: Reporter, catalogue: pa.Table) -> None:
-    """A sheet with some of the pictures, and a chart of the reasons why other records could not be scored."""
+    """Publish a contact sheet of sample images, and a bar chart of the reasons why records were unusable."""
     if counts := reasons_of(catalogue):
         show(output, report, "reasons", bar_chart(ranked(counts), "Unusable records, by reason", "records"))
     if rows := sample(kept_rows(catalogue), SHEET_PICTURES):
@@ -51,7 +51,7 @@ def show_scored(output: Output, report: Reporter, catalogue: pa.Table) -> None:
 def show_filtered(
     output: Output, report: Reporter, catalogue: pa.Table, scored: str, scores: Sequence[str] = ()
 ) -> None:
-    """The funnel by reason, and contact sheets of the kept pictures and of those each filter rejected."""
+    """Publish a funnel chart of the filters, and contact sheets of the kept and the rejected images."""
     counts, left = reasons_of(catalogue), len(catalogue)
     stages = []
     copies = [reason for reason in REASONS if reason.endswith("duplicate")]
@@ -64,7 +64,7 @@ def show_filtered(
 
 
 def show_captioned(output: Output, report: Reporter, catalogue: pa.Table, tars: list[str]) -> None:
-    """A contact sheet with captions, a histogram of their lengths, and the funnel over all stages."""
+    """Publish a contact sheet with captions, a histogram of caption lengths, and a funnel of all stages."""
     show_stages(output, report, catalogue, STAGES, "Records kept by each stage")
     lengths = [len(text) for text in kept_rows(catalogue)["text"].to_pylist()]
     if not lengths:
@@ -85,14 +85,16 @@ def _size(row: Row) -> str:
 def show_decided(
     output: Output, report: Reporter, catalogue: pa.Table, scored: str, label: Callable[[Row], str] = _size
 ) -> None:
-    """A sheet of the kept pictures and one for each reason; duplicates are shown beside their originals.
+    """Publish a contact sheet of kept images, and a contact sheet for each rejection reason.
+
+    Duplicates are shown beside their originals.
 
     Args:
         output: the stage's output.
-        report: receives the locations of the sheets.
-        catalogue: with `duplicate_of`.
-        scored: the finished stage that has the thumbnails.
-        label: the text below a picture whose row has no detail.
+        report: the receiver of the sheets' locations.
+        catalogue: the stage's catalogue, with the column `duplicate_of`.
+        scored: the output folder of the finished stage that has the thumbnails.
+        label: a function that returns the text below an image whose row has no detail.
     """
     sheets, kept = by_reason(catalogue, SHEET_PICTURES), kept_rows(catalogue)
     ids = {row["duplicate_of"] for rows in sheets.values() for row in rows} - {None}
@@ -110,7 +112,7 @@ def show_decided(
 
 
 def _beside(first: Image.Image, second: Image.Image) -> Image.Image:
-    """Put two pictures side by side, scaled to the same height."""
+    """Put two images side by side, scaled to the same height."""
     height = max(first.height, second.height)
     pair = [image.resize((max(1, image.width * height // image.height), height)) for image in (first, second)]
     sheet = Image.new("RGB", (pair[0].width + PAIR_GAP + pair[1].width, height), "white")

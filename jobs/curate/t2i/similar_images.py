@@ -1,7 +1,8 @@
-"""Find images whose embeddings are similar to those of earlier drops.
+"""Find images whose embeddings are similar to the embeddings of images in earlier drops.
 
-A drop's looks then have two more columns: the `embedding`, and its `code` for the index. Codes are comparable
-only around one centre, so each drop passes on that of the first drop with an image.
+With this search, a drop's `data/looks.parquet` has two more columns: the `embedding`, and its `code`, a
+locality-sensitive hash for the index. Codes are comparable only if they are computed around the same centre.
+Each drop therefore passes on the centre of the first drop that had an image.
 
 Shapes: N images, D width of an embedding, C bytes of a code, P pairs.
 """
@@ -29,16 +30,16 @@ _PAIRS = 1 << 14
 
 @dataclass(frozen=True)
 class Embedded:
-    """The embeddings of a drop."""
+    """The embeddings of a drop's images, with their hash codes and the centre used to compute the codes."""
 
     vectors_ND: Halves
     codes_NC: Bytes
     centre_D: Halves
-    """Empty until a drop has an image."""
+    """The approximate mean embedding of the first non-empty drop. It is empty until a drop has an image."""
 
     @classmethod
     def after(cls, earlier: Sequence[str], vectors_ND: Halves) -> Embedded:
-        """The embeddings of the drop that follows some finished outputs."""
+        """Compute the hash codes of a drop's embeddings, reusing the centre of the `earlier` drops if any."""
         centre_D: Halves = np.empty(0, np.float16)
         if earlier:
             centre_D = read_table(storage.join(earlier[-1], _CENTRE))["value"].to_numpy().astype(np.float16)
@@ -48,7 +49,7 @@ class Embedded:
         return cls(vectors_ND, embeddings.codes_of(vectors_ND, centre_D), centre_D)
 
     def added_to(self, looks: pa.Table) -> pa.Table:
-        """A table with a row for each image, with the columns that later drops search."""
+        """Append the columns `embedding` and `code`, which later drops search, to a table of the images."""
         for name, rows in (("embedding", self.vectors_ND), ("code", self.codes_NC)):
             looks = looks.append_column(
                 name, pa.chunked_array([pa.array(map(bytes, rows), pa.large_binary())])
@@ -56,7 +57,7 @@ class Embedded:
         return looks
 
     def publish_centre(self, output: Output) -> FileEntry:
-        """Store the centre for the next drop."""
+        """Store the centre of the embeddings in the output, so that the next drop can use it."""
         return output.publish_table(_CENTRE, pa.table({"value": self.centre_D.astype(np.float32)}))
 
 
@@ -68,17 +69,21 @@ def find_similar(
     cache: str | None,
     without: Collection[int] = (),
 ) -> dict[int, tuple[tuple[int, str], float]]:
-    """By the row of an image: the sample id and the drop of the most similar one found, and their cosine.
+    """Find, for each image, the most similar image in the earlier drops by embedding.
 
-    The search may miss a pair, but every pair that it gives has a cosine of at least `min_similarity`.
+    The search is approximate and may miss a pair, but every pair that it returns has a cosine of at least
+    `min_similarity`.
 
     Args:
-        own: the images.
+        own: the embeddings of this drop's images.
         earlier: the finished `t2i/deduplicated` folders of the earlier drops, in order.
-        min_similarity: the cosine from which two images count as duplicates.
-        report: receives the progress by drop.
-        cache: see `find_copies`.
-        without: rows that are not searched for.
+        min_similarity: the cosine at or above which two images count as duplicates.
+        report: the receiver of progress updates, one per drop.
+        cache: the folder that keeps the index; see `find_copies`.
+        without: the rows to leave out of the search.
+
+    Returns:
+        A map from the row of each matched image to ((the match's sample id, its drop's name), the cosine).
     """
     rows = np.setdiff1d(np.arange(len(own.vectors_ND)), list(without))
     kind = np.dtype([("sample_id", np.uint64), ("embedding", np.float16, (len(own.centre_D),))])

@@ -1,7 +1,8 @@
-"""Where each image of `t2i/captioned` is in its tar, so that readers need not walk the tars.
+"""Locate each image of `t2i/captioned` in its tar, so that readers need not scan the tars.
 
-The catalogue has everything that a document holds, and the `offset` of its image. For a catalogue of release
-0.1.1, the offsets are computed from the sizes of the members. Only the tars of other outputs are walked.
+The catalogue has everything that a document contains, and the `offset` of the document's image. For a
+catalogue from release 0.1.1, the offsets are computed from the sizes of the tar members. Tars are scanned
+only if the catalogue cannot give the offsets.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _DOCUMENT = ("sha256", "text", "source", "topic", "truth")
 
 @dataclass(frozen=True, slots=True)
 class PictureRef:
-    """Where a picture's bytes are in a tar."""
+    """A reference to an image in a tar: the byte range that holds it, and its size in pixels."""
 
     sample_id: int
     member: str
@@ -43,11 +44,11 @@ class PictureRef:
     bytes: int
     width: int
     height: int
-    """Curation accepted this size; it replaces the default limit when decoding."""
+    """The image's height. Curation accepted this size, so it replaces the default pixel limit in decoding."""
 
 
 def document_of(row: Row) -> Document:
-    """The document of a kept row of the catalogue."""
+    """Build the text-to-image document (caption, then image) for a kept catalogue row."""
     return Document(
         sample_id=row["sample_id"],
         family="t2i",
@@ -62,16 +63,17 @@ def document_of(row: Row) -> Document:
 
 
 def with_offsets(catalogue: pa.Table) -> pa.Table:
-    """Add the column `offset`: the first byte of each kept image in the tar of its `unit`.
+    """Add the column `offset`: the position of each kept image's first byte in the tar of its `unit`.
 
-    Not if faces were blurred or images were cropped, since the rows have the sizes of the originals.
+    The column is not added if faces were blurred or images were cropped, because the rows have the sizes of
+    the originals.
     """
     if _has_edited_images(catalogue.column_names):
         return catalogue
     rows = catalogue.select(_readable(catalogue.column_names)).to_pylist()
     ends: defaultdict[str, int] = defaultdict(int)
     offsets: dict[int, int] = {}
-    # The layout of `tar_bytes`: by sample id, each image before its document.
+    # This mirrors the layout of `tar_bytes`: sorted by sample id, each image before its document.
     for row in sorted((row for row in rows if row["unit"]), key=lambda row: row["sample_id"]):
         offsets[row["sample_id"]] = ends[row["unit"]] + tarfile.BLOCKSIZE
         ends[row["unit"]] += _in_tar(row["bytes"]) + _in_tar(len(_json(row)))
@@ -80,10 +82,10 @@ def with_offsets(catalogue: pa.Table) -> pa.Table:
 
 
 def images_in(folder: str) -> list[PictureRef]:
-    """The images of a finished folder, in any order.
+    """Return a reference to every image in the tars of a finished output folder, in no particular order.
 
     Raises:
-        UserError: its catalogue, or a tar that had to be walked, is damaged.
+        UserError: the catalogue, or a tar that had to be scanned, is damaged.
     """
     rows = _kept(folder, documents=False)
     return _refs(folder, rows) if rows is not None else [ref for ref, _ in _walked(folder)]
@@ -92,7 +94,11 @@ def images_in(folder: str) -> list[PictureRef]:
 def documents_in(
     folder: str, ids: Collection[int] | None = None, tars: Sequence[str] | None = None
 ) -> Iterator[tuple[PictureRef, Document]]:
-    """The same, each with its document; or only those with some `ids`, which are in some of the `tars`."""
+    """Yield a reference to each image in a finished output folder, together with the image's document.
+
+    If `ids` is given, only those samples are yielded. `tars` may list the tars that contain them, to limit a
+    scan.
+    """
     rows = _kept(folder, documents=True)
     if rows is None:
         yield from (pair for pair in _walked(folder, tars) if ids is None or pair[0].sample_id in ids)
@@ -107,7 +113,7 @@ def _has_edited_images(columns: Collection[str]) -> bool:
 
 
 def _kept(folder: str, documents: bool) -> pa.Table | None:
-    """The kept rows with their offsets, or None if the catalogue cannot tell them."""
+    """Read the catalogue's kept rows with their tar offsets, or return None if it cannot give the offsets."""
     if CATALOGUE not in read_manifest(folder).paths(".parquet"):
         return None
     uri = storage.join(folder, CATALOGUE)
@@ -126,7 +132,10 @@ def _kept(folder: str, documents: bool) -> pa.Table | None:
 
 
 def _match_tars(folder: str, rows: pa.Table) -> bool:
-    """Whether the last document of each tar is where the offsets say; a wrong size would have moved it."""
+    """Return whether the last document of each tar is at the position that the computed offsets predict.
+
+    Any wrong size earlier in the tar would have moved that document.
+    """
     last = {row["unit"]: row for row in rows.sort_by("offset").to_pylist()}
 
     def matches(row: Row) -> bool:
@@ -151,7 +160,7 @@ def _walked(folder: str, tars: Sequence[str] | None = None) -> Iterator[tuple[Pi
 
 
 def _walk(uri: str) -> list[tuple[PictureRef, Document]]:
-    """The images of one tar with their documents; their bytes are skipped."""
+    """Scan one tar, and return a reference and the document for each image, without reading image bytes."""
     found = []
     with storage.open_input(uri) as stream, damage_named("the tar", uri):
         try:
@@ -186,5 +195,5 @@ def _json(row: Row) -> bytes:
 
 
 def _in_tar(size: int) -> int:
-    """The bytes that a member takes: a header, and its content in whole blocks."""
+    """Return the number of bytes that a tar member occupies: a header, and its content in whole blocks."""
     return tarfile.BLOCKSIZE + size + -size % tarfile.BLOCKSIZE

@@ -1,9 +1,9 @@
-"""t2i/topics: assign a topic to every picture, by the words of its caption or by what it shows.
+"""The stage t2i/topics: assign a topic to every image, from its caption or from its content.
 
-By caption, a topic matches if one of its words or phrases occurs in the caption as whole words, ignoring
-case. The first matching topic of the recipe wins; without a match or a caption the topic is `other`. By
-picture, the words of a topic are embedded and compared with the pictures' stored embeddings (see
-`jobs.curate.t2i.zero_shot`); no picture is opened. A taxonomy on two levels adds the column `subtopic`.
+With `by: caption`, a topic matches if one of its keywords or phrases occurs in the caption as whole words,
+ignoring case. The first matching topic of the recipe wins. Without a match or a caption, the topic is
+`other`. With `by: picture`, the keywords are embedded and compared with the images' stored embeddings (see
+`jobs.curate.t2i.zero_shot`), and no image is opened. A taxonomy with two levels adds the column `subtopic`.
 """
 
 from __future__ import annotations
@@ -27,13 +27,14 @@ from nextscale.jobs.media.words import fold, whole_words
 
 
 def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:
-    """Assign a topic to every kept picture of the drop; rejects nothing."""
+    """Assign a topic to every kept image of the drop. This stage rejects nothing."""
     kept = next(key for key in ("t2i/typical", "t2i/selected", "t2i/filtered") if key in spec.inputs)
     folder = only_input(spec, kept)
     catalogue = kept_rows(read_catalogue(folder))
     by_picture = spec.settings.topics.by == "picture"
     if by_picture:
-        from nextscale.jobs.curate.t2i.zero_shot import classify_pictures  # loads torch
+        # Imported late, because it loads torch.
+        from nextscale.jobs.curate.t2i.zero_shot import classify_pictures
 
         verdicts = classify_pictures(spec, catalogue["source"].to_pylist())
         subtopics = [verdict.subtopic for verdict in verdicts]
@@ -56,7 +57,10 @@ def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:
 
 
 def _show_subtopics(output: Output, report: Reporter, rows: pa.Table, title: str) -> dict[str, Any]:
-    """Show the shares on both levels, if there are two; return the counts as the figure `subtopics`."""
+    """Publish a ring chart of topics and subtopics, and return their counts under the key `subtopics`.
+
+    If the rows have no subtopics, nothing is published and the result is empty.
+    """
     if "subtopic" not in rows.column_names or not len(rows):
         return {}
     leaves = zip(rows["topic"].to_pylist(), rows["subtopic"].fill_null("").to_pylist(), strict=True)
@@ -68,17 +72,17 @@ def _show_subtopics(output: Output, report: Reporter, rows: pa.Table, title: str
 
 
 class TopicClassifier:
-    """Finds topics by a taxonomy of words."""
+    """A classifier that assigns a caption to the first topic of a taxonomy with a keyword in the caption."""
 
     def __init__(self, topics: Topics) -> None:
         self._other = topics.other
         self._patterns = [(leaf, whole_words(words)) for leaf, words in topics._leaves.items() if words]
 
     def __call__(self, caption: str | None) -> str:
-        """The topic of a caption."""
+        """Return the topic of a caption."""
         return self.leaf(caption)[0]
 
     def leaf(self, caption: str | None) -> tuple[str, str | None]:
-        """The topic of a caption, and its subtopic if the topic has any."""
+        """Return a caption's topic and subtopic. The subtopic is None if the topic has no subtopics."""
         text = fold(caption or "")
         return next((leaf for leaf, pattern in self._patterns if pattern.search(text)), (self._other, None))

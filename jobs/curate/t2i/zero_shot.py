@@ -1,10 +1,9 @@
-"""The topic of a picture, from its content: the topic whose words are nearest to its stored embedding.
+"""Assign topics by zero-shot classification: each image gets the topic nearest to its stored embedding.
 
-Only the words are embedded here, by the text tower alone and on a CPU.
-Each picture is classified on its own, so its topic is a pure function of its embedding,
-the encoder and the topics.
+Only the topics' keywords are embedded here, with the text tower alone and on a CPU. Each image is classified
+on its own, so its topic is a pure function of its embedding, the encoder and the topics.
 
-Shapes: N pictures, K leaves of the taxonomy, W words of one, D width of an embedding.
+Shapes: N images, K leaves of the taxonomy, W keywords of a leaf, D width of an embedding.
 """
 
 from __future__ import annotations
@@ -28,16 +27,16 @@ from nextscale.jobs.models.errors import blaming
 
 @dataclass(frozen=True)
 class Verdict:
-    """The topic of a picture, and the probability of the best topic, even if `other` replaced it."""
+    """The result of classifying an image: its topic and subtopic, and the probability of the best topic."""
 
     topic: str
     probability: float | None
-    """None if there are no topics."""
+    """The best topic's probability, even if `other` replaced that topic. None if there are no topics."""
     subtopic: str | None = None
 
 
 class PictureClassifier:
-    """Zero-shot classification of embedded pictures (CLIP, arXiv 2103.00020, section 3.1).
+    """A zero-shot classifier that assigns topics to image embeddings (CLIP, arXiv 2103.00020, section 3.1).
 
     The classes are the leaves of the taxonomy. A topic's probability is the sum over its subtopics.
     """
@@ -51,7 +50,7 @@ class PictureClassifier:
         self._scale = embedder.scale if places_D else 1.0
 
     def __call__(self, embedding_D: Tensor) -> Verdict:
-        """The topic of a picture's embedding."""
+        """Return the most probable topic for an image's embedding, or `other` if it is too improbable."""
         if not self._names:
             return Verdict(self._topics.other, None)
         cosines_K = self._topics_KD @ embedding_D.double()
@@ -67,10 +66,10 @@ class PictureClassifier:
 
 
 def classify_pictures(spec: JobSpec[TopicSettings], sources: Sequence[str]) -> list[Verdict]:
-    """Classify some pictures of the drop by their stored embeddings.
+    """Assign topics to the named images of the drop, by zero-shot classification of their stored embeddings.
 
     Raises:
-        UserError: there is no encoder for the words.
+        UserError: there is no text encoder for the keywords.
     """
     settings, trained = spec.settings, spec.inputs.get("tokenizer/semantic", [])
     assert settings.embedding is not None
@@ -83,6 +82,6 @@ def classify_pictures(spec: JobSpec[TopicSettings], sources: Sequence[str]) -> l
 
 
 def _embed_topic(embedder: Embedder, prompt: str, words: Sequence[str]) -> Tensor:
-    """A topic's unit-length embedding [D]: the mean over its words, each inserted into the prompt."""
+    """Return a topic's unit-length embedding [D]: the mean over its keywords, each put into the prompt."""
     texts_WD = embedder.texts([prompt.replace("{}", word) for word in words])
     return functional.normalize(texts_WD.mean(dim=0), dim=0)

@@ -1,4 +1,7 @@
-"""The earlier drops as one collection, in which an image has a *place*: its drop's number << 32 | its row."""
+"""Access the images of all earlier drops as one indexed collection.
+
+An image is identified by its *place*, the integer `drop number << 32 | row`.
+"""
 
 from __future__ import annotations
 
@@ -25,23 +28,27 @@ from nextscale.jobs.curate.t2i.index.runs import Arrays, Run, Runs, Words
 LOOKS = "data/looks.parquet"
 
 _FOLDER = "copies-2"
-"""In the cache. The number is the format."""
+"""The name of the index's folder in the cache. The number is the version of its format."""
 
 _NAMES = "names"
 
 
 class Earlier:
-    """Finished outputs of `t2i/deduplicated`, and the cache that holds their index."""
+    """The finished `t2i/deduplicated` outputs of earlier drops, with the cached index of their images."""
 
     def __init__(self, folders: Sequence[str], cache: str, report: Reporter) -> None:
         self.folders, self._report = folders, report
         self._home, self._cache = f"{posixpath.dirname(cache)}/", storage.join(cache, _FOLDER)
         caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "nextscale", _FOLDER)
-        # A search jumps to millions of places in the runs, which is too many requests for a store.
+        # A search reads from millions of positions in the runs, which is too many requests for an object
+        # store.
         self.local = caches / digest(cache)[:16] if storage.is_remote(cache) else Path(self._cache)
 
     def runs(self, kind: str, column: str, arrays: Callable[[pa.ChunkedArray, Words], Arrays]) -> list[Run]:
-        """The runs of all drops. `arrays` makes those of a drop from a column and the places of its rows."""
+        """Return the index runs that cover all earlier drops, and build any runs that are missing.
+
+        `kind` names the index. `arrays` builds one drop's arrays from its `column` and its rows' places.
+        """
 
         def of_drop(number: int) -> Arrays:
             self._report.progress(number, len(self.folders), "earlier drops")
@@ -60,7 +67,10 @@ class Earlier:
         return runs
 
     def rows(self, places: Words, kind: np.dtype[Any]) -> Rows:
-        """The images at some places, which ascend; each field of `kind` is a column of their looks."""
+        """Read the stored data of the images at the given places, which must be in ascending order.
+
+        Each field of the structured dtype `kind` is a column of `data/looks.parquet`.
+        """
         drops, firsts = np.unique(places >> 32, return_index=True)
         folders = {self._rows_of(folder, kind): folder for folder in (self.folders[drop] for drop in drops)}
         rows = np.split((places & 0xFFFFFFFF).astype(np.int64), firsts[1:])
@@ -71,13 +81,16 @@ class Earlier:
         return storage.join(self._cache, "rows", digest([self._within_home(folder), kind.names])[:32])
 
     def _within_home(self, folder: str) -> str:
-        """So that a home that was moved keeps its index."""
+        """Return a folder's path relative to the home, so that the index stays valid if the home is moved."""
         return folder.removeprefix(self._home)
 
 
 @contextmanager
 def open_earlier(folders: Sequence[str], cache: str | None, report: Reporter) -> Iterator[Earlier]:
-    """The drops, for this process alone. Without a cache, their index is made for one search."""
+    """Open the index of the earlier drops, and lock it for this process.
+
+    Without a cache, the index is built in a temporary folder and lasts for one search.
+    """
     with ExitStack() as stack:
         earlier = Earlier(folders, cache or stack.enter_context(TemporaryDirectory()), report)
         if folders:
@@ -87,12 +100,12 @@ def open_earlier(folders: Sequence[str], cache: str | None, report: Reporter) ->
 
 
 def names_in(runs: Sequence[Run]) -> list[str]:
-    """The names of the drops, by their number."""
+    """Return the names of the drops that the runs cover, in the order of the drops' numbers."""
     return b"".join(run[_NAMES].tobytes() for run in runs).replace(b"\0", b"").decode().split("\n")[:-1]
 
 
 def _groups(folder: str, kind: np.dtype[Any]) -> Iterator[Rows]:
-    """Some columns of a drop's looks, a thousand rows at a time."""
+    """Yield the columns of a drop's `data/looks.parquet` that `kind` names, 1,024 rows at a time."""
     names = list(kind.names or ())
     with storage.open_input(storage.join(folder, LOOKS)) as stream:
         for batch in pq.ParquetFile(stream).iter_batches(1024, columns=names, use_threads=False):

@@ -1,12 +1,13 @@
-"""Find similar embeddings with a fixed amount of work for each, and with nothing to train.
+"""Find similar embeddings by locality-sensitive hashing, with fixed work per query and nothing to train.
 
-An embedding gets *digits*: of 16 random directions, the one that it points along most, and which way
-(cross-polytope hashing, Andoni et al., arXiv 1509.02897). A table is sorted by twelve digits, and similar
-embeddings stand side by side in some of the tables (Bawa et al., "LSH Forest", 2005). Only a few neighbours
-in each table are looked at, so a large cluster costs no more time than a small one. A *sketch*, the signs of
-2,048 directions, tells which of them are worth reading.
+An embedding is hashed to *digits*. A digit says which of 16 random directions the embedding points along
+most, and with which sign (cross-polytope hashing, Andoni et al., arXiv 1509.02897). Each table is sorted by
+twelve digits, so similar embeddings are adjacent in some of the tables (Bawa et al., "LSH Forest", 2005).
+Only a few neighbours in each table are examined, so a large cluster costs no more time than a small cluster.
+A *sketch*, the signs along 2,048 directions, decides which neighbours are worth reading. An embedding's
+*code* is its digits followed by its sketch.
 
-All products are of small integers, and exact in single precision: every machine finds the same.
+All products are of small integers and exact in single precision, so every machine gets the same results.
 
 Shapes: N embeddings, Q queries, D their width, C bytes of a code, S words of a sketch, P pairs.
 """
@@ -27,18 +28,25 @@ from nextscale.jobs.curate.t2i.index.runs import Run, Words, with_values
 Bytes = npt.NDArray[np.uint8]
 
 _TABLES, _OWN_DIGITS, _KEY_DIGITS = 48, 6, 12
-"""A key starts with the table's own digits. The rest, which only crowds need, are those of the next table."""
+"""The number of tables, the digits that belong to each table, and the digits in a table's sort key.
+
+A key starts with the table's own digits. The next table's digits follow, and matter only in dense clusters.
+"""
 
 _DIRECTIONS, _DIGIT_BITS = 16, 5
 _DIGITS = _TABLES * _OWN_DIGITS
 _SKETCH_WORDS, _SHORT_WORDS = 32, 8
-"""The first words rank the neighbours; only the nearest are compared in all."""
+"""The number of 64-bit words in a sketch, and in the short prefix that is used to rank neighbours.
+
+Only the nearest neighbours are compared by their full sketches.
+"""
 CODE_BYTES = _DIGITS + 8 * _SKETCH_WORDS
 
 _NEIGHBOURS = 5
-"""On each side, in the largest run; in the others, fewer in proportion."""
+"""The number of neighbours examined on each side in the largest run. Smaller runs get proportionally fewer.
+"""
 _CANDIDATES = 4
-"""Of each query."""
+"""The maximum number of candidate matches that are kept for each query."""
 
 _SCALE = 2048
 _BLOCK = 512
@@ -48,10 +56,10 @@ NAME = "embeddings"
 
 
 def centre_of(vectors_ND: Halves) -> Halves:
-    """About the mean of some embeddings; of very few, nearer to zero.
+    """Return the mean of the embeddings, shrunk towards zero if there are only a few.
 
-    An encoder's embeddings all lean one way (SigLIP's unrelated images have a cosine of 0.6), and would share
-    digits for that alone.
+    The mean is subtracted before hashing. An encoder's embeddings all lean in one direction (SigLIP's
+    unrelated images have a cosine of 0.6), and would share digits for that reason alone.
     """
     blocks = (vectors_ND[start : start + _BLOCK] for start in range(0, len(vectors_ND), _BLOCK))
     total_D = sum(_integers(block).sum(0, dtype=np.float64) for block in blocks)
@@ -59,7 +67,7 @@ def centre_of(vectors_ND: Halves) -> Halves:
 
 
 def codes_of(vectors_ND: Halves, centre_D: Halves) -> Bytes:
-    """The digits and the sketch of each embedding, as [N, C]."""
+    """Hash each embedding to a code made of its digits and its sign sketch, and return the codes [N, C]."""
     directions = _directions(vectors_ND.shape[1])
     centre = _integers(centre_D) @ directions
     codes_NC = np.empty((len(vectors_ND), CODE_BYTES), np.uint8)
@@ -67,7 +75,7 @@ def codes_of(vectors_ND: Halves, centre_D: Halves) -> Bytes:
         along = _integers(vectors_ND[block]) @ directions
         codes_NC[block, _DIGITS:] = np.packbits(along[:, : 64 * _SKETCH_WORDS] > 0, axis=1)
         along -= centre
-        # The digit rides in the lowest bits of the length, so that a plain maximum finds it.
+        # Pack the digit into the lowest bits of the magnitude, so that a plain maximum acts as an argmax.
         whole = along.astype(np.int32).reshape(len(along), _DIRECTIONS, _DIGITS)
         ranked = np.abs(whole) << _DIGIT_BITS | (whole < 0)
         ranked |= np.arange(0, 2 * _DIRECTIONS, 2, dtype=np.int32)[:, None]
@@ -76,7 +84,7 @@ def codes_of(vectors_ND: Halves, centre_D: Halves) -> Bytes:
 
 
 def arrays(codes_NC: Bytes, places_N: Words) -> dict[str, Words]:
-    """What a run stores of one drop."""
+    """Build the arrays that the index stores for one drop: its sketches and its sorted hash tables."""
     sketches_NS = _sketches(codes_NC)
     found = {"sketches": sketches_NS.ravel(), "short": sketches_NS[:, :_SHORT_WORDS].ravel()}
     for table, keys_N in enumerate(_keys(codes_NC)):
@@ -85,7 +93,11 @@ def arrays(codes_NC: Bytes, places_N: Words) -> dict[str, Words]:
 
 
 def candidates(runs: Sequence[Run], codes_QC: Bytes, min_similarity: float) -> tuple[Ints, Words]:
-    """Pairs that may be similar: the number of a query, and the place of an image in the runs."""
+    """Search the runs for images that may be similar to the queries.
+
+    Returns:
+        The candidate pairs, as an array of query indices and an array of the images' places.
+    """
     sketches_QS = _sketches(codes_QC)
     short_QS = sketches_QS[:, :_SHORT_WORDS].copy()
     queries = [(order_Q := np.argsort(keys_Q), keys_Q[order_Q]) for keys_Q in _keys(codes_QC)]
@@ -110,7 +122,7 @@ def candidates(runs: Sequence[Run], codes_QC: Bytes, min_similarity: float) -> t
 def _in_run(
     run: Run, queries: Sequence[tuple[Ints, Words]], short_QS: Words, reach: int, min_similarity: float
 ) -> Iterator[Ints]:
-    """For each table, [3, P]: a query, the distance of the short sketches, and the place of a neighbour."""
+    """Yield each table's close neighbours of the queries as [3, P]: query, short sketch distance, place."""
     short_NS = run["short"].reshape(-1, _SHORT_WORDS)
     for table, (order_Q, keys_Q) in enumerate(queries):
         near = np.searchsorted(run[f"{table}.keys"], keys_Q) + np.arange(-reach, reach)[:, None]
@@ -121,7 +133,7 @@ def _in_run(
 
 
 def _rows(run: Run, places: Ints) -> Ints:
-    """The rows of some images among all of a run."""
+    """Convert the places of images to their row numbers within a run."""
     counts = run["counts"].astype(np.int64)
     return np.asarray(
         (np.cumsum(counts) - counts).take((places >> 32) - run.drops.start) + (places & 0xFFFFFFFF)
@@ -129,12 +141,12 @@ def _rows(run: Run, places: Ints) -> Ints:
 
 
 def _distances(theirs: Words, own: Words) -> npt.NDArray[np.int16]:
-    """In how many bits sketches differ, which are along the last axis."""
+    """Return the Hamming distances between sketches, whose words are along the last axis."""
     return np.asarray(np.einsum("...s->...", np.bitwise_count(theirs ^ own), dtype=np.int16))
 
 
 def _nearest(pairs: Sequence[Ints]) -> Ints:
-    """The `_CANDIDATES` nearest different pairs of each query; of equally near ones, the oldest."""
+    """Keep the `_CANDIDATES` nearest distinct pairs of each query. Ties go to the oldest image."""
     all_3P = np.concatenate(pairs, axis=1)
     all_3P = all_3P[:, np.lexsort((all_3P[2], all_3P[0] << 16 | all_3P[1]))]
     all_3P = all_3P[:, np.diff(all_3P, axis=1, prepend=-1).any(0)]
@@ -143,12 +155,16 @@ def _nearest(pairs: Sequence[Ints]) -> Ints:
 
 
 def _most_different(words: int, min_similarity: float) -> int:
-    """How many signs of two similar embeddings differ at most: three deviations above the mean."""
+    """Return the largest Hamming distance to allow between sketches of embeddings with this similarity.
+
+    The limit is three standard deviations above the expected distance.
+    """
     bits, share = 64 * words, math.acos(min_similarity) / math.pi
     return math.ceil(bits * share + 3 * math.sqrt(bits * share * (1 - share)))
 
 
 def _keys(codes_NC: Bytes) -> Iterator[Words]:
+    """Yield, for each hash table, every embedding's sort key, packed from `_KEY_DIGITS` digits."""
     digits = np.ascontiguousarray(codes_NC[:, :_DIGITS].T)
     for first in range(0, _DIGITS, _OWN_DIGITS):
         keys_N = np.zeros(len(codes_NC), np.uint64)
@@ -167,6 +183,9 @@ def _integers(vectors: Halves) -> Singles:
 
 @cache
 def _directions(width: int) -> Singles:
-    """Odd numbers from -15 to 15, from a hash: numpy's generators may change between its releases."""
+    """Return the random projection matrix, whose entries are odd integers from -15 to 15.
+
+    The entries come from a hash, because numpy's generators may change between releases.
+    """
     random = np.frombuffer(hashlib.shake_128(b"directions").digest(width * _DIRECTIONS * _DIGITS), np.uint8)
     return np.asarray((random % 16).astype(np.float32).reshape(width, -1) * 2 - 15)

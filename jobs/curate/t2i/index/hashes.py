@@ -1,11 +1,12 @@
-"""Find near hashes through wide keys (Manku et al., "Detecting near-duplicates for web crawling", 2007).
+"""Find perceptual hashes within a Hamming distance of a query, in sorted tables with wide keys.
 
-A hash has four bands of 16 bits. If two hashes agree in one band and differ in at most d bits, they differ in
-at most d // 3 bits of another band. So there is a sorted table for each pair of bands, with these in front.
-Up to d = 2, both agree: the key has 32 bits, which few of two billion hashes share by chance.
+The method is from Manku et al., "Detecting near-duplicates for web crawling" (2007). A hash has four bands of
+16 bits. If two hashes agree in one band and differ in at most d bits, they differ in at most d // 3 bits of
+another band. There is therefore a sorted table for each pair of bands, with these bands at the front of the
+key. Up to d = 2, both bands agree, so the key has 32 bits, which few of two billion hashes share by chance.
 
-Real hashes crowd together. A table has each hash once, however many images have it; and where many start
-alike, they are split bit by bit, and only the parts that can still be near are read.
+Real hashes form dense clusters. A table stores each hash once, however many images have it. Where many hashes
+share a prefix, their range is split bit by bit, and only the parts that can still be near are read.
 
 Shapes: N hashes of a table, Q queries, R ranges of a table.
 """
@@ -21,16 +22,16 @@ from nextscale.jobs.curate.pictures.duplicates import BAND_BITS, BANDS
 from nextscale.jobs.curate.t2i.index.runs import Ints, Run, Words, spread, with_values, without_repeats
 
 _SCANNED = 64
-"""A range of a table up to this size is compared in full."""
+"""The maximum size of a table range that is compared in full. Larger ranges are split further."""
 
 _QUERIES, _RANGES = 1 << 13, 1 << 14
-"""Followed and compared at a time."""
+"""The number of queries that are followed, and the number of ranges that are compared, at a time."""
 
 _IMAGES = "images"
 
 
 class HashSearch:
-    """The tables for one largest distance, and the search in them."""
+    """A search for perceptual hashes within a given Hamming distance, and the layout of its index tables."""
 
     def __init__(self, max_distance: int) -> None:
         self._distance, self._in_second = max_distance, max_distance // (BANDS - 1)
@@ -40,14 +41,17 @@ class HashSearch:
         self.name = f"hash-{len(self._orders)}"
 
     def arrays(self, hashes_N: Words, places_N: Words) -> dict[str, Words]:
-        """What a run stores of one drop."""
+        """Build the arrays that the index stores for one drop: sorted hash tables and images' places."""
         tables = {f"{name}.keys": keys_N for name, keys_N in self._keys(hashes_N)}
         return tables | with_values(_IMAGES, hashes_N, places_N)
 
     def near(self, runs: Sequence[Run], hashes_Q: Words) -> tuple[Words, Words]:
-        """The hashes that are near any in the runs, and the places of all images that they are near; sorted.
+        """Search the runs for hashes within the maximum distance of the queries.
 
-        Of hashes that differ in every band, some may be among them too.
+        A pair of hashes that differs in every band may be found too, but this is not guaranteed.
+
+        Returns:
+            The query hashes that have a match, and the places of all matching images. Both arrays are sorted.
         """
         queries = dict(self._keys(hashes_Q))
         own, places = [np.empty(0, np.uint64)], [np.empty(0, np.uint64)]
@@ -72,7 +76,7 @@ class HashSearch:
         return ((name, _distinct(_in_order(hashes_N, order))) for name, order in self._orders.items())
 
     def _pairs(self, keys_N: Words, keys_Q: Words) -> Iterator[tuple[Words, Words]]:
-        """Pairs of a query and a near key, in batches."""
+        """Yield batches of (query, key) pairs that are within the maximum Hamming distance."""
         for first in range(0, len(keys_Q), _QUERIES):
             for keys_R, starts_R, ends_R in self._ranges(keys_N, keys_Q[first : first + _QUERIES]):
                 for some in (slice(start, start + _RANGES) for start in range(0, len(keys_R), _RANGES)):
@@ -82,7 +86,7 @@ class HashSearch:
                     yield asked[near], found[near]
 
     def _ranges(self, keys_N: Words, keys_R: Words) -> Iterator[tuple[Words, Ints, Ints]]:
-        """Small ranges of a table that hold all near keys, each with its query."""
+        """Yield small table ranges that together hold all keys near the queries: (query, start, end)."""
         depth = BAND_BITS if self._in_second else 2 * BAND_BITS
         rest = np.uint64((1 << (64 - depth)) - 1)
         prefixes_R = keys_R & ~rest
@@ -112,7 +116,7 @@ class HashSearch:
 
 
 def _in_order(hashes_N: Words, order: list[int]) -> Words:
-    """The hashes with their bands in another order; band 0 is the highest."""
+    """Permute the 16-bit bands of each hash into the given order. Band 0 is the most significant."""
     bands = np.ascontiguousarray(hashes_N).view(np.uint16).reshape(-1, BANDS)
     moved = np.empty_like(bands)
     for place, band in enumerate(order):

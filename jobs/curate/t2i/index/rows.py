@@ -1,7 +1,8 @@
-"""Rows of equal size in a file, from which a few can be read without the rest, also in an object store.
+"""A file format for fixed-size rows, from which a few rows can be read cheaply, even in an object store.
 
-The file is a table of where each block starts, as 64-bit integers, and the blocks, compressed with zstd.
-Parquet cannot do this: with row groups so small, its footer alone is larger than what a search reads.
+The file has a table with the start of each block, as 64-bit integers, followed by the blocks, compressed with
+zstd. Parquet is unsuitable: with such small row groups, its footer alone is larger than the data that a
+search reads.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 
 Rows = npt.NDArray[Any]
-"""A structured array."""
+"""A numpy structured array with one element per row."""
 
 Ints = npt.NDArray[np.int64]
 
@@ -26,7 +27,7 @@ _CODEC = pa.Codec("zstd", 1)
 
 
 def publish_rows(uri: str, groups: Iterable[Rows]) -> None:
-    """Write rows, which come in groups of any size."""
+    """Write groups of rows, of any size, to a file as compressed blocks with a table of offsets."""
     blocks: list[bytes] = []
     left = None
     for group in groups:
@@ -41,12 +42,12 @@ def publish_rows(uri: str, groups: Iterable[Rows]) -> None:
 
 
 def read_rows(wanted: Mapping[str, Ints], kind: np.dtype[Any], make: Callable[[str], None]) -> Rows:
-    """Some rows of each of some files, concatenated.
+    """Read selected rows from several row files, and concatenate them.
 
     Args:
-        wanted: by the URI of a file, the numbers of its rows, ascending.
-        kind: of a row.
-        make: publishes a file that is missing.
+        wanted: the ascending row numbers to read, by the URI of each file.
+        kind: the structured dtype of a row.
+        make: a function that publishes a file if it is missing.
 
     Raises:
         UserError: a file is damaged.
@@ -57,7 +58,7 @@ def read_rows(wanted: Mapping[str, Ints], kind: np.dtype[Any], make: Callable[[s
             make(uri)
 
     def blocks_of(uri: str) -> list[tuple[str, bytes, Ints]]:
-        """Each block with a wanted row: its two entries of the table, and the rows in it."""
+        """List the blocks that hold wanted rows, each as (URI, start and end offsets, wanted rows)."""
         blocks, rows = np.divmod(wanted[uri], _BLOCK_ROWS)
         table = storage.read_range(uri, 8 * int(blocks[0]), 8 * int(blocks[-1] - blocks[0] + 2))
         used, firsts = np.unique(blocks - blocks[0], return_index=True)

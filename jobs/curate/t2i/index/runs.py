@@ -1,15 +1,15 @@
-"""Sorted tables over a growing list of drops, on a local disk: a log-structured merge tree.
+"""Sorted tables over a growing list of drops, stored on a local disk as a log-structured merge tree.
 
-Drops are added like the digits of a binary counter: 13 drops are in three *runs*, of 8, 4 and 1. So a search
-opens at most log2(drops) + 1 runs, and an entry is written at most as often. Which runs there are, and every
-byte in them, depends only on the drops.
+Drops are added like the digits of a binary counter: 13 drops are in three *runs*, of 8, 4 and 1 drops. A
+search therefore opens at most log2(drops) + 1 runs, and an entry is written at most that many times. The set
+of runs and every byte in them depend only on the drops.
 
 A run is a folder of arrays of little-endian 64-bit integers. The name of an array says how it is merged:
 
     <table>.keys      sorted; without repeats, unless the table has values
-    <table>.values    one for each key; those of equal keys in the order of the drops
+    <table>.values    one for each key; the values of equal keys are in the order of the drops
     <table>.marks     for a table without values: a Bloom filter of its keys' first 32 bits, in which each
-                      sets five bits of one word
+                      key sets five bits of one word
     <table>.fences    for a table without values: the first key of each block of 64
     anything else     concatenated
 
@@ -39,17 +39,17 @@ Ints = npt.NDArray[np.int64]
 Arrays = Mapping[str, Words]
 
 _SIZES = "sizes.json"
-"""A run is finished if its arrays have the sizes in this file."""
+"""The name of the file that lists the sizes of a run's arrays. A run is finished if the sizes match."""
 
 _STEP = 1 << 19
-"""Keys of each run that a merge holds in memory at a time."""
+"""The number of keys from each run that a merge holds in memory at a time."""
 
 _BLOCK = 64
-"""Keys between two fences."""
+"""The number of keys in a block of a table. The first key of each block is stored as a fence."""
 
 _MARKS_PER_KEY = 16
 _MOST_MARKS = 32
-"""As a power of two."""
+"""The base-2 logarithm of the maximum number of bits in a Bloom filter."""
 
 _RANDOM = np.frombuffer(hashlib.shake_128(b"marks").digest(5 << 12), np.uint8).reshape(5, -1)
 _MASKS = np.bitwise_or.reduce(np.uint64(1) << (_RANDOM % 64).astype(np.uint64))
@@ -63,23 +63,26 @@ def _mapped(folder: Path, sizes: dict[str, int], name: str) -> Words:
 
 
 class Run(LazyMapping[Words]):
-    """The arrays of some consecutive drops. Each is mapped into memory while the caller holds it."""
+    """One run of the index: the arrays for a range of consecutive drops, memory-mapped while in use."""
 
     def __init__(self, folder: Path, drops: range, sizes: dict[str, int]) -> None:
         super().__init__(sizes, partial(_mapped, folder, sizes))
         self.folder, self.drops = folder, drops
 
     def may_have(self, table: str, keys_Q: Words) -> npt.NDArray[np.bool_]:
-        """False for most keys whose first 32 bits start no key of a table; one read for each."""
+        """Return a mask of the queries whose first 32 bits may occur in a table, using its Bloom filter.
+
+        False positives are possible. Each query costs one read.
+        """
         marks = self[f"{table}.marks"]
         words_Q, masks_Q = _marked(keys_Q, len(marks))
         return np.asarray(marks.take(words_Q) & masks_Q == masks_Q)
 
     def around(self, table: str, keys_Q: Words) -> Words:
-        """A sorted part of a table, with all keys that start with the same 32 bits as one of `keys_Q`.
+        """Return a sorted part of a table that includes every key sharing its first 32 bits with a query.
 
         A binary search in a large mapped table takes several page faults, each far slower than a small read.
-        So only the blocks that the fences point to are read, unless the keys are too crowded for that.
+        Therefore only the blocks that the fences point to are read, unless there are too many such blocks.
         """
         fences, rest, name = self[f"{table}.fences"], np.uint64(0xFFFFFFFF), f"{table}.keys"
         starts_R = np.maximum(np.searchsorted(fences, keys_Q & ~rest) - 1, 0)
@@ -94,14 +97,24 @@ class Run(LazyMapping[Words]):
 
 
 class Runs:
-    """Makes and finds runs. Only one process may use a folder at a time."""
+    """The folder of an index's runs, which are built and merged on demand.
+
+    Only one process may use the folder at a time.
+    """
 
     def __init__(self, folder: Path, name: Callable[[range], str], arrays: Callable[[int], Arrays]) -> None:
-        """`name` identifies the content of some drops; `arrays` gives those of one drop, with sorted keys."""
+        """Set up the index in `folder`.
+
+        `name` returns a run's folder name, which identifies the content of a range of drops. `arrays` returns
+        the arrays of one drop, with sorted keys.
+        """
         self._folder, self._name, self._arrays = folder, name, arrays
 
     def of_first(self, count: int) -> list[Run]:
-        """The runs of the first drops, the oldest first. Those that they are merged from are removed."""
+        """Return the runs that cover the first `count` drops, oldest first, and build any that are missing.
+
+        Smaller runs are deleted once they have been merged into a larger run.
+        """
         sizes = [1 << bit for bit in reversed(range(count.bit_length())) if count >> bit & 1]
         return [self._run(range(*ends)) for ends in pairwise(np.cumsum([0, *sizes]).tolist())]
 
@@ -110,16 +123,17 @@ class Runs:
         if (sizes := _finished(folder)) is None:
             parts = self._parts(drops)
             storage.remove(str(folder))
-            # As an error of the storage, a full disk is explained in one line.
+            # The storage layer's guard turns a full disk into a one-line error.
             sizes = storage._guard(str(folder), lambda _fs, _path: _merge(parts, folder))
             for part in (part for part in parts if isinstance(part, Run)):
                 storage.tidy(str(part.folder))
-            # Last, so that a kill leaves no parts behind: the next search makes them again, and removes them.
+            # Mark the run as finished last, so that a kill leaves no orphaned parts: the next search rebuilds
+            # the parts and then removes them.
             storage.publish_bytes(str(folder / _SIZES), json.dumps(sizes).encode())
         return Run(folder, drops, sizes)
 
     def _parts(self, drops: range) -> list[Arrays]:
-        """What a run is merged from: the runs that there were before its last drop, and that drop."""
+        """Return the parts to merge into a run: the runs that existed before its last drop, and that drop."""
         if len(drops) == 1:
             return [self._arrays(drops[0])]
         older, newer = drops[: len(drops) // 2], drops[len(drops) // 2 :]
@@ -127,7 +141,7 @@ class Runs:
 
 
 def _finished(folder: Path) -> dict[str, int] | None:
-    """The size of each array of a run, or None if it is missing or incomplete."""
+    """Return the size in bytes of each array of a run, or None if the run is missing or incomplete."""
     with suppress(FileNotFoundError, ValueError):
         sizes: dict[str, int] = json.loads((folder / _SIZES).read_bytes())
         if all((folder / name).stat().st_size == size for name, size in sizes.items()):
@@ -136,24 +150,24 @@ def _finished(folder: Path) -> dict[str, int] | None:
 
 
 def without_repeats(sorted_N: Words) -> Words:
-    """Each of some sorted keys once."""
+    """Remove the repeated values from a sorted array."""
     return sorted_N[np.append(True, sorted_N[1:] != sorted_N[:-1])] if len(sorted_N) else sorted_N
 
 
 def spread(starts_R: Ints, ends_R: Ints) -> Ints:
-    """All positions of some ranges."""
+    """Return all indices in the half-open ranges [start, end), concatenated."""
     sizes_R = ends_R - starts_R
     return np.arange(sizes_R.sum()) + np.repeat(ends_R - np.cumsum(sizes_R), sizes_R)
 
 
 def with_values(table: str, keys_N: Words, values_N: Words) -> dict[str, Words]:
-    """The arrays of a table of one drop."""
+    """Sort one drop's key-value pairs by key, and return the arrays `<table>.keys` and `<table>.values`."""
     order_N = np.argsort(keys_N, kind="stable")
     return {f"{table}.keys": keys_N[order_N], f"{table}.values": values_N[order_N]}
 
 
 def _merge(parts: Sequence[Arrays], folder: Path) -> dict[str, int]:
-    """Write the arrays of a run; return their sizes in bytes."""
+    """Merge the parts' arrays into the files of a new run, and return the size of each file in bytes."""
     folder.mkdir(parents=True)
     with ExitStack() as stack:
         files = {}
@@ -168,7 +182,7 @@ def _merge(parts: Sequence[Arrays], folder: Path) -> dict[str, int]:
 
 
 def _merged(parts: Sequence[Arrays]) -> Iterator[tuple[str, Words]]:
-    """Pieces of each array, in order."""
+    """Merge the parts' arrays incrementally, and yield each array's name with its next chunk, in order."""
     for name in parts[-1]:
         table, _, kind = name.rpartition(".")
         if kind == "keys" and f"{table}.values" in parts[-1]:
@@ -186,6 +200,7 @@ def _merged_pairs(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Wo
 
 
 def _merged_keys(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Words]]:
+    """Merge a table without values, and yield chunks of its keys and fences, then its Bloom filter."""
     keys = [part[f"{table}.keys"] for part in parts]
     bits = min(max(sum(map(len, keys)) * _MARKS_PER_KEY, 64).bit_length(), _MOST_MARKS)
     marks, written = np.zeros(1 << (bits - 6), np.uint64), 0
@@ -202,13 +217,16 @@ def _merged_keys(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Wor
 
 
 def _marked(keys_N: Words, words: int) -> tuple[Ints, Words]:
-    """Of each key, its word among some and its bits in that. Sorted keys have ascending words."""
+    """Return each key's word index and bit mask in a Bloom filter of `words` 64-bit words.
+
+    Sorted keys have ascending word indices.
+    """
     last_N = (keys_N >> np.uint64(32)).view(np.int64) & (len(_MASKS) - 1)
     return (keys_N >> np.uint64(65 - words.bit_length())).view(np.int64), _MASKS.take(last_N)
 
 
 def _spans(keys: Sequence[Words]) -> Iterator[list[slice]]:
-    """Cut sorted arrays at the same keys; equal keys stay together."""
+    """Cut several sorted arrays at the same keys, and yield each chunk's slices. Equal keys stay together."""
     cuts = np.unique(np.concatenate([one[_STEP::_STEP] for one in keys]))
     ends = [[0, *np.searchsorted(one, cuts).tolist(), len(one)] for one in keys]
     for number in range(len(cuts) + 1):
