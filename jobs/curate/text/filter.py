@@ -1,7 +1,8 @@
-"""text/filtered: apply thresholds and reject duplicates, from the stored measures alone.
+"""The stage text/filtered: apply thresholds and reject duplicates, from the stored measures alone.
 
-A rejected text has one reason, the first that applies: the rules, then `exact_duplicate` and
-`near_duplicate`. Duplicates are searched for among the texts of a drop that pass; the first is kept.
+A rejected text gets the first reason that applies: a filter rule, then `exact_duplicate`, then
+`near_duplicate`. Duplicates are searched for among the drop's texts that pass the rules, and the first is
+kept.
 """
 
 from __future__ import annotations
@@ -28,14 +29,14 @@ from nextscale.jobs.curate.text.score import PERMUTATIONS, read_signature
 from nextscale.jobs.curate.text.settings import TextDuplicates, TextFilters, TextFilterSettings
 
 SHEET_TEXTS = 4
-"""Openings per reason."""
+"""The number of text excerpts that the preview shows for each rejection reason."""
 
 _PROPOSED = 0.99
-"""Share of the pairs at the limit that the buckets should propose."""
+"""The target recall of MinHash LSH: the fraction of pairs at the similarity threshold that it proposes."""
 
 
 def run(spec: JobSpec[TextFilterSettings], report: Reporter) -> Manifest:
-    """Decide which texts of the drop to keep; show openings by reason, and the lengths of the kept texts."""
+    """Filter and deduplicate the drop's texts. Publish excerpts by reason and a histogram of kept lengths."""
     output, folder = Output(spec.output), only_input(spec, "text/scored")
     scores = with_scores(kept_rows(read_catalogue(folder)), spec)
     catalogue = decide(scores, spec.settings.filters, spec.settings.duplicates, spec.settings.scores)
@@ -54,7 +55,10 @@ def run(spec: JobSpec[TextFilterSettings], report: Reporter) -> Manifest:
 def decide(
     scores: pa.Table, filters: TextFilters, duplicates: TextDuplicates, bounds: Mapping[str, Bounds] = {}
 ) -> pa.Table:
-    """Set `status`, `reason`, `detail` and `duplicate_of` in a table of measures sorted by source."""
+    """Filter and deduplicate texts, and set the columns `status`, `reason`, `detail` and `duplicate_of`.
+
+    The table of measures must be sorted by source.
+    """
     reasons, details = judge(scores, RULES, filters, bounds)
     ids, checksums, signatures = (scores[name].to_pylist() for name in ("sample_id", "sha256", "signature"))
 
@@ -74,15 +78,15 @@ def decide(
 
 
 def _near_duplicates(stored: list[bytes], min_similarity: float) -> list[int | None]:
-    """For each text, the first earlier kept one that is at least as similar as the limit, or None.
+    """Return, for each MinHash signature, the first earlier kept text that is similar enough, or None.
 
-    Buckets only propose pairs: nearly all at the limit, and more of those above it. The estimate from the
-    whole signature decides.
+    The LSH buckets only propose pairs: nearly all pairs at the threshold, and even more above it. The Jaccard
+    estimate from the whole signature decides.
     """
     if min_similarity >= 1.0:
         return [None] * len(stored)
-    # With b bands of r hashes, texts of similarity s share a band with probability 1 - (1 - s**r)**b. The
-    # longest bands are taken with which nearly all texts at the limit share one.
+    # With b bands of r hashes, texts of similarity s share a band with probability 1 - (1 - s**r)**b. Use the
+    # longest bands for which nearly all pairs at the threshold still share a band.
     lengths = range(1, PERMUTATIONS // 2 + 1)
     enough = (r for r in lengths if 1 - (1 - min_similarity**r) ** (PERMUTATIONS // r) >= _PROPOSED)
     longest = max(enough, default=1)

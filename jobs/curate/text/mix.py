@@ -1,7 +1,7 @@
-"""text/mixed: mix the texts of all drops by the recipe's weights, and write the curated documents.
+"""The stage text/mixed: mix the texts of all drops by the recipe's weights, and write the documents.
 
 Each unit re-reads a shard of the source and publishes the chosen texts in tars of bounded size. The catalogue
-has one row per input record of all drops, including those that earlier stages rejected.
+has one row per input record of all drops, including the records that earlier stages rejected.
 """
 
 from __future__ import annotations
@@ -47,14 +47,14 @@ from nextscale.jobs.sources.shards import read_shards
 STAGES = ("scored", "filtered", "mixed")
 
 _ROW = ["drop", "shard", "source", "subset", "sample_id", "sha256"]
-"""The columns that workers receive."""
+"""The catalogue columns that are sent to the workers which write the documents."""
 
 _SIGNATURE = "signature"
-"""Half a kilobyte per text, not needed from here on."""
+"""The name of the MinHash column, which this stage drops because it takes half a kilobyte per text."""
 
 
 def run(spec: JobSpec[TextMixSettings], report: Reporter) -> Manifest:
-    """Choose texts of every subset and publish them.
+    """Sample texts from each subset according to the recipe's weights, and publish them as documents.
 
     Raises:
         UserError: a weight names a subset that does not exist or has no texts left.
@@ -89,18 +89,18 @@ def run(spec: JobSpec[TextMixSettings], report: Reporter) -> Manifest:
 def _choose(
     catalogue: pa.Table, rejected: set[str], weights: Mapping[str, float], seed: int
 ) -> tuple[pa.Table, dict[str, dict[str, int]]]:
-    """Reject texts that another drop has too, and those beyond the quota of their subset.
+    """Reject the texts that also occur in another drop, and the texts beyond their subset's quota.
 
     Args:
-        catalogue: the texts that passed the filters, of all drops.
-        rejected: the subsets of the other texts.
-        weights: the relative share of each subset.
-        seed: decides with the sample ids which texts are taken.
+        catalogue: the texts of all drops that passed the filters.
+        rejected: the names of the subsets in which the filters rejected texts.
+        weights: the relative weight of each subset.
+        seed: the seed that, with the sample ids, decides which texts are taken.
 
     Returns:
-        The catalogue, and the characters of each subset: available, to be taken, and taken.
+        The catalogue, and each subset's character counts `available`, `quota` and `taken`.
     """
-    # Filtering compares within a drop: a text that occurs in several is kept in the first.
+    # The filter stage compares only within a drop, so keep only the first copy across drops here.
     firsts = exact_duplicates(catalogue["sha256"].to_pylist())
     reasons: list[str | None] = [None if first is None else "exact_duplicate" for first in firsts]
     details: list[str | None] = [None if first is None else "of a text of another drop" for first in firsts]
@@ -128,7 +128,7 @@ def _choose(
 
 
 def _check(weights: Mapping[str, float], subsets: set[str], rejected: set[str]) -> None:
-    """Refuse a weight for a subset without texts: misspelt or fully rejected, it would get no share."""
+    """Raise a `UserError` if a weight names a subset without texts, whether misspelt or fully rejected."""
     where = "recipe, curation.text.weights"
     if unknown := sorted(weights.keys() - subsets - rejected):
         names = ", ".join(repr(subset) for subset in sorted(subsets | rejected)) or "none"
@@ -141,27 +141,28 @@ def _check(weights: Mapping[str, float], subsets: set[str], rejected: set[str]) 
 
 
 def quotas(available: Mapping[str, int], weights: Mapping[str, float]) -> dict[str, int]:
-    """Characters to take from each subset: the largest mix with the wanted shares.
+    """Return the number of characters to take from each subset for the largest mix with these weights.
 
     Args:
-        available: the available characters, by subset.
-        weights: relative shares; nothing is taken from a subset without a weight. If empty, take everything.
+        available: the number of available characters in each subset.
+        weights: the relative weights. A subset without a weight gets nothing. If there are no weights,
+            everything is taken.
     """
     if not weights:
         return dict(available)
-    # The recipe's weights as exact fractions: rounding would cost the scarcest subset its last texts.
+    # Use exact fractions, because rounding would cost the scarcest subset its last texts.
     wanted = {subset: Fraction(str(weights.get(subset, 0))) for subset in available}
     factor = min((available[s] / w for s, w in wanted.items() if w > 0), default=Fraction(0))
     return {subset: int(factor * weight) for subset, weight in wanted.items()}
 
 
 def _part(subset: str) -> str:
-    """The part of a mix that a subset belongs to."""
+    """Return the part of a mix that a subset belongs to, which is the first component of its name."""
     return subset.split("/")[0]
 
 
 def _plan(rows: list[Row], drops: Mapping[str, str]) -> list[Unit[ShardRows]]:
-    """One unit for each shard that has chosen rows."""
+    """Group the chosen rows into work units, one for each shard of each drop."""
     shards = {(drop, shard.name): shard for drop, folder in drops.items() for shard in read_shards(folder)}
     ordered = sorted(rows, key=lambda row: (row["drop"], row["shard"], row["source"]))
     units = []
@@ -172,7 +173,7 @@ def _plan(rows: list[Row], drops: Mapping[str, str]) -> list[Unit[ShardRows]]:
 
 
 def write_unit(unit: Unit[ShardRows], output: Output, settings: TextMixSettings) -> Receipt:
-    """Publish the tars of one shard's chosen texts."""
+    """Re-read one shard's chosen texts, and publish them as documents in tars of bounded size."""
     entries: list[FileEntry] = []
     written: list[str] = []
     for part in cut(_documents(unit.payload, settings), lambda one: one[1], UNIT_BYTES):
@@ -180,7 +181,7 @@ def write_unit(unit: Unit[ShardRows], output: Output, settings: TextMixSettings)
         documents = redacted(((document, {}) for document, _ in part), settings.redact)
         entries.append(output.publish(name, tar_bytes(documents), len(part)))
         written += [document.metadata["source"] for document, _ in part]
-        part.clear()  # only one tar's texts are in memory
+        part.clear()  # Keep only one tar's texts in memory.
     changed = list_unread(unit.payload, written)
     counts = Counts(total=unit.size, kept=len(written), errored=len(changed))
     metadata = {SOURCE_CHANGED: changed} if changed else {}
@@ -188,7 +189,7 @@ def write_unit(unit: Unit[ShardRows], output: Output, settings: TextMixSettings)
 
 
 def _documents(part: ShardRows, settings: TextMixSettings) -> Iterator[tuple[Document, int]]:
-    """The chosen texts of a shard, each with its length in bytes."""
+    """Yield a document for each chosen text of a shard, together with the text's length in bytes."""
     records = read_texts(settings.source, part.shard, settings.max_bytes, part.sources)
     for row, record in match(part, records, _is_same, "text", skip_changed=True):
         assert record.text is not None

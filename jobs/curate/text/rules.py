@@ -1,4 +1,4 @@
-"""Limits that a text must meet to be kept: Gopher's rules (Rae et al., arXiv 2112.11446, A1)."""
+"""The filter rules that a text must pass to be kept: Gopher's rules (Rae et al., arXiv 2112.11446, A1)."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from nextscale.jobs.curate.rules import Rule
 
 
 class _ProseRule(Rule):
-    """A rule for web pages. A good dialogue may be short, or consist of code or a list, so it is exempt."""
+    """A filter rule for prose that exempts dialogues, which may rightly be short, code or a list."""
 
     may_be_missing = True
 
     def values(self, records: pa.Table) -> npt.NDArray[np.float64]:
-        """What is measured; NaN for dialogues."""
+        """Return the rule's measure for each record, or NaN for a dialogue, which then passes."""
         found = super().values(records)
         if "turns" not in records.column_names:
             return found
@@ -40,4 +40,4 @@ RULES = (
         "repeated_phrase", "max_top_phrase", "top_phrase", "share of text in the most frequent word pair"
     ),
 )
-"""In the order in which they are tried; a rejected text has one reason."""
+"""The text filter rules, in the order in which they are applied. The first broken rule is the reason."""

@@ -1,7 +1,8 @@
-"""text/scored: measure every text of a drop, shard by shard, holding one text in memory at a time.
+"""The stage text/scored: measure every text of a drop, holding one text in memory at a time.
 
-The measures are those of Gopher's rules of quality and repetition (Rae et al., arXiv 2112.11446, appendix
-A1), and a MinHash signature of the text's word n-grams (Broder, 1997). Nothing is judged here.
+The measures are the statistics for Gopher's quality and repetition rules (Rae et al., arXiv 2112.11446,
+appendix A1), and a MinHash signature of the text's word n-grams (Broder, 1997). No thresholds are applied
+here.
 """
 
 from __future__ import annotations
@@ -37,34 +38,34 @@ SCORES_SCHEMA = pa.schema(
         *MEASURED_FIELDS,
         ("subset", pa.string()),
         ("sha256", pa.string()),
-        ("opening", pa.string()),  # for people who browse a catalogue
+        ("opening", pa.string()),  # the start of the text, for people who browse a catalogue
         ("characters", pa.int64()),
         ("words", pa.int64()),
         ("word_length", pa.float64()),  # average characters per word
         ("symbols", pa.float64()),  # `#` and ellipses per word
-        ("alphabetic", pa.float64()),  # share of words with a letter
-        ("stop_words", pa.int64()),  # distinct ones, in English and in scripts without spaces
-        ("bullet_lines", pa.float64()),  # shares of the lines that are not empty
+        ("alphabetic", pa.float64()),  # fraction of words with a letter
+        ("stop_words", pa.int64()),  # distinct stop words, in English and in scripts without spaces
+        ("bullet_lines", pa.float64()),  # this and the next two: fractions of the non-empty lines
         ("ellipsis_lines", pa.float64()),
         ("repeated_lines", pa.float64()),
-        ("top_phrase", pa.float64()),  # share of characters in the most frequent pair of words, if repeated
+        ("top_phrase", pa.float64()),  # fraction of characters in the most frequent word pair, if repeated
         ("signature", pa.binary()),  # MinHash: PERMUTATIONS little-endian uint32
     ]
 )
-"""One row per input record. `reason` comes from the source, not from a threshold."""
+"""The schema of the text measures, one row per record. `reason` is set only if the source reports one."""
 
 _WITH_TURNS = SCORES_SCHEMA.append(pa.field("turns", pa.int64()))
-"""For a source with dialogues; null for its other texts."""
+"""The schema for a source with dialogues. It adds the number of `turns`, which is null for other texts."""
 
 OPENING_CHARACTERS = 120
 
 PERMUTATIONS = 128
-"""Hashes per signature: similarities are estimated to within about 0.04."""
+"""The number of hashes in a MinHash signature, which estimates similarities to within about 0.04."""
 
 SHINGLE_WORDS = 5
 
 _SCHEME = "affine32"
-"""Datasketch's family of 32-bit hashes."""
+"""The name of the datasketch hashing scheme, a family of 32-bit hashes."""
 
 _STOP_WORDS = frozenset({"the", "be", "to", "of", "and", "that", "have", "with", "is", "are", "a", "in"})
 _STOP_PHRASES = (
@@ -75,10 +76,10 @@ _STOP_PHRASES = (
     *("និង", "នៅ", "ជា", "ដែល", "ក្នុង"),  # Khmer
     *("သည်", "ကို", "များ", "နှင့်", "တွင်"),  # Burmese
 )
-"""The same for scripts without spaces between words, where they are matched anywhere."""
+"""The stop words of scripts without spaces between words. They are matched anywhere in the text."""
 
 _USUAL_LENGTH = 5
-"""Assumed length of a word, for characters that count as one."""
+"""The word length that is assumed for a character which counts as a whole word, as in Chinese."""
 
 _PUNCTUATION = ".,;:!?\"'()[]。、「」『』《》"
 _BULLETS = ("-", "*", "•", "‣", "·")
@@ -86,15 +87,16 @@ _ELLIPSES = ("...", "…")
 
 
 def run(spec: JobSpec[TextScoreSettings], report: Reporter) -> Manifest:
-    """Measure the texts of the drop; only those that the source cannot deliver are rejected."""
+    """Measure the drop's texts and publish their catalogue. Only unreadable records are rejected."""
     catalogue, files = measure(spec, report, measures(spec.settings), "texts")
-    files.sort(key=lambda file: not file.path.endswith(SUFFIX))  # the manifest's hash depends on the order
+    # The manifest's hash depends on the order of the files, so keep the score tables first.
+    files.sort(key=lambda file: not file.path.endswith(SUFFIX))
     characters = sum(kept_rows(catalogue)["characters"].to_pylist())
     return commit(spec, files, count_rows(catalogue), {"characters": characters})
 
 
 def measures(settings: TextScoreSettings) -> Measures[TextRecord]:
-    """How texts are measured."""
+    """Build the `Measures` that read and measure the texts of a source."""
     return Measures(
         TextRecord,
         lambda shard: read_texts(settings.source, shard, settings.max_bytes),
@@ -104,7 +106,10 @@ def measures(settings: TextScoreSettings) -> Measures[TextRecord]:
 
 
 def score_row(record: TextRecord, shard: str, part: str) -> dict[str, Any]:
-    """The SCORES_SCHEMA row of a record; a record without a text has a reason and no measures."""
+    """Measure a record's text, and return its row in `SCORES_SCHEMA`.
+
+    The row of a record without a text has a reason and no measures.
+    """
     subset = "/".join(filter(None, (part, record.subset)))
     row: dict[str, Any] = {"source": record.source, "reason": None, "shard": shard, "subset": subset}
     if record.text is None:
@@ -125,19 +130,22 @@ def score_row(record: TextRecord, shard: str, part: str) -> dict[str, Any]:
 
 
 def _content(record: TextRecord) -> bytes:
-    """What identifies a text; for a dialogue, that includes who says what."""
+    """Return the bytes from which a text's id and checksum are computed. A dialogue's include the roles."""
     if isinstance(record, ChatRecord):
         return json.dumps([(turn.role, turn.text) for turn in record.turns]).encode()
     return (record.text or "").encode()
 
 
 def _is_same(row: dict[str, Any], record: TextRecord) -> bool:
-    """Whether a record is still the one that was measured."""
+    """Return whether a re-read text still has the checksum that was stored when it was measured."""
     return record.text is not None and hashlib.sha256(_content(record)).hexdigest() == row["sha256"]
 
 
 def measure_text(text: str) -> dict[str, Any]:
-    """The columns of SCORES_SCHEMA from `characters` on; those of an empty text are 0."""
+    """Compute a text's quality statistics and MinHash signature: `SCORES_SCHEMA` from `characters` onwards.
+
+    The statistics of an empty text are 0.
+    """
     found = words(text)
     lines = [line.strip() for line in text.splitlines() if line.strip()]
     count, line_count = max(1, len(found)), max(1, len(lines))
@@ -159,19 +167,19 @@ def measure_text(text: str) -> dict[str, Any]:
 
 
 def read_signature(data: bytes) -> MinHash:
-    """Restore the MinHash of a signature."""
+    """Rebuild a `MinHash` object from a stored signature."""
     values = np.frombuffer(data, "<u4").astype(np.uint32)
     return MinHash(PERMUTATIONS, hashvalues=values, permutations=_permutations(), scheme=_SCHEME)
 
 
 @cache
 def _permutations() -> Any:
-    """Those that every MinHash would draw anew, which takes as long as hashing a short text."""
+    """Return the shared MinHash permutations. Generating them takes as long as hashing a short text."""
     return MinHash(PERMUTATIONS, scheme=_SCHEME).permutations
 
 
 def _top_phrase(found: list[str], characters: int) -> float:
-    """As in Gopher's rules: the share of characters in all occurrences of the most frequent pair."""
+    """Return the fraction of characters in all occurrences of the most frequent word pair, as in Gopher."""
     pairs = Counter(pairwise(word.casefold() for word in found))
     if not pairs:
         return 0.0
@@ -181,7 +189,7 @@ def _top_phrase(found: list[str], characters: int) -> float:
 
 
 def _signature(found: list[str]) -> bytes:
-    """The signature of the set of runs of SHINGLE_WORDS words, folded and without surrounding punctuation."""
+    """Return the MinHash signature of a text's word 5-grams, ignoring case and surrounding punctuation."""
     plain = [fold(word).strip(_PUNCTUATION) for word in found]
     runs = {" ".join(plain[n : n + SHINGLE_WORDS]) for n in range(max(1, len(plain) - SHINGLE_WORDS + 1))}
     hashes = MinHash(PERMUTATIONS, permutations=_permutations(), scheme=_SCHEME)

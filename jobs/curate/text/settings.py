@@ -1,4 +1,4 @@
-"""Curation of text (paper 5.5): its section of the recipe, and the settings of each stage."""
+"""The recipe section `curation.text` (paper 5.5), and the settings of each text curation stage."""
 
 from __future__ import annotations
 
@@ -13,54 +13,56 @@ from nextscale.jobs.sources.settings import Source
 
 
 class TextFilters(Section):
-    """Quality thresholds: Gopher's rules (Rae et al., arXiv 2112.11446, A1), in shares and counts."""
+    """The thresholds of the text quality filters, from Gopher's rules (Rae et al., arXiv 2112.11446, A1)."""
 
     min_characters: int = Field(default=200, ge=1)
-    """Minimum length in characters."""
+    """Minimum length of a text, in characters."""
     max_characters: int = Field(default=200_000, ge=1)
-    """Maximum length in characters."""
+    """Maximum length of a text, in characters."""
     min_words: int = Field(default=50, ge=1)
-    """Minimum number of words."""
+    """Minimum number of words in a text."""
     min_word_length: float = Field(default=3.0, ge=0)
-    """Minimum mean characters per word."""
+    """Minimum mean word length of a text, in characters."""
     max_word_length: float = Field(default=10.0, ge=1)
-    """Maximum mean characters per word."""
+    """Maximum mean word length of a text, in characters."""
     max_symbols: float = Field(default=0.1, ge=0)
     """Maximum number of `#` and ellipses per word."""
     min_alphabetic: float = Field(default=0.8, ge=0, le=1)
-    """Minimum share of words with a letter. Lower it for mathematics."""
+    """Minimum fraction of words that contain a letter. Lower it for mathematics."""
     min_stop_words: int = Field(default=2, ge=0)
     """Minimum number of distinct stop words. There are lists for English, Chinese, Japanese, Thai, Lao, Khmer
     and Burmese; set it to 0 for other languages."""
     max_bullet_lines: float = Field(default=0.9, ge=0, le=1)
-    """Maximum share of lines that start with a bullet."""
+    """Maximum fraction of lines that start with a bullet."""
     max_ellipsis_lines: float = Field(default=0.3, ge=0, le=1)
-    """Maximum share of lines that end with an ellipsis."""
+    """Maximum fraction of lines that end with an ellipsis."""
     max_repeated_lines: float = Field(default=0.3, ge=0, le=1)
-    """Maximum share of lines that repeat an earlier one."""
+    """Maximum fraction of lines that repeat an earlier line."""
     max_top_phrase: float = Field(default=0.2, ge=0, le=1)
-    """Maximum share of characters in the most frequent word bigram."""
+    """Maximum fraction of a text's characters that belong to its most frequent word bigram."""
 
 
 class TextDuplicates(Section):
     """Near-duplicate detection among the texts of a drop."""
 
     min_similarity: float = Field(default=0.8, gt=0, le=1)
-    """Jaccard similarity of word 5-grams, estimated by MinHash, from which two texts are duplicates."""
+    """The Jaccard similarity of word 5-grams, estimated by MinHash, at or above which texts are duplicates.
+    """
 
 
 class TextCuration(Section):
     """Filtering, deduplication and mixing of text-only data."""
 
     max_bytes: int = Field(default=10_000_000, ge=1)
-    """Maximum size of a text, checked first."""
+    """Maximum size of a text in bytes, checked before any other filter."""
     filters: TextFilters = TextFilters()
     scores: Annotated[Scores, scores_of("text")] = Field(default={}, exclude_if=_is_empty)
-    """Further scores to store and filter by, by name: built-in ones or plug-ins (docs/extending.md)."""
+    """Further named scores to store and filter by, either built in or plug-ins (docs/extending.md)."""
     duplicates: TextDuplicates = TextDuplicates()
     weights: dict[str, float] = Field(default_factory=dict)
-    """Relative share of each subset in the mix, by characters. Subsets are the parts of a `mix` source. By
-    default everything is taken."""
+    """The relative weight of each subset in the mix, counted in characters. Subsets are the parts of a `mix`
+    source. By default, all texts are taken.
+    """
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -71,14 +73,14 @@ class TextCuration(Section):
 
 
 class TextScoreSettings(Section):
-    """text/scored, input raw/text (one drop): measures of every text, without thresholds."""
+    """The settings of the stage text/scored, which measures the texts in one drop of raw/text."""
 
     source: Source
     max_bytes: int
 
 
 class TextFilterSettings(Section):
-    """text/filtered, input text/scored (one drop)."""
+    """The settings of the stage text/filtered, which filters and deduplicates one drop of text/scored."""
 
     filters: TextFilters
     duplicates: TextDuplicates
@@ -86,7 +88,7 @@ class TextFilterSettings(Section):
 
 
 class TextMixSettings(Redacting):
-    """text/mixed, input text/filtered (all drops): publishes the curated documents."""
+    """The settings of the stage text/mixed, which mixes all drops of text/filtered into documents."""
 
     source: Source
     max_bytes: int
