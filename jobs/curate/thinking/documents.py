@@ -1,4 +1,4 @@
-"""The document of an instruction, the reasoning that follows from it, and the picture."""
+"""Build chain-of-thought documents, which consist of an instruction, the reasoning and the image."""
 
 from __future__ import annotations
 
@@ -14,13 +14,19 @@ Row = Mapping[str, Any]
 
 
 def triplet_id(row: Row) -> int:
-    """The sample id of an instruction, its reasoning and a picture; by its source if there is no picture."""
+    """Compute a triplet's sample id from its instruction, its reasoning and its image's checksum.
+
+    If there is no image, the record's name replaces the checksum.
+    """
     parts = (row["instruction"], row["reasoning"], row.get("sha256") or row["source"])
     return sample_id(FAMILY, [part.encode() for part in parts])
 
 
 def triplet_document(row: Row, image: bytes, metadata: dict[str, Any]) -> tuple[Document, Media]:
-    """The document of a row with `instruction`, `reasoning` and the fields of `picture_segment`."""
+    """Build a chain-of-thought document (instruction, reasoning, image) from a catalogue row.
+
+    The row needs `source`, `instruction`, `reasoning` and the fields that `picture_segment` reads.
+    """
     metadata = {"source": row["source"]} | metadata
     return drawing_document(
         triplet_id(row), FAMILY, [row], [image], row["instruction"], metadata, row["reasoning"]

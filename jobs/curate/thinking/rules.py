@@ -1,4 +1,4 @@
-"""Limits that instructions and reasoning must meet to be kept, and the pictures of a source's triplets."""
+"""The filter rules that the instruction, the reasoning and the image of a triplet must pass to be kept."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from nextscale.jobs.media.words import fold, letters, words
 
 
 def new_words(triplets: pa.Table) -> list[int]:
-    """How many different words the reasoning has that the instruction does not have."""
+    """Count, for each triplet, the distinct words of the reasoning that do not occur in the instruction."""
     pairs = zip(triplets["instruction"].to_pylist(), triplets["reasoning"].to_pylist(), strict=True)
     return [len(_words(reasoning) - _words(instruction)) for instruction, reasoning in pairs]
 
 
 def _words(text: str) -> set[str]:
-    """The different words of a text, without case and punctuation."""
+    """Return the set of words in a text, ignoring case and punctuation."""
     return set(words("".join(letter if letter.isalnum() else " " for letter in fold(text))))
 
 
@@ -35,7 +35,7 @@ TEXT_RULES = (
         "only_repeats", "min_new_words", new_words, "words of the reasoning that are not in the instruction"
     ),
 )
-"""For all documents, in the order in which they are tried."""
+"""The rules for the instruction and the reasoning of every triplet, in the order in which they apply."""
 
 RULES = (*pictures.RULES, *TEXT_RULES)
-"""For triplets of a source, whose pictures have not been filtered before."""
+"""The rules for a source's own triplets. They include the image rules, as these images are unfiltered."""

@@ -1,7 +1,7 @@
-"""thinking/scored: measure a source's triplets, without thresholds.
+"""The stage thinking/scored: measure a source's triplets (instruction, reasoning, image).
 
-Pictures are measured as in text-to-image curation. Readers deliver the instruction as the picture's caption,
-and the reasoning with its metadata.
+Images are measured as in text-to-image curation, and no thresholds are applied. Readers deliver the
+instruction as the image's caption, and the reasoning in the image's metadata.
 """
 
 from __future__ import annotations
@@ -36,13 +36,16 @@ SCHEMA = pa.schema(
 
 
 def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
-    """Score the drop's triplets and publish their catalogue."""
+    """Measure the drop's triplets (instruction, reasoning, image), and publish their catalogue."""
     catalogue, files = measure(spec, report, measures(spec.settings, spec.earlier), "triplets")
     return commit(spec, files, count_rows(catalogue), {})
 
 
 def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[Record]:
-    """How triplets are measured. Texts may be missing, but have to be valid."""
+    """Build the `Measures` for triplets: the image measures, plus the instruction and the reasoning.
+
+    A missing text becomes an empty string, but an instruction that cannot be read rejects the record.
+    """
     of_pictures = pictures.measures(settings, earlier)
 
     def row(record: Record, shard: Shard) -> dict[str, Any]:

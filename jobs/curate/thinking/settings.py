@@ -1,4 +1,4 @@
-"""Thinking before drawing (paper 6.4): its section of the recipe, and the settings of each stage."""
+"""The recipe section `curation.thinking` (paper 6.4), and the settings of each chain-of-thought stage."""
 
 from __future__ import annotations
 
@@ -16,17 +16,18 @@ from nextscale.jobs.vlm.settings import VlmSettings
 
 
 class ThinkingFilters(Filters):
-    """Thresholds for instructions and reasoning; those for images apply to a source's triplets."""
+    """The thresholds for instructions and reasoning. Image thresholds apply only to a source's triplets."""
 
     min_instruction: int = Field(default=3, ge=1)
-    """Minimum letters in the instruction; a character for a syllable or a word, as in Chinese, counts as
-    three."""
+    """Minimum number of letters in the instruction. A character for a syllable or a word, as in Chinese,
+    counts as three.
+    """
     max_instruction: int = Field(default=2000, ge=1)
-    """Maximum characters in the instruction."""
+    """Maximum number of characters in the instruction."""
     min_reasoning: int = Field(default=10, ge=1)
-    """Minimum letters in the reasoning, counted in the same way."""
+    """Minimum number of letters in the reasoning, counted as for `min_instruction`."""
     max_reasoning: int = Field(default=4000, ge=1)
-    """Maximum characters in the reasoning."""
+    """Maximum number of characters in the reasoning."""
     min_new_words: int = Field(default=3, ge=0)
     """Minimum number of distinct words of the reasoning that are not in the instruction."""
 
@@ -35,14 +36,15 @@ class ThinkingCuration(Section):
     """Chain-of-thought data: instruction, reasoning and image, from curated images or from a source."""
 
     share: float = Field(default=0.1, ge=0, le=1)
-    """Share of the curated images for which a vision-language model writes an instruction and reasoning."""
+    """The fraction of curated images for which a vision-language model writes an instruction and reasoning.
+    """
     filters: ThinkingFilters = ThinkingFilters()
     scores: Annotated[Scores, scores_of("thinking")] = Field(default={}, exclude_if=_is_empty)
-    """Further scores of the source's triplets, by name: built-in ones or plug-ins (docs/extending.md)."""
+    """Further named scores for the source's triplets, either built in or plug-ins (docs/extending.md)."""
 
 
 class WriteSettings(Redacting):
-    """thinking/written, input t2i/captioned (one drop)."""
+    """The settings of thinking/written, in which a VLM writes reasoning for one drop of t2i/captioned."""
 
     share: float
     filters: ThinkingFilters
@@ -50,7 +52,7 @@ class WriteSettings(Redacting):
 
 
 class TripletSettings(Blurring, Redacting):
-    """thinking/triplets, input thinking/scored (one drop): publishes the curated documents."""
+    """The settings of thinking/triplets, which filters one drop of thinking/scored and writes documents."""
 
     source: Source
     filters: ThinkingFilters

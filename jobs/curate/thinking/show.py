@@ -1,4 +1,4 @@
-"""Charts of thinking before drawing: the funnel, and pictures with their instructions and reasoning."""
+"""Draw the charts of chain-of-thought curation: a funnel, and images with their instruction and reasoning."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from nextscale.jobs.curate.show import show_documents, show_stages
 def show_thinking(
     output: Output, report: Reporter, catalogue: pa.Table, stages: Sequence[str], files: Sequence[FileEntry]
 ) -> None:
-    """The funnel over the stages in a catalogue, and some of the documents in the tars among some files."""
+    """Publish a funnel chart of the stages, and a contact sheet of documents from the tars among `files`."""
     show_stages(output, report, catalogue, stages, "Records kept by each stage")
     tars = [file.path for file in files if file.path.endswith(".tar")]
     show_documents(output, report, "documents", tars, columns=4, cell=220, label_lines=12)

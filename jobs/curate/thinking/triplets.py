@@ -1,4 +1,4 @@
-"""thinking/triplets: apply thresholds to a source's triplets, reject duplicates, and write the documents."""
+"""The stage thinking/triplets: filter a source's triplets, reject duplicates, and write the documents."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from nextscale.jobs.sources.settings import Source
 
 
 def run(spec: JobSpec[TripletSettings], report: Reporter) -> Manifest:
-    """Decide which triplets of the drop to keep, and publish them."""
+    """Filter and deduplicate the drop's triplets, and publish the kept triplets as documents."""
     folder = only_input(spec, "thinking/scored")
     scored = with_scores(kept_rows(read_catalogue(folder)), spec)
     own = reject_with_copies(scored, *judge(scored, RULES, spec.settings.filters, spec.settings.scores))

@@ -1,6 +1,7 @@
-"""thinking/written: curated pictures with an indirect instruction and the reasoning that leads to them.
+"""The stage thinking/written: give curated images an indirect instruction and reasoning that resolves it.
 
-A vision-language model writes both. Without one, only drawn scenes have them: riddles made from their truth.
+A vision-language model (VLM) writes both texts. Without a VLM, only images of the synthetic shapes dataset
+get them, as riddles made from the ground truth.
 """
 
 from __future__ import annotations
@@ -32,14 +33,14 @@ from nextscale.jobs.vlm.settings import VlmSettings
 
 
 def run(spec: JobSpec[WriteSettings], report: Reporter) -> Manifest:
-    """Ask about the chosen pictures of the drop and publish the documents."""
+    """Have a VLM write an instruction and reasoning for a sample of images, and publish the documents."""
     catalogue, files, asked = ask_about_pictures(spec, report, Writer, spec.settings, spec.seed)
     show_thinking(Output(spec.output), report, with_stage(catalogue, "written"), ("written",), files)
     return commit(spec, files, count_rows(catalogue), {"vlm": asked})
 
 
 class Writer(Asker):
-    """Asks for an instruction and the reasoning."""
+    """A worker that asks a VLM to write an instruction and the reasoning for each chosen image."""
 
     family = FAMILY
     schema = pa.schema(
@@ -48,7 +49,7 @@ class Writer(Asker):
             ("unit", pa.string()),
             ("instruction", pa.string()),
             ("reasoning", pa.string()),
-            ("parent", pa.uint64()),  # the text-to-image document
+            ("parent", pa.uint64()),  # the sample id of the text-to-image document
         ]
     )
 
@@ -65,7 +66,7 @@ class Writer(Asker):
         self._settings, self._seed, self._redact = settings, seed, settings.redact
 
     def plan(self, parent: Document, image: bytes) -> Plan | None:
-        """The question about a picture, if it is chosen by a hash of its id."""
+        """Return the plan with an image's VLM question, or None if a hash of its id does not select it."""
         id_, truth = parent.sample_id, parent.metadata.get("truth")
         if fraction(self._seed, FAMILY, id_) >= self._settings.share:
             return None
@@ -77,13 +78,13 @@ class Writer(Asker):
         return Plan(Question(format_id(id_), "thinking", Thought, images=(image,), values=values, own=own))
 
     def texts(self, _parent: Document, answer: Thought, /) -> Row:
-        """Instruction and reasoning, judged like those of a source."""
+        """Convert the VLM's instruction and reasoning to catalogue columns, and apply the text filters."""
         row: Row = answer.model_dump()
         (reason,), (detail,) = judge(pa.Table.from_pylist([row]), TEXT_RULES, self._settings.filters)
         return row | ({"status": "rejected", "reason": reason, "detail": detail} if reason else {})
 
     def document(self, parent: Document, media: Media, row: Row) -> tuple[Document, Media]:
-        """The document with the picture of its parent."""
+        """Build the chain-of-thought document from the row's texts and the parent document's image."""
         (image,) = (part for part in parent.segments if isinstance(part, ImageSegment))
         picture = image.model_dump() | {"format": image.member.rpartition(".")[2]}
         metadata: dict[str, Any] = {
