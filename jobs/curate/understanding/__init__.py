@@ -1,4 +1,10 @@
-"""Curation of picture understanding: text read in pictures, questions about them, a source's dialogues."""
+"""Curation of image understanding data, such as captioning, OCR and visual question answering (paper 5.1).
+
+There are two paths. The first reuses curated text-to-image data: `read.py` runs OCR, `tasks.py` assigns each
+image a task, and `write.py` writes the documents, with answers from a vision-language model. Read `write.py`
+first. The second path takes a source's own dialogues, which `check.py` measures and `dialogues.py` filters
+and writes.
+"""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""understanding/checked: decode and measure the dialogues of a drop, shard by shard, without thresholds."""
+"""The stage understanding/checked: decode and measure a drop's dialogues, without applying thresholds."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ _OPENING_CHARACTERS = 120
 
 
 def run(spec: JobSpec[CheckDialoguesSettings], report: Reporter) -> Manifest:
-    """Measure the dialogues of the drop; only what cannot be read is rejected."""
+    """Measure the drop's dialogues and publish their catalogue, rejecting unreadable or malformed records."""
     settings = spec.settings
     measures = Measures(
         DialogueRecord,
@@ -80,7 +80,7 @@ def _row(record: DialogueRecord, shard: Shard, max_pixels: int) -> dict[str, Any
 
 
 def record_id(record: DialogueRecord) -> int:
-    """The sample id of a dialogue: from its turns and pictures, or from its source if it has no turns."""
+    """Compute a dialogue's sample id from its turns and images, or from its name if it has no turns."""
     if not record.turns:
         return sample_id(FAMILY, [b"", record.source.encode()])
     turns = [f"{turn.role}: {turn.text}".encode("utf-8", "replace") for turn in record.turns]
@@ -88,7 +88,7 @@ def record_id(record: DialogueRecord) -> int:
 
 
 def _problem(turns: Sequence[Turn], pictures: int) -> tuple[str | None, str | None]:
-    """Why the turns are not a dialogue about this number of pictures: reason and detail, or neither."""
+    """Validate a dialogue's turns and image placeholders. Return (reason, detail), or (None, None)."""
     roles = [turn.role for turn in turns]
     marks = sum(turn.text.count(IMAGE_MARK) for turn in turns)
     if roles[0] != "user" or roles[-1] != "assistant" or any(a == b for a, b in pairwise(roles)):

@@ -1,6 +1,6 @@
-"""understanding/dialogues: apply thresholds, reject duplicates, and write a source's dialogues as documents.
+"""The stage understanding/dialogues: filter and deduplicate a source's dialogues, and write the documents.
 
-The user's turns and the pictures are context; only the assistant's turns are supervised.
+The user's turns and the images are context. Only the assistant's turns are supervised.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from nextscale.jobs.sources.read import read_dialogues
 
 
 def run(spec: JobSpec[DialoguesSettings], report: Reporter) -> Manifest:
-    """Decide which dialogues of the drop to keep, and publish them."""
+    """Filter and deduplicate the drop's dialogues, and publish the kept dialogues as documents."""
     folder = only_input(spec, "understanding/checked")
     checked = with_scores(kept_rows(read_catalogue(folder)), spec)
     own = decide(checked, spec.settings.dialogues, spec.settings.scores)
@@ -53,7 +53,10 @@ def run(spec: JobSpec[DialoguesSettings], report: Reporter) -> Manifest:
 
 
 def decide(rows: pa.Table, limits: Dialogues, bounds: Mapping[str, Bounds] = {}) -> pa.Table:
-    """Set status, reason and detail of rows sorted by source."""
+    """Reject dialogues that break a rule or are exact duplicates, by setting status, reason and detail.
+
+    The rows must be sorted by source.
+    """
     return reject_with_copies(rows, *judge(rows, RULES, limits, bounds))
 
 
@@ -79,7 +82,7 @@ def _documents(part: ShardRows, settings: DialoguesSettings) -> Iterator[tuple[D
 
 
 def _segments(record: DialogueRecord, pictures: list[ImageSegment]) -> Iterator[Segment]:
-    """Interleave text and pictures; without marks, the pictures come first."""
+    """Yield a dialogue's segments, with an image at each `<image>` placeholder, or all images first."""
     left = iter(pictures)
     if not any(IMAGE_MARK in turn.text for turn in record.turns):
         yield from left

@@ -1,6 +1,6 @@
-"""understanding/read: read the text in every curated picture of a drop, tar by tar. Rejects nothing.
+"""The stage understanding/read: run OCR on every curated image of a drop. It rejects nothing.
 
-Text is found by optical character recognition (RapidOCR: PP-OCR's small models on ONNX).
+The optical character recognition (OCR) uses RapidOCR, which runs PP-OCR's small models on ONNX.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _SCHEMA = pa.schema(
 
 
 def run(spec: JobSpec[ReadTextSettings], report: Reporter) -> Manifest:
-    """Read the text in every picture of the drop."""
+    """Run OCR on every curated image of the drop, and publish a catalogue of the recognised texts."""
     output = Output(spec.output)
     folder = only_input(spec, "t2i/captioned")
     units = tar_units(folder)
@@ -62,7 +62,7 @@ def run(spec: JobSpec[ReadTextSettings], report: Reporter) -> Manifest:
 
 
 def _resources(spec: JobSpec[ReadTextSettings], report: Reporter) -> Resources:
-    """GPUs are reserved only if the onnxruntime that is installed here can use them."""
+    """Choose the resources for OCR workers, reserving GPUs only if the installed onnxruntime can use them."""
     inference = spec.inference
     if inference.wants_gpu and _can_use_gpu():
         return Resources(workers=inference.workers, gpus=inference.gpus)
@@ -78,14 +78,14 @@ def _can_use_gpu() -> bool:
 
 
 class Reader:
-    """A worker that loads the recogniser once and then reads tar after tar."""
+    """A worker that loads the OCR models once, and recognises the text in the images of each tar."""
 
     def __init__(self, output: Output, folder: str, on_gpu: bool = False) -> None:
         self._output, self._folder = output, folder
         self._recognise = Recogniser(on_gpu)
 
     def __call__(self, unit: Unit[str]) -> Receipt:
-        """Publish `data/<unit>.text.parquet`."""
+        """Run OCR on the images of one tar, and publish the results as `data/<unit>.text.parquet`."""
         rows = []
         documents, pairs = tee(iter_unit(self._folder, unit.payload))
         texts = self._recognise.read(_first_image(*pair) for pair in pairs)
@@ -112,35 +112,41 @@ def _first_image(document: Document, media: Media) -> LazyImage:
 
 
 MAX_SIDE = 1600
-"""Pixels; larger pictures are scaled down before they are read."""
+"""The maximum side length, in pixels, of an image for OCR. Larger images are scaled down first."""
 
 _AHEAD = 4
 
 
 @dataclass(frozen=True)
 class FoundText:
-    """Lines of text from top to bottom, the mean confidence in them, and their share of the picture."""
+    """The OCR result for an image: its lines of text, their mean confidence and the area fraction they cover.
+
+    The lines are ordered from top to bottom.
+    """
 
     text: str
     confidence: float
     area: float
     boxes: tuple[tuple[float, float, float, float], ...] = ()
-    """Left, top, right and bottom of each line, as shares of the picture."""
+    """The left, top, right and bottom of each line of text, as fractions of the image's width and height."""
 
     @property
     def characters(self) -> int:
-        """Number of letters and digits, in any script: in drawings often only punctuation is recognised."""
+        """The number of letters and digits in the text, in any script.
+
+        Punctuation is not counted, because in drawings it is often all that OCR recognises.
+        """
         return sum(character.isalnum() for character in self.text)
 
 
 class Recogniser:
-    """Loads its models once; uses one thread, so that the same picture always gives the same text."""
+    """An OCR engine based on RapidOCR. It uses one thread, so that an image always gives the same text."""
 
     def __init__(self, on_gpu: bool = False) -> None:
-        """Load the models; onto a GPU only if the installed onnxruntime is built for one.
+        """Load the OCR models. They go on a GPU only if `on_gpu` is set and onnxruntime was built for CUDA.
 
         Raises:
-            UserError: it is, but cannot start CUDA; or memory ran out.
+            UserError: onnxruntime was built for CUDA but cannot start it, or memory ran out.
         """
         from rapidocr import RapidOCR
 
@@ -149,7 +155,7 @@ class Recogniser:
         if self._on_gpu:
             import torch  # noqa: F401  (loads CUDA's and cuDNN's libraries, which onnxruntime would not find)
 
-            # By default cuDNN searches anew for each width of a line, which makes it slower than a CPU.
+            # By default, cuDNN searches for an algorithm for each new line width, which is slower than a CPU.
             engine |= {"use_cuda": True, "cuda_ep_cfg.cudnn_conv_algo_search": "DEFAULT"}
         params = {f"EngineConfig.onnxruntime.{name}": value for name, value in engine.items()}
         with self._memory():
@@ -158,19 +164,19 @@ class Recogniser:
             self._require_cuda()
 
     def _require_cuda(self) -> None:
-        """onnxruntime would go on without it, on one core, beside an idle GPU."""
-        self(Image.new("RGB", (32, 32)))  # which loads the detector
+        """Raise a `UserError` if CUDA did not start, because onnxruntime would silently use one CPU core."""
+        self(Image.new("RGB", (32, 32)))  # The first call loads the detector.
         if _CUDA not in self._read.text_det.session.session.get_providers():
             fix = "Install the onnxruntime-gpu for this version of CUDA, or onnxruntime to run OCR on CPUs"
             raise UserError("onnxruntime-gpu cannot start CUDA", "OCR", fix)
 
     def __call__(self, picture: Image.Image) -> FoundText:
-        """The text in an RGB picture; empty if there is none."""
+        """Recognise the text in an RGB image. The result is empty if the image has no text."""
         with self._memory():
             return self._text_in(_scaled_down(picture))
 
     def read(self, images: Iterable[AnyImage]) -> Iterator[FoundText]:
-        """The same for each image; the next ones are decoded meanwhile."""
+        """Yield the recognised text of each image, while the next images are decoded in the background."""
         with self._memory():
             yield from map(self._text_in, prepared_ahead(images, _scaled_down, _AHEAD, self._on_gpu))
 
@@ -197,6 +203,6 @@ def _scaled_down(image: Image.Image) -> Image.Image:
 
 
 def _area(corners_42: npt.NDArray[np.float32]) -> float:
-    """The area of a quadrilateral, by the shoelace formula."""
+    """Return the area of a quadrilateral, by the shoelace formula."""
     x, y = corners_42[:, 0], corners_42[:, 1]
     return float(abs(np.dot(x, np.roll(y, 1)) - np.dot(y, np.roll(x, 1))) / 2)

@@ -1,4 +1,4 @@
-"""Limits that a dialogue must meet to be kept."""
+"""The filter rules that a dialogue must pass to be kept."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nextscale.jobs.curate.rules import Rule
 
 
 def shortest_side(dialogues: pa.Table) -> list[float]:
-    """The shortest side of any picture, in pixels; infinite if there is no picture."""
+    """Return the shortest side of any image in each dialogue, in pixels, or infinity without images."""
     return [
         min((min(picture["width"], picture["height"]) for picture in pictures or ()), default=math.inf)
         for pictures in dialogues["pictures"].to_pylist()
@@ -21,4 +21,4 @@ RULES = (
     Rule("small", "min_side", shortest_side, "pixels of the shortest side of any image"),
     Rule("long", "max_characters", "characters", "characters in all turns together"),
 )
-"""In the order in which they are tried; a rejected dialogue has one reason."""
+"""The dialogue filter rules, in the order in which they are applied. The first broken rule is the reason."""

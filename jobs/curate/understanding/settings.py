@@ -1,4 +1,4 @@
-"""Curation of understanding (paper 5.1): its section of the recipe, and the settings of each stage."""
+"""The recipe section `curation.understanding` (paper 5.1), and the settings of each of its stages."""
 
 from __future__ import annotations
 
@@ -15,41 +15,47 @@ from nextscale.jobs.vlm.settings import VlmSettings
 
 
 class TextRich(Section):
-    """When an image has enough text, by optical character recognition (OCR), to get a question about it."""
+    """The thresholds at which an image has enough text, as recognised by OCR, to get a question about it."""
 
     min_characters: int = Field(default=8, ge=1)
-    """Minimum number of recognised characters."""
+    """Minimum number of letters and digits that OCR must recognise in the image."""
     min_confidence: float = Field(default=0.8, ge=0, le=1)
-    """Minimum mean confidence of the recognised lines."""
+    """Minimum mean OCR confidence of the recognised lines."""
 
 
 class Dialogues(Section):
-    """Limits for a source's own dialogues."""
+    """The size limits for the images and texts of a source's own dialogues."""
 
     max_bytes: int = Field(default=50_000_000, ge=1)
-    """Maximum file size of an image, checked before decoding."""
+    """Maximum size of an image file in bytes, checked before decoding."""
     max_pixels: int = Field(default=100_000_000, ge=1)
     """Maximum width times height of an image, checked before decoding."""
     min_side: int = Field(default=32, ge=1)
-    """Minimum shorter side of an image, in pixels."""
+    """Minimum length of an image's shorter side, in pixels."""
     max_characters: int = Field(default=20_000, ge=1)
-    """Maximum characters in all turns together."""
+    """Maximum number of characters in all turns of a dialogue together."""
 
 
 class UnderstandingCuration(Section):
-    """Image understanding data. The shares are of all curated images; the rest is not used."""
+    """The curation of image understanding data, from curated images and from a source's dialogues.
+
+    `rewritten`, `knowledge` and `inverted` are fractions of all curated images. The remaining images are not
+    used.
+    """
 
     rewritten: float = Field(default=0.5, ge=0, le=1)
-    """Share that gets a caption rewritten by the VLM, or unchanged if there is none."""
+    """The fraction of images that get a caption rewritten by the VLM. Without a VLM, it stays unchanged."""
     knowledge: float = Field(default=0.1, ge=0, le=1)
-    """Share that gets a knowledge question about what is shown."""
+    """The fraction of images that get a knowledge question about their content."""
     inverted: float = Field(default=0.1, ge=0, le=1)
-    """Share that becomes captioning data: the image first, then its caption."""
+    """The fraction of images that become captioning data: the image first, then its existing caption."""
     text_rich: TextRich | None = TextRich()
-    """Images with text get an OCR question, whatever the shares; null: no OCR."""
+    """The thresholds above which an image with text gets an OCR question, regardless of the fractions. Null:
+    no OCR is run.
+    """
     dialogues: Dialogues = Dialogues()
     scores: Annotated[Scores, scores_of("understanding")] = Field(default={}, exclude_if=_is_empty)
-    """Further scores of the source's dialogues, by name: built-in ones or plug-ins (docs/extending.md)."""
+    """Further named scores for the source's dialogues, either built in or plug-ins (docs/extending.md)."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -59,11 +65,14 @@ class UnderstandingCuration(Section):
 
 
 class ReadTextSettings(Section):
-    """understanding/read, input t2i/captioned (one drop): the text in every image, without thresholds."""
+    """The (empty) settings of the stage understanding/read, which runs OCR on one drop of t2i/captioned."""
 
 
 class WriteSettings(Redacting):
-    """understanding/written, inputs t2i/captioned and, with text_rich, understanding/read (one drop)."""
+    """The settings of the stage understanding/written, which writes questions and answers about images.
+
+    The inputs are one drop of t2i/captioned and, if `text_rich` is set, of understanding/read.
+    """
 
     rewritten: float
     knowledge: float
@@ -73,7 +82,7 @@ class WriteSettings(Redacting):
 
 
 class CheckDialoguesSettings(Section):
-    """understanding/checked, input raw/understanding (one drop): dialogues measured, without thresholds."""
+    """The settings of the stage understanding/checked, which measures one drop of raw/understanding."""
 
     source: Source
     max_bytes: int
@@ -81,7 +90,10 @@ class CheckDialoguesSettings(Section):
 
 
 class DialoguesSettings(Blurring, Redacting):
-    """understanding/dialogues, input understanding/checked (one drop): publishes the curated documents."""
+    """The settings of the stage understanding/dialogues, which filters dialogues and writes the documents.
+
+    The input is one drop of understanding/checked.
+    """
 
     source: Source
     dialogues: Dialogues

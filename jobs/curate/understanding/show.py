@@ -1,4 +1,4 @@
-"""Charts of understanding curation: pictures with questions and answers, tasks, the funnel."""
+"""Draw the charts of image understanding curation: task counts, funnels and sample documents."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from nextscale.jobs.curate.show import show, show_documents, show_stages
 
 
 def show_written(output: Output, report: Reporter, catalogue: pa.Table, tars: list[str]) -> None:
-    """The tasks, why some pictures have none, and some documents of every task."""
+    """Publish a chart of task counts, a funnel of the images without a task, and samples of each task."""
     tasks = Counter(kept_rows(catalogue)["task"].to_pylist())
     if tasks:
         values = {task: float(number) for task, number in sorted(tasks.items())}
@@ -25,7 +25,7 @@ def show_written(output: Output, report: Reporter, catalogue: pa.Table, tars: li
 
 
 def show_dialogues(output: Output, report: Reporter, catalogue: pa.Table, tars: list[str]) -> None:
-    """The funnel of a source's dialogues, and some of them."""
+    """Publish a funnel chart of a source's dialogues, and a contact sheet of sample dialogues."""
     stages = ("checked", "dialogues")
     show_stages(output, report, catalogue, stages, "Dialogues kept by each stage")
     show_documents(output, report, "dialogues", tars, "dialogue")

@@ -1,4 +1,7 @@
-"""Which question a curated picture gets, and the source's own answer to it."""
+"""Assign each curated image an understanding task, and build the VLM question for that task.
+
+Each question also carries a fallback answer from the source's own data, which is used if there is no VLM.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +26,16 @@ DESCRIBE = (
     "Write a caption for this picture.",
     "Tell me what is in this image.",
 )
-"""Questions before a caption; a hash decides which one."""
+"""The prompts that ask for a caption in a document. A hash of the sample id selects the prompt."""
 
 READ = "What does the text in this picture say?"
 
 
 def choose_task(sample_id: int, found: FoundText | None, settings: WriteSettings, seed: int) -> Task | None:
-    """The task of a picture: `text_rich` if it has enough text, else chosen by a hash of id and seed."""
+    """Choose an image's task: `text_rich` if OCR found enough text, else at random by a hash of its id.
+
+    The result is None for an image that gets no task.
+    """
     rich = settings.text_rich
     if rich and found and found.characters >= rich.min_characters and found.confidence >= rich.min_confidence:
         return "text_rich"
@@ -49,7 +55,7 @@ def choose_task(sample_id: int, found: FoundText | None, settings: WriteSettings
 def question_of(
     document: Document, task: Task, image: bytes, found: FoundText | None
 ) -> Question[Any] | None:
-    """The question to ask; None for `inverted`, whose answer is the unchanged caption."""
+    """Build the VLM question for an image's task, or return None for `inverted`, which needs no VLM."""
     caption = caption_of(document)
     answer: type[Answer] = QuestionAnswer
     own: Answer | None
@@ -68,7 +74,10 @@ def question_of(
 
 
 def turns_of(document: Document, answer: Answer | None, seed: int) -> tuple[str, str]:
-    """The question about a picture in its document, empty if there is none, and the answer."""
+    """Convert a VLM answer to the question and the answer of the training document.
+
+    For the task `inverted`, the question is empty and the answer is the original caption.
+    """
     if isinstance(answer, QuestionAnswer):
         return answer.question, answer.answer
     if isinstance(answer, Caption):
@@ -77,7 +86,7 @@ def turns_of(document: Document, answer: Answer | None, seed: int) -> tuple[str,
 
 
 def known_of(truth: dict[str, Any] | None) -> QuestionAnswer | None:
-    """A question that the truth of a scene answers; None for a picture without truth."""
+    """Build a question and its answer from a synthetic image's ground truth, or return None without it."""
     if not truth:
         return None
     question, answer = oracle().question(truth)

@@ -1,7 +1,7 @@
-"""understanding/written: curated pictures with questions and answers, tar by tar.
+"""The stage understanding/written: turn curated images into question-and-answer documents.
 
-Every picture of the drop gets at most one task: a question about the text in it, a rewritten caption, a
-knowledge question, or its text-to-image document inverted (a tenth of them).
+Every image of the drop gets at most one task: a question about the text in it, a rewritten caption, a
+knowledge question, or its text-to-image document inverted (by default, a tenth of the images).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from nextscale.jobs.vlm.settings import VlmSettings
 
 
 def run(spec: JobSpec[WriteSettings], report: Reporter) -> Manifest:
-    """Ask about the pictures of the drop and publish the documents."""
+    """Assign tasks to the drop's images, get the answers from a VLM, and publish the documents."""
     read = only_input(spec, "understanding/read") if spec.settings.text_rich else None
     catalogue, files, asked = ask_about_pictures(spec, report, Writer, spec.settings, spec.seed, read)
     tars = [file.path for file in files if file.path.endswith(".tar")]
@@ -38,7 +38,7 @@ def run(spec: JobSpec[WriteSettings], report: Reporter) -> Manifest:
 
 
 class Writer(Asker):
-    """Gives pictures their tasks."""
+    """A worker that assigns each image an understanding task, and writes its question and answer."""
 
     family = FAMILY
     schema = pa.schema(
@@ -48,7 +48,7 @@ class Writer(Asker):
             ("task", pa.string()),
             ("question", pa.string()),
             ("answer", pa.string()),
-            ("parent", pa.uint64()),  # the text-to-image document
+            ("parent", pa.uint64()),  # the sample id of the text-to-image document
         ]
     )
 
@@ -73,18 +73,18 @@ class Writer(Asker):
         }
 
     def plan(self, parent: Document, image: bytes) -> Plan | None:
-        """The task of a picture and its question."""
+        """Choose an image's task and return the plan with its VLM question, or None if it gets no task."""
         found = self._found.get(parent.sample_id)
         task = choose_task(parent.sample_id, found, self._settings, self._seed)
         return Plan(question_of(parent, task, image, found), {"task": task}) if task else None
 
     def texts(self, parent: Document, answer: Any, /) -> Row:
-        """The question in the document, and its answer."""
+        """Convert the VLM's answer to the catalogue columns `question` and `answer`."""
         question, answer = turns_of(parent, answer, self._seed)
         return {"question": question, "answer": answer}
 
     def document(self, parent: Document, media: Media, row: Row) -> tuple[Document, Media]:
-        """The picture, the question if there is one, and the answer, which alone is supervised."""
+        """Build the document from the image, any question, and the answer. Only the answer has a loss."""
         (image,) = (part for part in parent.segments if isinstance(part, ImageSegment))
         parts = [FAMILY.encode(), row["task"].encode(), row["question"].encode(), row["answer"].encode()]
         id_ = sample_id(FAMILY, [*parts, image.sha256.encode()])
