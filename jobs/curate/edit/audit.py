@@ -1,7 +1,7 @@
-"""edit/audited: reject bad edits and bad subsets, and publish the rest as documents.
+"""The stage edit/audited: reject bad edits and bad subsets, and publish the other edits as documents.
 
 Each unit re-reads the original bytes of its kept edits from the source and publishes one tar. The catalogue
-has one row per input record of the drop, including those rejected by earlier stages.
+has one row per input record of the drop, including the records that earlier stages rejected.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from nextscale.jobs.curate.stages import write
 
 
 def run(spec: JobSpec[EditAuditSettings], report: Reporter) -> Manifest:
-    """Reject the drop's bad edits, then the rest of the rejected subsets; publish the others as documents."""
+    """Reject the drop's bad edits and all edits of rejected subsets, and publish the rest as documents."""
     settings, folder = spec.settings, only_input(spec, "edit/judged")
     dropped = read_table(storage.join(only_input(spec, "edit/subsets"), DROPPED))
     bad_subsets = set(dropped["subset"].to_pylist())

@@ -1,4 +1,4 @@
-"""Read the pictures of kept edits from the source again, and build their documents."""
+"""Re-read the images of kept edits from the source, and build their documents."""
 
 from __future__ import annotations
 
@@ -19,10 +19,11 @@ from nextscale.jobs.sources.settings import Source
 def read_again(
     part: ShardRows, source: Source, *, skip_changed: bool = False
 ) -> Iterator[tuple[Row, EditRecord]]:
-    """The rows of a unit with their pictures, in source order.
+    """Re-read a unit's edits from the source, and yield each catalogue row with its record, in source order.
 
     Raises:
-        UserError: the source no longer matches the catalogue, unless `skip_changed` is set; see `match`.
+        UserError: an edit changed or vanished after it was measured. With `skip_changed`, its row is skipped
+            instead; see `match`.
     """
     largest = max(size for row in part.rows for size in row["picture_bytes"])
     records = read_edits(source, part.shard, largest, part.sources)
@@ -36,8 +37,8 @@ def _same(row: Row, record: EditRecord) -> bool:
 
 
 def documents(rows: ShardRows, source: Source) -> Iterator[tuple[Document, Media]]:
-    """The documents of these rows, except those whose files have changed or vanished."""
-    names = ("format", "width", "height", "sha256")  # lists, with one entry per picture
+    """Yield an editing document for each row of a unit, skipping edits whose files changed or vanished."""
+    names = ("format", "width", "height", "sha256")  # These columns are lists, with one entry per image.
     for row, record in read_again(rows, source, skip_changed=True):
         assert record.output is not None
         pictures = [

@@ -1,9 +1,11 @@
-"""in_context/composed: documents of example pairs followed by a query, from edits of one task (paper 6.5).
+"""The stage in_context/composed: build few-shot documents from edits of the same task (paper 6.5).
+
+A document has example pairs followed by a query:
 
     before, after, before, after, query, "Infer the transformation ...", result
 
-Only the result is learnt. Every edit is the query of at most one document, and has a row in the catalogue.
-Examples come from all of edit/mixed: its tars are indexed first, so that a unit reads only what it needs.
+Only the result has a loss. Every edit is the query of at most one document, and has a row in the catalogue.
+Examples come from all of edit/mixed, whose tars are indexed first so that a unit reads only what it needs.
 """
 
 from __future__ import annotations
@@ -44,7 +46,8 @@ _INDEX = pa.schema(
         ("sample_id", pa.uint64()),
         *((name, pa.string()) for name in ("source", "task", "instruction", "tar")),
         ("origins", pa.list_(pa.uint64())),
-        *((name, pa.int64()) for name in ("inputs", "offset", "bytes")),  # all its members in the tar
+        # the byte range spans all of the edit's tar members
+        *((name, pa.int64()) for name in ("inputs", "offset", "bytes")),
     ]
 )
 _CATALOGUE = pa.schema(
@@ -57,7 +60,7 @@ _CATALOGUE = pa.schema(
 )
 
 _SEARCHED = 64
-"""How many edits are tried for the examples of a query."""
+"""The maximum number of edits that are tried as examples for a query."""
 _SHOWN = 8
 
 Row = dict[str, Any]
@@ -65,13 +68,13 @@ Pair = tuple[Document, Media]
 
 
 def run(spec: JobSpec[InContext], report: Reporter) -> Manifest:
-    """Find examples for the chosen edits, and publish the documents."""
+    """Choose query edits, find example edits for each, and publish the few-shot documents."""
     output, folder = Output(spec.output), only_input(spec, "edit/mixed")
     tars = [Unit(f"index-{one.name}", one.payload, one.size) for one in tar_units(folder)]
     index = partial(_index_unit, folder=folder, output=output)
     indexes = [one.files[0] for one in run_units(output, tars, index, report, spec.resources, noun="edits")]
     planned = list(_plan(read_parts(spec.output, indexes, _INDEX).to_pylist(), spec.settings, spec.seed))
-    # In random order, so that a tar is a sample of all tasks.
+    # Sorting by id is a shuffle, so each tar is a sample of all tasks.
     kept = sorted((one for one in planned if one[1]), key=lambda one: one[0]["sample_id"])
     units = []
     for number, part in enumerate(cut(kept, lambda one: sum(edit["bytes"] for edit in one[1]), UNIT_BYTES)):
@@ -90,13 +93,14 @@ def run(spec: JobSpec[InContext], report: Reporter) -> Manifest:
 
 
 def _index_unit(unit: Unit[str], folder: str, output: Output) -> Receipt:
-    """Publish what the edits of a tar are, and where; their images are not read."""
+    """Publish an index with the metadata and byte range of each edit in a tar, without reading images."""
     rows, start = [], 0
     with (
         storage.open_input(storage.join(folder, unit.payload)) as stream,
         tarfile.open(fileobj=stream, mode="r:") as tar,
     ):
-        for member in (one for one in tar if one.name.endswith(".json")):  # the last member of each edit
+        # The JSON is the last member of each edit.
+        for member in (one for one in tar if one.name.endswith(".json")):
             edit = Document.model_validate_json(cast(IO[bytes], tar.extractfile(member)).read())
             end = member.offset_data + member.size + -member.size % tarfile.BLOCKSIZE
             rows.append(
@@ -115,7 +119,10 @@ def _index_unit(unit: Unit[str], folder: str, output: Output) -> Receipt:
 
 
 def _plan(edits: Sequence[Row], settings: InContext, seed: int) -> Iterator[tuple[Row, list[Row]]]:
-    """The catalogue row of every edit and, if it is kept, the edits of its document, the query last."""
+    """Yield each edit's catalogue row with the edits of its document: the examples, then the query.
+
+    The list of edits is empty if the edit is rejected as a query.
+    """
     groups: dict[tuple[str, str], list[Row]] = defaultdict(list)
     by_task = settings.match == "task"
     for edit in sorted(edits, key=lambda edit: lot(seed, FAMILY, edit["sample_id"])):
@@ -140,7 +147,7 @@ def _plan(edits: Sequence[Row], settings: InContext, seed: int) -> Iterator[tupl
 
 
 def _unrelated(edits: Iterator[Row], query: Row) -> Iterator[Row]:
-    """Edits that share no image with the query or each other: that would give the result away."""
+    """Yield the edits that share no image with the query or each other, as that would leak the result."""
     seen = set(query["origins"])
     for edit in edits:
         if seen.isdisjoint(edit["origins"]):
@@ -184,7 +191,7 @@ def _read(folder: str, edit: Row) -> Pair:
 
 
 def _compose(row: Row, edits: Sequence[Pair], settings: InContext) -> Pair:
-    """The document of some edits, of which the last is the query."""
+    """Build a few-shot document from example edits and a query, which is the last edit."""
     query = edits[-1][0]
     segments: list[Segment] = []
     media: Media = {}
@@ -200,7 +207,7 @@ def _compose(row: Row, edits: Sequence[Pair], settings: InContext) -> Pair:
                 segments.append(TextSegment(text=settings.prompt, loss=False))
     metadata = {name: row[name] for name in ("source", "task", "instruction")} | {
         "truth": query.metadata.get("truth"),
-        # What the edits were made from: a query is held out exactly if its edit is.
+        # List the edits' own origins, so that a query is held out exactly if its edit is.
         "parents": [format_id(origin) for edit, _ in edits for origin in edit.origins],
     }
     return Document(
@@ -209,7 +216,7 @@ def _compose(row: Row, edits: Sequence[Pair], settings: InContext) -> Pair:
 
 
 def parts_of(document: Document, media: Media) -> list[str | Image.Image]:
-    """The texts and the decoded images of a curated document, in order."""
+    """Return the texts and the decoded images of a curated document, in order."""
     return [
         one.text if isinstance(one, TextSegment) else decode(media[one.member], one.width * one.height)
         for one in document.segments

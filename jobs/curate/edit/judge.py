@@ -1,7 +1,7 @@
-"""edit/judged: determine the task of every edit, and whether its result follows the instruction.
+"""The stage edit/judged: classify each edit's task, and judge whether its result follows the instruction.
 
-Verdict, score and reason are stored for each edit; the recipe's threshold decides later which edits are bad.
-Only edits that could not be judged are rejected here.
+The verdict, the score and the reason are stored for each edit, and a later stage applies the recipe's
+threshold. Only edits that could not be judged are rejected here.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from nextscale.jobs.vlm.worker_count import within_memory
 from nextscale.model.hub import PIN
 
 OTHER = "other"
-"""The task of edits whose task is unknown."""
+"""The task name for edits whose task could not be determined."""
 
 VERDICTS_SCHEMA = pa.schema(
     [
@@ -52,17 +52,17 @@ VERDICTS_SCHEMA = pa.schema(
         ("reason", pa.string()),
         ("detail", pa.string()),
         ("task", pa.string()),
-        ("task_by", pa.string()),  # source | truth | words | the model
+        ("task_by", pa.string()),  # source, truth, words or the model's name
         ("follows", pa.bool_()),
         ("score", pa.int32()),  # 0 to 10
-        ("verdict", pa.string()),  # the judge's reason
-        ("judge", pa.string()),  # truth | measured | the model
+        ("verdict", pa.string()),  # the judge's explanation
+        ("judge", pa.string()),  # truth, measured or the model's name
     ]
 )
 
 
 def run(spec: JobSpec[EditJudgeSettings], report: Reporter) -> Manifest:
-    """Judge the kept edits of the drop, shard by shard."""
+    """Classify the task of each kept edit, rate how well it follows its instruction, and publish both."""
     output = Output(spec.output)
     folder = only_input(spec, "edit/size_matched")
     catalogue = kept_rows(read_catalogue(folder))
@@ -87,7 +87,7 @@ def run(spec: JobSpec[EditJudgeSettings], report: Reporter) -> Manifest:
 
 
 class Judge:
-    """A worker that re-reads the edits of a shard and asks about each."""
+    """A worker that re-reads the edits of a shard, and gets a task and a quality verdict for each edit."""
 
     def __init__(self, output: Output, settings: EditJudgeSettings, cache: str | None) -> None:
         self._output, self._settings = output, settings
@@ -95,7 +95,7 @@ class Judge:
         self._classify = self._judge if settings.tasks == settings.judge else open_vlm(settings.tasks, cache)
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
-        """Publish `data/<shard>.verdicts.parquet`."""
+        """Classify and judge the edits of one shard, and publish `data/<shard>.verdicts.parquet`."""
         transcript = Transcript(self._output, unit.name)
         tasks = self._tasks(unit.payload.rows, transcript)
         replies = _ask(self._judge, self._settings.judge, self._questions(unit.payload), transcript)
@@ -109,7 +109,7 @@ class Judge:
         return Receipt(unit=unit.name, files=files, counts=count_rows(table), metadata=spent)
 
     def _tasks(self, rows: tuple[Row, ...], transcript: Transcript) -> dict[str, tuple[str, str]]:
-        """The task of each edit by key, with where it comes from."""
+        """Return each edit's task, and the method that determined the task, by formatted sample id."""
         found: dict[str, tuple[str, str]] = {}
         unknown: dict[str, str] = {}
         for row in rows:
@@ -129,7 +129,7 @@ class Judge:
         return found
 
     def _questions(self, part: ShardRows) -> Iterator[Question[EditVerdict]]:
-        measures = isinstance(self._settings.judge, SourceText)  # a model judges without seeing them
+        measures = isinstance(self._settings.judge, SourceText)  # A model judges without the measurements.
         for row, record in read_again(part, self._settings.source, skip_changed=True):
             yield Question(
                 format_id(row["sample_id"]),
@@ -163,7 +163,10 @@ def _task_question(key: str, instruction: str) -> Question[EditTask]:
 def _ask(
     vlm: Vlm, settings: VlmSettings, questions: Iterator[Question[A]], kept: Transcript
 ) -> list[Reply[A]]:
-    """The replies. Only those of a model count towards the usage, as the other question may go to one."""
+    """Ask the questions and return the replies, recording them in the transcript only if a model answers.
+
+    Tasks and verdicts share a transcript, and only real model requests may count towards its usage.
+    """
     return (
         list(vlm.ask(questions)) if isinstance(settings, SourceText) else kept.ask(vlm, settings, questions)
     )

@@ -1,8 +1,8 @@
-"""edit/size_matched: keep pairs of equal size that differ and have an instruction, without duplicates.
+"""The stage edit/size_matched: keep edits that have an instruction, matching sizes and a visible change.
 
-A rejected edit has one reason, the first that applies: `no_instruction`, `instruction_long`, `small`,
-`size_mismatch`, `unchanged`, then `exact_duplicate`: the same pictures and instruction as a kept edit earlier
-in source order.
+A rejected edit gets the first reason that applies: `no_instruction`, `instruction_long`, `small`,
+`size_mismatch`, `unchanged`, then `exact_duplicate`. An exact duplicate has the same images and instruction
+as a kept edit earlier in source order.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from nextscale.jobs.curate.stages import publish_decided
 
 
 def run(spec: JobSpec[EditMatchSettings], report: Reporter) -> Manifest:
-    """Decide from the stored measures; publish the catalogue and edit strips."""
+    """Filter the drop's edits by their stored measures, and publish the catalogue and preview sheets."""
     folder = only_input(spec, "edit/scored")
     scores = with_scores(kept_rows(read_catalogue(folder)), spec)
     catalogue = decide(scores, spec.settings.filters, spec.settings.scores)
@@ -34,5 +34,8 @@ def run(spec: JobSpec[EditMatchSettings], report: Reporter) -> Manifest:
 
 
 def decide(scores: pa.Table, filters: EditFilters, bounds: Mapping[str, Bounds] = {}) -> pa.Table:
-    """Set `status`, `reason` and `detail` of the rows of a table of measures sorted by source."""
+    """Reject edits that break a rule or are exact duplicates, by setting `status`, `reason` and `detail`.
+
+    The table of measures must be sorted by source.
+    """
     return reject_with_copies(scores, *judge(scores, RULES, filters, bounds))

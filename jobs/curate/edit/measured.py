@@ -1,8 +1,8 @@
-"""Verdicts without a model, from measurements and from the truth that comes with drawn scenes.
+"""Judge edits without a model, from measurements and from the ground truth of synthetic scenes.
 
-If the truth is known, both pictures are checked against it: what they must show before the edit and after it.
-Any other edit fails only if nothing changed. Otherwise it counts as followed, with the lowest score of a good
-edit; how much may change is a threshold that is applied later.
+If the ground truth is known, both images are checked against what they must show before and after the edit.
+Any other edit fails only if nothing changed. Otherwise it counts as following its instruction, with the
+lowest score of a good edit. A later stage limits how much of the image may change.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from nextscale.jobs.sources import EditRecord
 from nextscale.jobs.vlm.answers import EditVerdict
 
 TRUTH, MEASURED = "truth", "measured"
-"""What judges an edit: its known truth, or else measurements."""
+"""The values of the column `judge` for edits that are judged by ground truth, and by measurements."""
 
 BEST, GOOD = 10, 7
-"""Scores on the scale of the prompt `edit_judge`; `GOOD` is the lowest score of a good edit."""
+"""The top score, and the lowest score of a good edit, on the scale of the prompt `edit_judge`."""
 
 
 def measured_verdict(row: dict[str, Any], record: EditRecord) -> EditVerdict:
-    """Judge an edit by its scores and its truth.
+    """Judge an edit without a model, from its ground truth if it has one, or else from its measured change.
 
     Args:
         row: the edit's row in the catalogue of edit/scored.
-        record: its pictures.
+        record: the edit's record, with its images.
     """
     expected = _expected(row["truth"])
     if expected is None:
@@ -42,7 +42,7 @@ def measured_verdict(row: dict[str, Any], record: EditRecord) -> EditVerdict:
         checked = [
             (f"{claim} ({which})", holds)
             for (which, at, data), truth in zip(pictures, expected, strict=True)
-            # They were decoded before, so their sizes are within the limits of scoring.
+            # The images were decoded before, so their sizes are within the limits of scoring.
             for claim, holds in oracle().claims(decode(data, row["width"][at] * row["height"][at]), truth)
         ]
     except DecodeError as error:
@@ -55,18 +55,18 @@ def measured_verdict(row: dict[str, Any], record: EditRecord) -> EditVerdict:
 
 
 def judged_by(truth: str | None) -> str:
-    """What judges an edit with this truth if no model does."""
+    """Return the method that judges an edit without a model: `truth` if that is usable, else `measured`."""
     return MEASURED if _expected(truth) is None else TRUTH
 
 
 def task_of_truth(truth: str | None) -> str | None:
-    """The task that a truth names."""
+    """Return the edit task that a JSON ground truth names, or None if it names no known task."""
     task = _object(truth).get("task")
     return task if task in TASKS else None
 
 
 def _expected(truth: str | None) -> tuple[Truth, Truth] | None:
-    """The truth before and after the edit, if it comes with a drawn scene."""
+    """Return the ground truth before and after the edit of a synthetic scene, or None for other edits."""
     known = _object(truth)
     if "before" not in known or "after" not in known:
         return None

@@ -1,7 +1,7 @@
-"""edit/mixed: the edits of all drops, public and synthetic, in the target's proportions of tasks.
+"""The stage edit/mixed: combine the public and synthetic edits of all drops in the target's task ratios.
 
-The catalogue has one row per edit that the inputs kept. Documents are copied unchanged from the inputs' tars;
-a unit of work reads some tars and writes one.
+The catalogue has one row per edit that the inputs kept. Documents are copied unchanged from the inputs' tars.
+A work unit reads several tars and writes one.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from nextscale.jobs.formats.curated_tars import iter_unit, tar_bytes
 from nextscale.jobs.runtime.units import Unit, run_units
 
 UNIT_BYTES = 256 << 20
-"""Total size of the tars that one unit reads, and so of the one it writes; a single tar may exceed it."""
+"""The maximum total size of the tars that a unit reads and merges. A single tar may exceed it."""
 
 _SCHEMA = pa.schema(
     [
@@ -43,7 +43,7 @@ _SCHEMA = pa.schema(
 
 @dataclass(frozen=True)
 class Copy:
-    """Some tars of an input folder, and the samples chosen from that folder."""
+    """The payload of a copying unit: a group of tars in an input folder, and the sample ids to copy."""
 
     folder: str
     paths: tuple[str, ...]
@@ -51,7 +51,7 @@ class Copy:
 
 
 def run(spec: JobSpec[EditMixSettings], report: Reporter) -> Manifest:
-    """Choose edits to match the target's weights of tasks, and publish them."""
+    """Sample edits so that their tasks match the target weights, and copy their documents to new tars."""
     folders = [(key, folder) for key, places in sorted(spec.inputs.items()) for folder in places]
     found = _read(folders)
     catalogue = reject_with_copies(found, [None] * len(found), [None] * len(found))
@@ -69,7 +69,7 @@ def run(spec: JobSpec[EditMixSettings], report: Reporter) -> Manifest:
 
 
 def copy_unit(unit: Unit[Copy], output: Output) -> Receipt:
-    """Publish the chosen documents of some tars as one tar; publish none if nothing was chosen."""
+    """Copy the chosen documents from a unit's input tars to one new tar. Write no tar if none is chosen."""
     copy = unit.payload
     documents = [
         (document, media)
@@ -85,7 +85,7 @@ def copy_unit(unit: Unit[Copy], output: Output) -> Receipt:
 
 
 def _read(folders: list[tuple[str, str]]) -> pa.Table:
-    """The edits that each input kept, in source order; `folder` is the index of the input's folder."""
+    """Read the kept edits of all inputs into one table, with the index of each edit's input in `folder`."""
     tables = [_SCHEMA.empty_table()]
     for number, (key, folder) in enumerate(folders):
         rows = kept_rows(read_catalogue(folder))
@@ -97,7 +97,7 @@ def _read(folders: list[tuple[str, str]]) -> pa.Table:
 
 
 def _reject_beyond(catalogue: pa.Table, quotas: Mapping[str, Quota], seed: int) -> pa.Table:
-    """Reject edits beyond the quota of their task."""
+    """Reject a random selection of edits as `over_quota`, so that no task exceeds its quota."""
     ids, tasks = catalogue["sample_id"].to_pylist(), catalogue["task"].to_pylist()
     reasons, details = catalogue["reason"].to_pylist(), catalogue["detail"].to_pylist()
     rows = [row for row, reason in enumerate(reasons) if reason is None]
@@ -112,7 +112,7 @@ def _reject_beyond(catalogue: pa.Table, quotas: Mapping[str, Quota], seed: int) 
 
 
 def _plan(folders: list[tuple[str, str]], kept: pa.Table) -> list[Unit[Copy]]:
-    """Units of work over the inputs' tars, in order."""
+    """Group the inputs' tars into work units that copy the chosen edits, in order."""
     samples: dict[int, set[int]] = {}
     for number, sample in zip(kept["folder"].to_pylist(), kept["sample_id"].to_pylist(), strict=True):
         samples.setdefault(number, set()).add(sample)
@@ -127,7 +127,7 @@ def _plan(folders: list[tuple[str, str]], kept: pa.Table) -> list[Unit[Copy]]:
 
 
 def _figures(kept: pa.Table, quotas: Mapping[str, Quota]) -> dict[str, Any]:
-    """The quotas, how many edits were kept, and which tasks have too few."""
+    """Build the manifest's statistics: each task's quota and kept edits, and the tasks that fall short."""
     total = len(kept)
     return {
         "tasks": {

@@ -1,7 +1,7 @@
-"""Compare two pictures: how much differs, where, and how well the rest is preserved.
+"""Compare the images before and after an edit: how much changed, where, and how well the rest is preserved.
 
-Both are measured as copies of at most 256 pixels a side, so the numbers depend little on resolution and every
-pair costs the same. Nothing is judged here.
+Both images are measured as copies of at most 256 pixels a side, so the numbers depend little on resolution
+and every pair costs the same. No thresholds are applied here.
 
 Shapes: H, W pixels of the copies; 3 is RGB.
 """
@@ -19,13 +19,14 @@ from PIL import Image
 from nextscale.jobs.media.encoding import encoded
 
 SIDE = 256
-"""Longer side, in pixels, of the copies that are measured. Smaller pictures are not enlarged."""
+"""The longer side, in pixels, of the downscaled copies that are measured. Smaller images are not enlarged."""
 
 VISIBLE = 24
-"""Difference in a pixel's channel, of 0..255, above which it is visible; JPEG noise stays below."""
+"""The channel difference (0..255) above which a pixel counts as visibly changed. JPEG noise stays below it.
+"""
 
 MAX_DECIBELS = 100.0
-"""PSNR of identical pixels."""
+"""The upper limit of the PSNR in decibels, which is reported for identical pixels."""
 
 THUMBNAIL_SIDE = 128
 
@@ -35,12 +36,12 @@ Mask = npt.NDArray[np.bool_]
 
 @dataclass(frozen=True)
 class PairScores:
-    """Measurements of a picture before and after an edit.
+    """The measurements that compare an image before and after an edit.
 
-    `changed` is the share of pixels that differ visibly; `left`, `top`, `right`, `bottom` are the box around
-    them, as shares of the sides (all 0 if nothing differs). `ssim` and `psnr` (decibels) cover the pixels
-    outside the changed ones and their surroundings, and are None if there are none. `hash_distance` is the
-    number of bits in which the 64-bit perceptual hashes differ.
+    `changed` is the fraction of pixels that differ visibly. `left`, `top`, `right` and `bottom` are the
+    bounding box of these pixels, as fractions of the sides, and are all 0 if nothing differs. `ssim` and
+    `psnr` (in decibels) cover the pixels outside the changed region and its surroundings, and are None if
+    there are no such pixels. `hash_distance` is the Hamming distance between the 64-bit perceptual hashes.
     """
 
     changed: float
@@ -54,20 +55,23 @@ class PairScores:
 
 
 def working_copy(picture: Image.Image) -> Image.Image:
-    """A copy of a picture, scaled to fit SIDE pixels a side."""
+    """Return a copy of an image, downscaled to at most `SIDE` pixels a side, for measuring."""
     small = picture.copy()
     small.thumbnail((SIDE, SIDE), Image.Resampling.LANCZOS, reducing_gap=3.0)
     return small
 
 
 def measure_pair(before: Image.Image, after: Image.Image) -> PairScores:
-    """Compare two working copies; `after` is first resized to the size of `before`."""
+    """Measure the changed region between two downscaled images, and the SSIM and PSNR of the rest.
+
+    `after` is first resized to the size of `before`.
+    """
     if after.size != before.size:
         after = after.resize(before.size, Image.Resampling.LANCZOS)
     before_HW3, after_HW3 = np.asarray(before, np.float32), np.asarray(after, np.float32)
     own_HW = np.abs(before_HW3 - after_HW3).max(axis=2)
     around_HW = np.abs(cv2.blur(before_HW3, (3, 3)) - cv2.blur(after_HW3, (3, 3))).max(axis=2)
-    changed_HW = np.minimum(own_HW, around_HW) > VISIBLE  # single specks of noise do not count
+    changed_HW = np.minimum(own_HW, around_HW) > VISIBLE  # Single specks of noise do not count.
     left, right = _extent(changed_HW.any(axis=0))
     top, bottom = _extent(changed_HW.any(axis=1))
     # Resampling and compression blur an edit's edge into its surroundings.
@@ -84,7 +88,7 @@ def measure_pair(before: Image.Image, after: Image.Image) -> PairScores:
 
 
 def _extent(changed_N: Mask) -> tuple[float, float]:
-    """Where the changed pixels begin and end along a side, as shares of it."""
+    """Return the start and the end of the changed pixels along one axis, as fractions of its length."""
     places = np.flatnonzero(changed_N)
     if not len(places):
         return 0.0, 0.0
@@ -92,8 +96,11 @@ def _extent(changed_N: Mask) -> tuple[float, float]:
 
 
 def ssim_map(one_HW: Floats, other_HW: Floats) -> Floats:
-    """Structural similarity at each pixel of two luminances in 0..255 (Wang et al., 2004): a Gaussian window
-    of 11 x 11 pixels with sigma 1.5, K1 0.01, K2 0.03."""
+    """Compute the per-pixel structural similarity (SSIM) of two luminance images with values in 0..255.
+
+    The parameters follow Wang et al. (2004): a Gaussian window of 11 x 11 pixels with sigma 1.5, K1 0.01 and
+    K2 0.03.
+    """
 
     def mean(values_HW: Floats) -> Floats:
         return np.asarray(cv2.GaussianBlur(values_HW, (11, 11), 1.5), np.float32)
@@ -108,7 +115,8 @@ def ssim_map(one_HW: Floats, other_HW: Floats) -> Floats:
 
 
 def thumbnail(picture: Image.Image) -> bytes:
-    """A small JPEG of a picture."""
+    """Encode a small JPEG thumbnail of an image."""
     copy = picture.copy()
     copy.thumbnail((THUMBNAIL_SIDE, THUMBNAIL_SIDE))
-    return encoded(copy, "JPEG", quality=88, subsampling=0)  # small shapes keep their colours
+    # Without chroma subsampling, small shapes keep their colours.
+    return encoded(copy, "JPEG", quality=88, subsampling=0)

@@ -1,8 +1,8 @@
-"""How many edits of each task to keep.
+"""Compute how many edits of each task to keep, so that the mix approaches the target weights.
 
-The weights w of the tasks present sum to 1. From a task with n edits, a mix of size N takes min(n, N w). N is
-the largest size at which the tasks with enough edits (n >= N w) together have at least the wanted share of
-the weights.
+The weights w of the tasks that are present sum to 1. From a task with n edits, a mix of size N takes min(n, N
+w). N is the largest size at which the tasks with enough edits (n >= N w) together have at least the fraction
+`met` of the weights.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from itertools import accumulate
 
 @dataclass(frozen=True)
 class Quota:
-    """A task's share in the target, how many edits it has, and how many may be kept."""
+    """One edit task's quota: its target fraction, its available edits, and the number that may be kept."""
 
     target: float
     available: int
@@ -23,24 +23,24 @@ class Quota:
 
     @property
     def kept(self) -> int:
-        """How many are kept."""
+        """The number of the task's edits that are kept: the quota, or all edits if there are fewer."""
         return min(self.available, self.quota)
 
     @property
     def is_short(self) -> bool:
-        """Whether there are fewer than the target asks for."""
+        """Whether the task has fewer edits available than its quota."""
         return self.available < self.quota
 
 
 def plan_quotas(available: Mapping[str, int], target: Mapping[str, float], met: float) -> dict[str, Quota]:
-    """Compute the quotas of the tasks present; a task without weight has a quota of 0.
+    """Compute the quota of each task that has edits. A task without a weight gets a quota of 0.
 
     Args:
-        available: number of edits of each task.
-        target: weight of each task.
-        met: share of the target, by weight of the tasks present, to meet in full.
+        available: the number of edits of each task.
+        target: the weight of each task.
+        met: the fraction of the present tasks' total weight for which the quotas must be filled completely.
     """
-    # The recipe's weights as exact fractions: rounding could cost a task its last edit.
+    # Use exact fractions, because rounding could cost a task its last edit.
     weights = {task: Fraction(str(target.get(task, 0))) for task, n in sorted(available.items()) if n}
     total = sum(weights.values())
     shares = {task: weight / total if total else weight for task, weight in weights.items()}

@@ -1,4 +1,4 @@
-"""The rules that a pair of pictures and an instruction must pass to count as an edit."""
+"""The filter rules that the images and the instruction of an edit must pass to be kept."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ _SIZES = ("width", "height", "compared")
 
 
 def instruction_letters(edits: pa.Table) -> list[int]:
-    """Letters of the instruction, counted as in captions."""
+    """Count the letters in each edit's instruction, in the same way as for captions."""
     return [letters(text) for text in edits["instruction"].to_pylist()]
 
 
 def instruction_length(edits: pa.Table) -> list[int]:
-    """Characters of the instruction."""
+    """Return the length of each edit's instruction, in characters."""
     return [len(text) for text in edits["instruction"].to_pylist()]
 
 
 def shortest_side(edits: pa.Table) -> list[int]:
-    """The shortest side of any picture, in pixels."""
+    """Return, for each edit, the shortest side of any of its images, in pixels."""
     return [min(*row["width"], *row["height"]) for row in edits.select(_SIZES).to_pylist()]
 
 
 def aspect_difference(edits: pa.Table) -> list[float]:
-    """Relative difference between the aspect ratios before and after the edit."""
+    """Return, for each edit, the relative difference between the aspect ratios before and after."""
     return [
         _difference(width * new_height, new_width * height)
         for (width, height), (new_width, new_height) in _before_and_after(edits)
@@ -34,7 +34,7 @@ def aspect_difference(edits: pa.Table) -> list[float]:
 
 
 def size_difference(edits: pa.Table) -> list[float]:
-    """Largest relative difference between the sides before and after the edit."""
+    """Return, for each edit, the larger of the relative changes in width and in height."""
     return [
         max(_difference(width, new_width), _difference(height, new_height))
         for (width, height), (new_width, new_height) in _before_and_after(edits)
@@ -49,11 +49,11 @@ RULES = (
     Rule("size_mismatch", "max_size_difference", size_difference, "difference of the sides"),
     Rule("unchanged", "min_changed", "changed", "share of the pixels that changed visibly"),
 )
-"""In the order in which they are applied; a rejected edit has one reason."""
+"""The edit filter rules, in the order in which they are applied. The first broken rule is the reason."""
 
 
 def _before_and_after(edits: pa.Table) -> list[tuple[tuple[int, int], tuple[int, int]]]:
-    """Width and height of the edited picture, and of the result."""
+    """Return, for each edit, the (width, height) of the edited input image and of the result."""
     return [
         (
             (row["width"][row["compared"]], row["height"][row["compared"]]),
@@ -64,5 +64,5 @@ def _before_and_after(edits: pa.Table) -> list[tuple[tuple[int, int], tuple[int,
 
 
 def _difference(one: int, other: int) -> float:
-    """The share by which the larger of two numbers exceeds the smaller."""
+    """Return the fraction by which the larger of two numbers exceeds the smaller."""
     return max(one, other) / min(one, other) - 1

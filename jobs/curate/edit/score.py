@@ -1,6 +1,6 @@
-"""edit/scored: decode and measure every pair, shard by shard, into `data/<shard>.scores.parquet`.
+"""The stage edit/scored: decode and measure every edit, and store `data/<shard>.scores.parquet`.
 
-Thresholds are applied later, in edit/size_matched, so changing one does not decode any picture again.
+Thresholds are applied later, in edit/size_matched, so changing a threshold does not decode any image again.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ SCORES_SCHEMA = pa.schema(
         ("source_task", pa.string()),
         ("instruction", pa.string()),
         ("truth", pa.string()),
-        ("bytes", pa.int64()),  # of all pictures
-        # One entry per picture, in order; the result is last.
+        ("bytes", pa.int64()),  # the total of all images
+        # These lists have one entry per image, in order. The result is last.
         ("picture_bytes", pa.list_(pa.int64())),
         ("sha256", pa.list_(pa.string())),
         ("format", pa.list_(pa.string())),
         ("width", pa.list_(pa.int32())),
         ("height", pa.list_(pa.int32())),
-        ("compared", pa.int32()),  # index of the input picture that is compared with the result
+        ("compared", pa.int32()),  # index of the input image that is compared with the result
         ("changed", pa.float64()),
         ("left", pa.float64()),
         ("top", pa.float64()),
@@ -52,17 +52,17 @@ SCORES_SCHEMA = pa.schema(
         ("ssim", pa.float64()),
         ("psnr", pa.float64()),
         ("hash_distance", pa.int32()),
-        ("before", pa.binary()),  # small JPEGs
+        ("before", pa.binary()),  # this and the next: JPEG thumbnails
         ("after", pa.binary()),
     ]
 )
-"""One row per input record. `reason` comes from the source or from decoding, not from a threshold."""
+"""The schema of the edit measures, one row per record. `reason` comes from the source or from decoding."""
 
 THUMBNAILS = ("before", "after")
 
 
 def run(spec: JobSpec[EditScoreSettings], report: Reporter) -> Manifest:
-    """Score the drop's edits and publish their catalogue; reject what cannot be read or decoded."""
+    """Measure the drop's edits and publish their catalogue. Reject edits that cannot be read or decoded."""
     source, limits = spec.settings.source, spec.settings.limits
     measures = Measures(
         EditRecord,
@@ -82,7 +82,10 @@ def run(spec: JobSpec[EditScoreSettings], report: Reporter) -> Manifest:
 
 
 def score_row(record: EditRecord, shard: Shard, limits: EditLimits) -> dict[str, Any]:
-    """A record's row of SCORES_SCHEMA; a bad record has a reason and no measures."""
+    """Decode and measure an edit, and return its row in `SCORES_SCHEMA`.
+
+    The row of an unusable record has a reason and no measures.
+    """
     pictures = [*record.inputs, record.output] if record.output is not None else []
     instruction = normalise(record.instruction or "")
     row: dict[str, Any] = {
@@ -101,12 +104,15 @@ def score_row(record: EditRecord, shard: Shard, limits: EditLimits) -> dict[str,
 
 
 def edit_id(instruction: str, pictures: list[bytes], source: str) -> int:
-    """The sample id of an edit, from its instruction and pictures, or its place if it has no pictures."""
+    """Compute an edit's sample id from its instruction and images, or from its name if it has no images."""
     return sample_id(FAMILY, [instruction.encode(), *(pictures or [b"", source.encode()])])
 
 
 def _score_pictures(pictures: list[bytes], limits: EditLimits) -> dict[str, Any]:
-    """The measures of an edit's pictures, the last of which is the result, or the reason why it has none."""
+    """Decode an edit's images, of which the last is the result, and return their measures.
+
+    If the images exceed a limit or cannot be decoded, the returned columns have a rejection reason instead.
+    """
     largest = max(map(len, pictures))
     row: dict[str, Any] = {
         "bytes": sum(map(len, pictures)),
@@ -129,8 +135,8 @@ def _score_pictures(pictures: list[bytes], limits: EditLimits) -> dict[str, Any]
             return row | {"reason": error.reason, "detail": detail}
         sizes.append(picture.size)
         copies.append(working_copy(picture))
-        del picture  # it may be large, and the next one is decoded now
-    # The edited picture: the first one of the result's size, else the first one.
+        del picture  # Free this image, which may be large, before the next is decoded.
+    # Compare the result with the first input of the same size, or else with the first input.
     compared = sizes.index(sizes[-1]) if sizes[-1] in sizes[:-1] else 0
     return row | {
         "format": formats,

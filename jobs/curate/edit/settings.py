@@ -1,4 +1,4 @@
-"""Edit curation (paper 5.3): its sections of the recipe, and the settings of each stage."""
+"""The recipe section `curation.edit` (paper 5.3), and the settings of each edit curation stage."""
 
 from __future__ import annotations
 
@@ -15,37 +15,42 @@ from nextscale.jobs.vlm.settings import VlmSettings
 
 
 class SyntheticEdits(Section):
-    """Which synthetic edits to make, and how many. Their mix of tasks approaches `curation.edit.target`."""
+    """The number and size of the synthetic edits to make. Their tasks approach `curation.edit.target`."""
 
     per_picture: float = Field(default=1.0, ge=0, le=12)
-    """Edits planned per curated image; with a fraction, that share of the images gets one more."""
+    """The number of edits to plan per curated image. With 1.5, half of the images get two edits."""
     max_side: int = Field(default=1024, ge=64)
-    """Larger images are downscaled to this many pixels per side before they are edited."""
+    """The maximum side length in pixels. Larger images are downscaled before they are edited."""
     min_object: int = Field(default=48, ge=1)
-    """Minimum longer side of a cut-out object, in pixels."""
+    """The minimum length of a cut-out object's longer side, in pixels."""
     min_changed: float = Field(default=0.005, ge=0, le=1)
-    """Share of visibly changed pixels below which an edit counts as unchanged."""
+    """The minimum fraction of pixels that a synthetic edit must change visibly to be kept."""
 
 
 class InContext(Section):
-    """Documents for in-context learning (paper 6.5): example pairs of one task, then a query to edit alike.
-    They are the family `in_context`."""
+    """Few-shot editing documents (paper 6.5): example pairs of one task, then a query to edit likewise.
+
+    These documents form the family `in_context`.
+    """
 
     examples: int = Field(default=2, ge=1, le=8)
-    """Example pairs before the query."""
+    """The number of example pairs before the query."""
     match: Literal["instruction", "task"] = "instruction"
-    """What the examples share with the query. `instruction`: its task and its instruction, which the document
-    leaves out, so that only the examples say what to do. `task`: only that; each keeps its instruction."""
+    """The property that the examples must share with the query. `instruction`: both the task and the
+    instruction, which the document leaves out so that only the examples say what to do. `task`: only the
+    task, and each pair keeps its own instruction.
+    """
     prompt: str = Field(
         default="Infer the transformation pattern from the preceding examples "
         "and apply it to the target image.",
         min_length=1,
     )
-    """The text after the query, with `match: instruction`."""
+    """The text that follows the query image in place of its instruction, with `match: instruction`."""
     share: float = Field(default=1.0, gt=0, le=1)
-    """Share of the edits that become a query. Each document stores all its images again."""
+    """The fraction of edits that become the query of a document. Each document stores all its images again.
+    """
     queries: int = Field(default=64, ge=0, le=10_000)
-    """How many held-out queries are evaluated after each of `evaluation.stages`; 0 evaluates nothing."""
+    """The number of held-out queries to evaluate after each of `evaluation.stages`. 0 disables this."""
 
 
 EditType = Literal["local", "global", "view", "text", "style"]
@@ -64,43 +69,44 @@ TASKS: dict[EditTask, EditType] = {
     "text": "text",
     "style": "style",
 }
-"""Tasks and their high-level types, after Figure 15. Crops, pans and flips are `viewpoint`."""
+"""The high-level type of each edit task, after the paper's Figure 15. Crops, pans and flips are `viewpoint`.
+"""
 
 TargetTask = EditTask | Literal["other"]
 
 
 def even_target() -> dict[TargetTask, float]:
-    """The same weight for every task."""
+    """Return a target distribution that gives every edit task the same weight."""
     weights: dict[TargetTask, float] = dict.fromkeys(TASKS, 1.0)
     return weights
 
 
 class EditLimits(Section):
-    """Limits above which an edit is not decoded."""
+    """The size limits above which an edit is rejected without being decoded."""
 
     max_bytes: int = Field(default=50_000_000, ge=1)
-    """Maximum file size of one image."""
+    """Maximum file size of one image, in bytes."""
     max_pixels: int = Field(default=100_000_000, ge=1)
-    """Maximum width times height of one image, from the header."""
+    """Maximum width times height of one image, read from its header."""
     max_pictures: int = Field(default=8, ge=2)
     """Maximum number of images in an edit, including the result."""
 
 
 class EditFilters(Section):
-    """Thresholds for images and instructions. An edit with a measure beyond one of them is rejected."""
+    """The thresholds for an edit's images and instruction. An edit beyond any of them is rejected."""
 
     min_characters: int = Field(default=3, ge=1)
-    """Minimum letters in the normalised instruction, counted as in captions."""
+    """Minimum number of letters in the normalised instruction, counted as in captions."""
     max_characters: int = Field(default=2000, ge=1)
-    """Maximum characters in the instruction."""
+    """Maximum number of characters in the instruction."""
     min_side: int = Field(default=64, ge=1)
-    """Minimum shorter side of every image, in pixels."""
+    """Minimum length of every image's shorter side, in pixels."""
     max_aspect_difference: float = Field(default=0.01, ge=0)
-    """Largest relative difference between the aspect ratios before and after the edit."""
+    """Maximum relative difference between the aspect ratios before and after the edit."""
     max_size_difference: float | None = Field(default=0.0, ge=0)
-    """Largest relative difference between the sides before and after; null checks only the aspect ratio."""
+    """Maximum relative change of width or height in the edit. Null: only the aspect ratio is checked."""
     min_changed: float = Field(default=0.0002, ge=0, le=1)
-    """Share of visibly changed pixels below which an edit counts as unchanged."""
+    """Minimum fraction of pixels that must change visibly. Below it, an edit is rejected as unchanged."""
 
 
 class EditCuration(Section):
@@ -109,35 +115,44 @@ class EditCuration(Section):
     limits: EditLimits = EditLimits()
     filters: EditFilters = EditFilters()
     scores: Annotated[Scores, scores_of("edit")] = Field(default={}, exclude_if=_is_empty)
-    """Further scores of the source's edits, by name: built-in ones or plug-ins (docs/extending.md)."""
+    """Further named scores for the source's edits, either built in or plug-ins (docs/extending.md)."""
     judge: Literal["measured", "vlm"] = "measured"
-    """What judges whether an edit follows its instruction. `measured`: no model; edits of synthetic scenes
-    are checked against their ground truth, and other local edits against `max_changed`. `vlm`: the model in
-    `vlm`."""
+    """The method that judges whether an edit follows its instruction. `measured`: no model is used; edits of
+    synthetic scenes are checked against their ground truth, and other local edits against `max_changed`.
+    `vlm`: the model in the section `vlm`.
+    """
     tasks: Literal["words", "vlm"] = "words"
-    """What classifies an edit's task if its source does not: keywords of the instruction, or the model in
-    `vlm`."""
+    """The method that classifies an edit's task if the source gives none. `words`: keywords in the
+    instruction. `vlm`: the model in the section `vlm`.
+    """
     max_changed: float = Field(default=0.9, ge=0, le=1)
-    """With `judge: measured`, a local edit without ground truth is bad if a larger share of its pixels
-    changed visibly."""
+    """The maximum fraction of pixels that a local edit may change visibly before it counts as bad. It applies
+    only with `judge: measured`, to edits without ground truth.
+    """
     min_score: int = Field(default=7, ge=0, le=10)
-    """An edit is bad if its score is lower, or if the judge says that it does not follow its instruction."""
+    """The lowest judge's score, from 0 to 10, of a good edit. An edit is also bad if the judge says that it
+    does not follow its instruction.
+    """
     max_bad: float = Field(default=0.05, ge=0, le=1)
-    """A subset with a larger share of bad edits is rejected as a whole."""
+    """The maximum fraction of bad edits in a subset. A subset above it is rejected as a whole."""
     min_judged: int = Field(default=20, ge=1)
-    """A subset with fewer edits is never rejected as a whole: its share of bad edits says too little."""
+    """The minimum number of edits that a subset needs before it can be rejected as a whole. The fraction of
+    bad edits in a smaller subset is too noisy.
+    """
     target: dict[TargetTask, float] = Field(default_factory=even_target)
-    """Weight of each task in the mix; a task that is not named has none. The default is an even share per
-    task: Figure 15 shows a distribution that is "significantly more balanced" than public data, but gives no
-    numbers. `other` stands for edits whose task is unknown."""
+    """The weight of each task in the mix. A task that is not listed has weight 0, and `other` stands for
+    edits whose task is unknown. The default is an equal weight per task: the paper's Figure 15 shows a
+    distribution that is "significantly more balanced" than public data, but gives no numbers.
+    """
     met: float = Field(default=0.5, ge=0, le=1)
-    """Share of the target, by weight of the tasks present, to meet in full. The remaining tasks may have
-    fewer edits than their weight asks for, and keep all of them. With 1, every task gets its share and the
-    scarcest one limits the size of the mix; with 0, all edits are kept."""
+    """The fraction of the target, by weight of the tasks present, whose quotas must be filled completely. The
+    remaining tasks may have fewer edits than their weight requires, and keep all their edits. With 1, every
+    task gets its share, and the scarcest task limits the size of the mix. With 0, all edits are kept.
+    """
     synthetic: SyntheticEdits | None = None
-    """Synthetic edits of curated images; null: none."""
+    """The settings for making synthetic edits from curated images. Null: none are made."""
     in_context: InContext | None = Field(default=None, exclude_if=is_none)
-    """Documents of example pairs and a query, made from the edits; null makes none."""
+    """The settings for making few-shot documents (example pairs and a query) from the edits. Null: none."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -148,60 +163,66 @@ class EditCuration(Section):
 
 
 class EditScoreSettings(Section):
-    """edit/scored, input raw/edit (one drop): every pair measured, without thresholds."""
+    """The settings of the stage edit/scored, which measures every edit in one drop of raw/edit."""
 
     source: Source
     limits: EditLimits
 
 
 class EditMatchSettings(Section):
-    """edit/size_matched, input edit/scored (one drop)."""
+    """The settings of the stage edit/size_matched, which filters the edits in one drop of edit/scored."""
 
     filters: EditFilters
     scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
 
 
 class EditJudgeSettings(Section):
-    """edit/judged, input edit/size_matched (one drop): verdicts and tasks."""
+    """The settings of the stage edit/judged, which classifies and rates one drop of edit/size_matched."""
 
     source: Source
     judge: VlmSettings
-    """`source` if the verdict is measured."""
+    """The model that judges the edits. Its kind is `source` if they are judged by measurements."""
     tasks: VlmSettings
-    """`source` if the task comes from words of the instruction."""
+    """The model that classifies the tasks. Its kind is `source` if keywords of the instruction decide."""
 
 
 class EditSubsetSettings(Section):
-    """edit/subsets, input edit/judged (all drops): which subsets to reject."""
+    """The settings of the stage edit/subsets, which finds the bad subsets in all drops of edit/judged."""
 
     min_score: int
     max_changed: float | None
-    """None if a model judges."""
+    """The maximum fraction of pixels that a local edit may change, or None if a model judges the edits."""
     max_bad: float
     min_judged: int
 
 
 class EditAuditSettings(Blurring, Redacting):
-    """edit/audited, inputs edit/judged, edit/scored (one drop) and edit/subsets: publishes documents."""
+    """The settings of the stage edit/audited, which rejects bad edits and writes the documents.
+
+    The inputs are one drop of edit/judged and edit/scored, and edit/subsets.
+    """
 
     source: Source
     min_score: int
     max_changed: float | None
-    """None if a model judges."""
+    """The maximum fraction of pixels that a local edit may change, or None if a model judges the edits."""
 
 
 class EditMixSettings(Section):
-    """edit/mixed, inputs edit/audited and edit/synthetic (all drops), if they exist."""
+    """The settings of the stage edit/mixed, which balances the tasks of all edits.
+
+    The inputs are all drops of edit/audited and edit/synthetic, where these exist.
+    """
 
     target: dict[str, float]
     met: float
 
 
 class SyntheticSettings(Section):
-    """edit/synthetic, input t2i/captioned (one drop)."""
+    """The settings of the stage edit/synthetic, which makes edits from one drop of t2i/captioned."""
 
     synthetic: SyntheticEdits
     target: dict[str, float]
-    """Weight of each task; the tasks of the edits made approach these weights."""
+    """The weight of each task, which the tasks of the synthetic edits approach."""
     max_pixels: int
-    """Width times height above which an image is not decoded."""
+    """The maximum width times height of an image that is decoded."""

@@ -1,4 +1,4 @@
-"""Charts of edit curation: strips of kept and rejected edits, the audit, the tasks."""
+"""Draw the charts of edit curation: sheets of kept and rejected edits, bad subsets and task counts."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ STAGES = ("scored", "size_matched", "judged", "audited")
 
 
 def show_matched(output: Output, report: Reporter, catalogue: pa.Table, scored: str) -> None:
-    """Show edit strips of the kept pairs and, reason by reason, of the rejected ones."""
+    """Publish before-and-after sheets of the kept edits, and of the rejected edits for each reason."""
 
     def change(row: Row) -> str:
         before, after = (f"{row['width'][n]}x{row['height'][n]}" for n in (row["compared"], -1))
@@ -39,7 +39,7 @@ def show_matched(output: Output, report: Reporter, catalogue: pa.Table, scored: 
 
 
 def show_audit(output: Output, report: Reporter, shares: Mapping[str, float], limit: float) -> None:
-    """Show the share of bad edits in every subset, worst first, each with a mark at the limit."""
+    """Publish a bar chart of the percentage of bad edits in each subset, with a mark at the limit."""
     if shares:
         percents = {name or "all": 100 * share for name, share in shares.items()}
         title = "Bad edits by subset (marker: threshold)"
@@ -48,7 +48,7 @@ def show_audit(output: Output, report: Reporter, shares: Mapping[str, float], li
 
 
 def show_audited(output: Output, report: Reporter, catalogue: pa.Table, own: pa.Table, scored: str) -> None:
-    """Show the funnel over all stages of the drop, and edit strips of kept and rejected edits."""
+    """Publish a funnel chart of all stages, and before-and-after sheets of kept and rejected edits."""
     show_stages(output, report, catalogue, STAGES, "Edits kept by each stage")
 
     def verdict(row: Row) -> str:
@@ -60,7 +60,7 @@ def show_audited(output: Output, report: Reporter, catalogue: pa.Table, own: pa.
 def _show_rows(
     output: Output, report: Reporter, catalogue: pa.Table, scored: str, note: Callable[[Row], str]
 ) -> None:
-    """Show a sheet of the kept edits and one for each reason, with the thumbnails that scoring stored."""
+    """Publish a sheet of kept edits and a sheet per rejection reason, from the stored thumbnails."""
     sheets = by_reason(catalogue, SHEET_EDITS)
     wanted = pa.array({row["source"] for rows in sheets.values() for row in rows}, pa.string())
     found: dict[str, list[Image.Image]] = {}
@@ -77,7 +77,7 @@ def _show_rows(
 
 
 def show_mixed(output: Output, report: Reporter, quotas: Mapping[str, Quota], tars: list[str]) -> None:
-    """Show the share of each task before and after, and edit strips of every task."""
+    """Publish a chart of each task's fraction before and after mixing, and sample edits of every task."""
     if not quotas:
         return
     before = {task: quota.available for task, quota in quotas.items()}
@@ -89,7 +89,7 @@ def show_mixed(output: Output, report: Reporter, quotas: Mapping[str, Quota], ta
 
 
 def _strips_by_task(folder: str, tars: list[str], tasks: set[str]) -> dict[str, list[EditStrip]]:
-    """The first edits of each task in some of the published tars, whose order does not depend on content."""
+    """Collect the first edits of each task from the first few tars. Their order is unrelated to content."""
     found: dict[str, list[EditStrip]] = {}
     for tar in tars[:SHEET_TARS]:
         for document, media in iter_unit(folder, tar):
@@ -103,7 +103,7 @@ def _strips_by_task(folder: str, tars: list[str], tasks: set[str]) -> dict[str, 
 
 def _document_strip(document: Document, media: Media) -> EditStrip:
     images = [segment for segment in document.segments if isinstance(segment, ImageSegment)]
-    # They were decoded before, so their sizes are within the limits of scoring.
+    # The images were decoded before, so their sizes are within the limits of scoring.
     pictures = [decode(media[one.member], one.width * one.height) for one in images]
     text = next(s.text for s in document.segments if isinstance(s, TextSegment))
     return EditStrip(pictures[0], text, pictures[-1], str(document.metadata.get("subset") or ""))

@@ -1,4 +1,4 @@
-"""Edits as people view them: before, the instruction, after; and bars of their tasks."""
+"""Draw sheets of edits as strips (before, instruction, after), and bar charts of the edits' tasks."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _NOTE_SIZE, _NOTE_LINES, _NOTE_COLUMNS = 11, 2, 56
 
 @dataclass(frozen=True)
 class EditStrip:
-    """One edit. `note` is shown below it, such as its task or the judge's reason."""
+    """One edit to display: the images before and after, the instruction, and a note to show below them."""
 
     before: Image.Image
     instruction: str
@@ -43,7 +43,7 @@ class EditStrip:
 
 
 def edit_strips(strips: Sequence[EditStrip], title: str = "") -> bytes:
-    """A sheet of edits: `before`, the instruction, an arrow, `after`, and the note."""
+    """Draw a sheet that shows each edit's images, instruction and note, and return it as an encoded image."""
     columns = max(1, min(_COLUMNS, len(strips)))
     rows = math.ceil(len(strips) / columns)
     width = 2 * _CELL + _TEXT_WIDTH + 2 * _GAP
@@ -83,13 +83,13 @@ _NO_COLOUR = "#c3cad3"
 def task_bars(
     before: Mapping[str, int], after: Mapping[str, int], target: Mapping[str, float], title: str
 ) -> bytes:
-    """Draw two bars per task, its share before and after, with a mark at its share in the target.
+    """Draw a bar chart of each task's fraction before and after mixing, with a mark at its target.
 
     Args:
-        before: number of edits of each task.
-        after: how many of them were kept.
-        target: shares, which sum to 1.
-        title: of the chart.
+        before: the number of edits of each task.
+        after: the number of kept edits of each task.
+        target: the target fractions, which sum to 1.
+        title: the chart's title.
     """
     tasks = sorted(before, key=lambda task: (-before[task], task))
     figure = new_figure(_WIDTH, 1.4 + 0.42 * max(1, len(tasks)))

@@ -1,8 +1,9 @@
-"""edit/subsets: decide over all drops which subsets to reject, as one drop may hold a subset's worst part.
+"""The stage edit/subsets: decide which subsets of the source have too many bad edits (paper 5.3.1).
 
-Bad edits count against a subset, and so do those whose picture did not change at all (paper 5.3.1); edits
-rejected for other reasons say nothing about it. Only the names of rejected subsets are published, so a new
-drop that adds none changes nothing downstream.
+The decision covers all drops, because a single drop may hold a subset's worst part. Bad edits count against a
+subset, and so do edits whose image did not change at all. Edits that were rejected for other reasons are
+ignored. Only the names of rejected subsets are published, so a new drop that adds no name changes nothing
+downstream.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _NORMAL_95 = 1.959964
 
 
 def run(spec: JobSpec[EditSubsetSettings], report: Reporter) -> Manifest:
-    """Count the bad edits of each subset; publish the list of rejected subsets."""
+    """Count the bad edits of each subset, and publish the list of subsets that are rejected as a whole."""
     settings = spec.settings
     judged: Counter[str] = Counter()
     bad: Counter[str] = Counter()
@@ -68,7 +69,7 @@ def run(spec: JobSpec[EditSubsetSettings], report: Reporter) -> Manifest:
 
 
 def wilson(bad: int, judged: int) -> tuple[float, float]:
-    """The 95% Wilson score interval of a share (Wilson, 1927)."""
+    """Return the 95% Wilson score interval of the fraction `bad / judged` (Wilson, 1927)."""
     share, z = bad / judged, _NORMAL_95
     centre = share + z * z / (2 * judged)
     reach = z * math.sqrt(share * (1 - share) / judged + z * z / (4 * judged**2))
@@ -77,16 +78,16 @@ def wilson(bad: int, judged: int) -> tuple[float, float]:
 
 
 def why_bad(judged: pa.Table, min_score: int, max_changed: float | None) -> list[str | None]:
-    """Say in words why each edit is bad; None for a good one.
+    """Return, for each edit, a text that explains why it is bad, or None if it is good.
 
-    An edit is bad if its judge says that it does not follow its instruction, or scores it too low. Without a
-    model or a known truth to judge it, a local edit is also bad if almost everything changed.
+    An edit is bad if its judge says that it does not follow its instruction, or scores it too low. A local
+    edit that was judged without a model or a ground truth is also bad if almost everything changed.
 
     Args:
-        judged: kept rows of edit/judged.
+        judged: the kept rows of edit/judged.
         min_score: the lowest score of a good edit.
-        max_changed: share of visibly changed pixels above which a local edit is bad; None if a model judged,
-            as it saw the pictures.
+        max_changed: the fraction of visibly changed pixels above which a local edit is bad. It is None if a
+            model judged the edits, because the model saw the images.
     """
     found: list[str | None] = []
     for row in judged.select(["task", "judge", "changed", "follows", "score", "verdict"]).to_pylist():

@@ -1,4 +1,4 @@
-"""edit/synthetic: edits made from the curated pictures of a drop, for tasks that public data lacks.
+"""The stage edit/synthetic: make edits from a drop's curated images, for tasks that public data lacks.
 
 The paper builds such a set because public edits are mostly add, remove and replace (section 5.3.1). The
 catalogue has one row per planned edit.
@@ -51,23 +51,24 @@ ROWS_SCHEMA = pa.schema(
         ("instruction", pa.string()),
         ("width", pa.int32()),
         ("height", pa.int32()),
-        ("changed", pa.float64()),  # share of the pixels that differ visibly
+        ("changed", pa.float64()),  # fraction of the pixels that differ visibly
     ]
 )
-"""One row per planned edit."""
+"""The schema of the catalogue of synthetic edits, which has one row per planned edit."""
 
 Row = dict[str, Any]
 Pair = tuple[Document, Media]
 
 
 def run(spec: JobSpec[SyntheticSettings], report: Reporter) -> Manifest:
-    """Make edits from the drop's pictures, tar by tar."""
+    """Make synthetic edits from the drop's curated images, and publish them as documents with a catalogue."""
     output = Output(spec.output)
     folder = only_input(spec, "t2i/captioned")
     work = partial(make_unit, folder=folder, output=output, settings=spec.settings, seed=spec.seed)
     receipts = run_units(output, tar_units(folder), work, report, spec.resources, noun="images")
     made = [file for receipt in receipts for file in receipt.files]
-    catalogue = read_parts(spec.output, made, ROWS_SCHEMA).cast(ROWS_SCHEMA)  # Parquet renames list fields
+    # Cast back to the schema, because Parquet renames list fields.
+    catalogue = read_parts(spec.output, made, ROWS_SCHEMA).cast(ROWS_SCHEMA)
     kept = kept_rows(catalogue)
     tasks, makers = (_counts(catalogue, kept, column) for column in ("task", "maker"))
     target: dict[str, float] = {task: spec.settings.target.get(task, 0.0) for task in TASKS}
@@ -86,7 +87,7 @@ def run(spec: JobSpec[SyntheticSettings], report: Reporter) -> Manifest:
 
 
 def _counts(catalogue: pa.Table, kept: pa.Table, column: str) -> dict[str, dict[str, Any]]:
-    """The numbers of planned and kept edits, by the values of a column."""
+    """Count the planned and the kept edits for each value of a column."""
     planned, stayed = Counter(catalogue[column].to_pylist()), Counter(kept[column].to_pylist())
     return {name: {"planned": number, "kept": stayed[name]} for name, number in sorted(planned.items())}
 
@@ -94,8 +95,8 @@ def _counts(catalogue: pa.Table, kept: pa.Table, column: str) -> dict[str, dict[
 def make_unit(
     unit: Unit[str], folder: str, output: Output, settings: SyntheticSettings, seed: int
 ) -> Receipt:
-    """Plan and make the edits of one curated tar; publish their documents and their rows."""
-    cv2.setNumThreads(1)  # deterministic sums, and one core per worker
+    """Plan and make the synthetic edits for one tar of images, and publish their documents and rows."""
+    cv2.setNumThreads(1)  # One thread makes sums deterministic, and uses one core per worker.
     materials = read_materials(folder, unit.payload, settings.max_pixels)
     rows: list[Row] = []
 
@@ -121,7 +122,7 @@ def make_unit(
 def make_edit(
     planned: Planned, company: Sequence[Material], settings: SyntheticSettings, rng: random.Random
 ) -> tuple[Row, Pair | None]:
-    """The row of a planned edit, and its document if it is kept."""
+    """Make a planned edit, and return its catalogue row and its document, which is None if it is rejected."""
     row: Row = {
         "source": planned.source,
         "sample_id": edit_id("", [], planned.source),

@@ -1,14 +1,14 @@
-"""Find the task of an edit from the words of its English instruction, if its source does not give it.
+"""Classify an edit's task from keywords in its English instruction, for sources that give no task.
 
-Rules are tried in order and the first match wins; if none matches, the task is unknown:
+The rules are tried in order and the first match wins. If none matches, the task is unknown.
 
 1.  Writing something, or changing letters and words, is `text`.
 2.  A style of drawing or processing as the goal ("as a watercolour", "black and white") is `style`.
 3.  A change of the background itself ("change the background to ..") is `background`.
 4.  Camera terms are `zoom` or `viewpoint`, unless the instruction adds something ("add a cat from the
-    side"); light, weather or time as the goal is `lighting`.
-5.  A size at the end of a change is `resize`, a colour or material there is `recolour`; a new place, pose
-    or expression is `move`; "replace", "turn .. into", "change .. to" are `replace`.
+    side"). Light, weather or time as the goal is `lighting`.
+5.  A change that ends in a size is `resize`, and a change that ends in a colour or material is `recolour`.
+    A new position, pose or expression is `move`. "Replace", "turn .. into" and "change .. to" are `replace`.
 6.  Otherwise the verb decides: `remove`, then `add`.
 
 Verbs that are also nouns (a mirror, a pan) count only at the beginning of the instruction.
@@ -49,22 +49,25 @@ _END = r"(?:\s+(?:colou?r|instead|please|now|in colou?r|tone|material))*\W*$"
 
 
 def task_by_words(instruction: str) -> EditTask | None:
-    """The task that the words of an instruction name, or None."""
+    """Return the edit task that an instruction's keywords indicate, or None if no rule matches."""
     return next((task for task, pattern in _RULES if pattern.search(instruction)), None)
 
 
 def _rule(task: EditTask, *choices: str) -> Rule:
-    """Match any of these as whole words, ignoring case."""
+    """Build a rule that assigns `task` if any of the patterns occurs as whole words, ignoring case."""
     return task, re.compile(rf"\b(?:{'|'.join(choices)})(?!\w)", re.IGNORECASE)
 
 
 def _leading_rule(task: EditTask, *verbs: str) -> Rule:
-    """Match an instruction that begins with one of these, with or without a polite opening."""
+    """Build a rule that assigns `task` if an instruction starts with any verb given, ignoring "please"."""
     return task, re.compile(rf"{_POLITELY}(?:{'|'.join(verbs)})(?!\w)", re.IGNORECASE)
 
 
 def _angle_rule(task: EditTask, *choices: str) -> Rule:
-    """Match any of these, unless the instruction begins by adding something: then they describe that."""
+    """Build a rule that assigns `task` if any pattern occurs, unless the instruction adds an object.
+
+    In "add a cat from the side", the camera term describes the added object.
+    """
     placed = rf"{_POLITELY}(?:add|put|place|insert)\b"
     return task, re.compile(rf"(?!{placed})^.*\b(?:{'|'.join(choices)})(?!\w)", re.IGNORECASE)
 

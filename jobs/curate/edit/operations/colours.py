@@ -1,6 +1,6 @@
-"""Colours by name: measure the colour of an object, or paint it in another one.
+"""Name the dominant colour of a cut-out object, and recolour the object.
 
-Legend: N pixels of an object; 3 is hue (0..179), saturation and value (0..255), as in OpenCV.
+Shapes: N pixels of an object; 3 is hue (0..179), saturation and value (0..255), as in OpenCV.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from PIL import Image
 Bytes = npt.NDArray[np.uint8]
 
 HUES = {"red": 0, "orange": 13, "yellow": 27, "green": 60, "blue": 112, "purple": 140, "pink": 163}
-"""The central hue of each colour that objects are painted in."""
+"""The central hue of each colour that objects can be painted in, on OpenCV's scale of 0..179."""
 
 COLORLESS = ("black", "white", "gray")
 
@@ -31,7 +31,7 @@ _HUE_ENDS = {
     172: "pink",
     180: "red",
 }
-"""Colour names by the upper end of their range of hues, which is exclusive."""
+"""The colour names, by the exclusive upper end of their range of hues."""
 _DARK_NAMES = {"orange": "brown", "yellow": "olive", "pink": "dark purple"}
 _BLACK_VALUE, _DARK_VALUE, _WHITE_VALUE = 45, 125, 200
 _GRAY_SATURATION = 45
@@ -40,7 +40,7 @@ _CLEAR_SHARE = 0.6
 
 
 def dominant(layer: Image.Image) -> tuple[str, float]:
-    """The most common colour name among an object's opaque pixels, and its share of them."""
+    """Return the most common colour name among an object's opaque pixels, and the fraction it covers."""
     hsv_N3 = _hsv(layer)[_opaque(layer)]
     names_N = _names(hsv_N3)
     names, counts = np.unique(names_N, return_counts=True)
@@ -55,10 +55,11 @@ def dominant(layer: Image.Image) -> tuple[str, float]:
 def paint(
     layer: Image.Image, rng: random.Random, accept: Callable[[Image.Image], bool]
 ) -> tuple[Image.Image, str] | None:
-    """Paint an object in another colour, keeping light and shade; also return the name of that colour.
+    """Recolour an object with a random different hue, keeping its light and shade.
 
     Returns:
-        None if no colour is accepted, or none is recognisable because most pixels stay black or pale.
+        The recoloured object and the name of its new colour. The result is None if `accept` refuses every
+        colour, or if no colour is recognisable because most pixels stay black or pale.
     """
     before, _ = dominant(layer)
     for hue in rng.sample(list(HUES.values()), len(HUES)):
@@ -89,7 +90,7 @@ def _opaque(layer: Image.Image) -> npt.NDArray[np.bool_]:
 
 
 def _names(hsv_N3: Bytes) -> npt.NDArray[np.str_]:
-    """The name of each pixel's colour, whether dark or bright."""
+    """Return the colour name of each HSV pixel, without telling dark shades from bright shades."""
     hue_N, saturation_N, value_N = hsv_N3.T
     words = np.array(list(_HUE_ENDS.values()))
     names_N = words[np.searchsorted(list(_HUE_ENDS), hue_N, side="right")]

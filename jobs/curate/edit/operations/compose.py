@@ -1,4 +1,4 @@
-"""Compose new pictures, whose contents are fully known, from objects in front of a background."""
+"""Compose new images with fully known contents, by placing cut-out objects in front of a background."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from PIL import Image
 from nextscale.jobs.curate.edit.operations.names import Name
 
 Box = tuple[float, float]
-"""Width and height, or a centre, as shares of a canvas."""
+"""A size (width, height) or a centre (x, y), as fractions of the canvas."""
 
 COLORS = {
     "white": (250, 250, 250),
@@ -27,7 +27,7 @@ COLORS = {
     "dark green": (30, 86, 58),
     "black": (18, 18, 20),
 }
-"""Plain backgrounds by name."""
+"""The RGB colours of the plain backgrounds, by name."""
 
 _ASPECTS = ((1, 1), (4, 3), (3, 4))
 _VISIBLE_DISTANCE, _VISIBLE_SHARE = 80.0, 0.8
@@ -37,18 +37,18 @@ _LEAST_SIDE = 96
 
 @dataclass(frozen=True)
 class Thing:
-    """A cut-out object: RGBA in its own box, its name, and the sample it comes from."""
+    """A cut-out object: its RGBA image cropped to its bounding box, its name, and its source sample's id."""
 
     layer: Image.Image
     name: Name
     named: bool
-    """Whether its caption gives the name."""
+    """Whether the object's name comes from its caption, as opposed to the generic "the object"."""
     parent: int
 
 
 @dataclass(frozen=True)
 class Ground:
-    """A background. `words` names it; `parent` is the sample that a photo comes from."""
+    """A background image, with its name for instructions (`words`) and, for a photo, its sample id."""
 
     image: Image.Image
     words: str
@@ -57,7 +57,7 @@ class Ground:
 
 @dataclass(frozen=True)
 class Placed:
-    """A thing on a canvas: its centre, and the box that it is scaled to fit."""
+    """A cut-out object placed on a canvas, with its centre and the box that it is scaled to fit."""
 
     thing: Thing
     at: Box
@@ -66,20 +66,20 @@ class Placed:
 
 @dataclass(frozen=True)
 class Shot:
-    """Things in front of a background, in drawing order."""
+    """A composition to render: a background and the objects placed on it, in drawing order."""
 
     ground: Ground
     placed: tuple[Placed, ...] = ()
 
     @property
     def parents(self) -> list[int]:
-        """Ids of the samples that its pictures come from."""
+        """The ids of the curated samples that the objects and the background come from."""
         ground = [] if self.ground.parent is None else [self.ground.parent]
         return [*(one.thing.parent for one in self.placed), *ground]
 
 
 def canvas_size(thing: Thing, box: Box, max_side: int, rng: random.Random) -> tuple[int, int]:
-    """The size of a canvas on which a thing fills a box without being enlarged."""
+    """Choose a canvas size, with a random aspect ratio, at which an object fills `box` without upscaling."""
     across, down = rng.choice(_ASPECTS)
     width, height = thing.layer.size
     # Pixels per unit, for a canvas of (across, down) units.
@@ -91,7 +91,7 @@ def canvas_size(thing: Thing, box: Box, max_side: int, rng: random.Random) -> tu
 def plain_ground(
     size: tuple[int, int], things: Sequence[Thing], rng: random.Random, without: str = ""
 ) -> Ground:
-    """A plain background, other than `without`, on which the things are clearly visible."""
+    """Choose a single-colour background, other than `without`, on which all objects are clearly visible."""
     shares = {
         c: min(_visible(thing.layer, rgb) for thing in things) for c, rgb in COLORS.items() if c != without
     }
@@ -101,7 +101,7 @@ def plain_ground(
 
 
 def compose(shot: Shot) -> Image.Image:
-    """Draw a shot."""
+    """Render a composition by scaling its objects and pasting them onto the background."""
     canvas = shot.ground.image.copy()
     for one in shot.placed:
         width, height = one.thing.layer.size
@@ -116,9 +116,9 @@ def compose(shot: Shot) -> Image.Image:
 
 
 def close_up(shot: Shot, shown: float) -> Shot:
-    """Zoom in on the one thing in a shot: centre it, and show only this share of the sides.
+    """Return a composition zoomed in on its only object, showing the fraction `shown` of each side.
 
-    The thing is redrawn from its own picture, so it stays as sharp as that allows.
+    The object is centred and redrawn from its own image, so it stays as sharp as that image allows.
     """
     (one,) = shot.placed
     ground = replace(shot.ground, image=closer(shot.ground.image, one.at, shown))
@@ -126,7 +126,7 @@ def close_up(shot: Shot, shown: float) -> Shot:
 
 
 def closer(image: Image.Image, centre: Box, shown: float) -> Image.Image:
-    """Crop a picture around a centre to the share `shown` of its sides, and enlarge it to its old size."""
+    """Crop an image around a centre to the fraction `shown` of its sides, and enlarge it to its old size."""
     width, height = (max(1, round(side * shown)) for side in image.size)
     left = _inside(centre[0] * image.width, width, image.width)
     top = _inside(centre[1] * image.height, height, image.height)
@@ -134,17 +134,17 @@ def closer(image: Image.Image, centre: Box, shown: float) -> Image.Image:
 
 
 def is_clear(layer: Image.Image, ground: Ground) -> bool:
-    """Whether an object is clearly visible on a background; on a photo, it is assumed to be."""
+    """Return whether an object stands out from a background. This is assumed to be true on a photo."""
     return ground.parent is not None or _visible(layer, COLORS[ground.words]) >= _VISIBLE_SHARE
 
 
 def _inside(centre: float, part: int, whole: int) -> int:
-    """Where a part centred here begins; at the edge it is moved inwards rather than cut off."""
+    """Return the start of a span of length `part` around `centre`, shifted inwards to fit in `whole`."""
     return min(max(round(centre - part / 2), 0), whole - part)
 
 
 def _visible(layer: Image.Image, ground: tuple[int, int, int]) -> float:
-    """Share of the opaque pixels that differ clearly from a background colour."""
+    """Return the fraction of an object's opaque pixels that differ clearly from a background colour."""
     small = layer.copy()
     small.thumbnail((64, 64))
     pixels = np.asarray(small, np.float64)

@@ -1,4 +1,4 @@
-"""Edits of cut-out objects, placed on a plain background or on a picture from the same tar.
+"""Make synthetic edits of cut-out objects, placed on a plain background or on a photo from the same tar.
 
 The background behind a removed object is real, because the object was never part of it.
 """
@@ -33,7 +33,7 @@ from nextscale.jobs.media.images import fit
 from nextscale.jobs.sources.settings import EditTask
 
 Edit = tuple[Shot, Shot, str]
-"""Before, after, and the instruction."""
+"""An edit before rendering: the composition before, the composition after, and the instruction."""
 
 _ALONE: Box = (0.5, 0.66)
 _ONE_OF_TWO: Box = (0.42, 0.6)
@@ -47,7 +47,7 @@ _GOALS: tuple[dict[str, Box], ...] = (
     {"to the left": (0.25, 0.52), "to the middle": (0.5, 0.52), "to the right": (0.75, 0.52)},
     {"to the top": (0.5, 0.27), "to the middle": (0.5, 0.5), "to the bottom": (0.5, 0.73)},
 )
-"""Places for a move, which is either horizontal or vertical."""
+"""The destinations of a moved object, by phrase: one set for horizontal moves and one for vertical moves."""
 _MOVED: Box = (0.42, 0.46)
 _BESIDE_SHARE, _NEARER_SHARE = 0.5, 0.7
 _CLOSE_UP = 0.5
@@ -55,17 +55,17 @@ _CLOSE_UP = 0.5
 
 @dataclass(frozen=True)
 class Cast:
-    """Everything an edit is made from."""
+    """The ingredients of a cut-out edit: one or two objects, two backgrounds and a random generator."""
 
     thing: Thing
     other: Thing | None
-    """Another object, with a different name."""
+    """A second object with a different name, or None if the tar has no usable one."""
     ground: Ground
     new_ground: Ground
     rng: random.Random
 
     def beside(self) -> Thing | None:
-        """For half of the edits with a named thing, the other object to put beside it."""
+        """Return the second object to place beside a named main object in half of the calls, else None."""
         return self.other if self.thing.named and self.rng.random() < _BESIDE_SHARE else None
 
 
@@ -76,18 +76,19 @@ def make_cutout_edit(
     rng: random.Random,
     settings: SyntheticSettings,
 ) -> Made:
-    """Make an edit of a cut-out object.
+    """Render the images and write the instruction for an edit of a cut-out object, such as its removal.
 
     Args:
         material: the cut-out.
         task: one of CUTOUT_TASKS.
-        company: the pictures of the tar; other objects and backgrounds are taken from them.
-        rng: decides everything else.
-        settings: size limits.
+        company: all images of the tar, from which other objects and backgrounds are taken.
+        rng: the random generator that decides all other details.
+        settings: the stage's settings, for the size limits.
 
     Raises:
-        CannotEditError: with reason `object_too_small`, `no_name`, `no_other_object` or `color_unclear`.
-        DecodeError: a picture cannot be read.
+        CannotEditError: the edit is impossible, with the reason `object_too_small`, `no_name`,
+            `no_other_object` or `color_unclear`.
+        DecodeError: an image cannot be read.
     """
     thing = _thing(material, settings)
     other: Thing | None = None
@@ -122,7 +123,10 @@ def _ground(
     settings: SyntheticSettings,
     without: str = "",
 ) -> Ground:
-    """One of the photos or plain colours, except `without`; each photo is as likely as each colour."""
+    """Choose a random background among the photos and plain colours, except for the colour `without`.
+
+    Each photo is as likely as each colour.
+    """
     number = rng.randrange(len(photos) + len(COLORS))
     if number >= len(photos):
         return plain_ground(size, things, rng, without)
@@ -253,6 +257,6 @@ CUTOUT_TASKS = frozenset(_MAKERS)
 
 
 def _side_by_side(thing: Thing, other: Thing, rng: random.Random) -> tuple[Placed, Placed]:
-    """Two things, one on the left and one on the right."""
+    """Place two objects side by side, choosing at random which is on the left."""
     here, there = rng.sample([_PLACES["on the left"], _PLACES["on the right"]], 2)
     return Placed(thing, here, _ONE_OF_TWO), Placed(other, there, _ONE_OF_TWO)

@@ -1,4 +1,7 @@
-"""Write a word on a picture, at a named place in a named colour, with Pillow's built-in font."""
+"""Make text edits: write a word on an image, at a named position and in a named colour.
+
+The text uses Pillow's built-in font.
+"""
 
 from __future__ import annotations
 
@@ -41,15 +44,15 @@ _PLACES = {
 }
 _NAME_SHARE = 0.4
 _CONTRAST = 90.0
-"""Difference in luma, from 0 to 255, at which letters are easy to read."""
+"""The minimum difference in luma (0 to 255) between letters and background for legible text."""
 _LEAST_HEIGHT = 12
 
 
 def write(image: Image.Image, name: Name | None, rng: random.Random) -> tuple[Image.Image, str]:
-    """The picture with a word on it, and the instruction.
+    """Write a random word on a copy of the image, and return the copy with the matching instruction.
 
     Raises:
-        CannotEditError: with reason `no_room`, if the picture is too small for legible letters.
+        CannotEditError: the image is too small for legible letters, with the reason `no_room`.
     """
     word = _word(name, rng)
     where, (x, y, anchor) = rng.choice(list(_PLACES.items()))
@@ -73,7 +76,7 @@ def write(image: Image.Image, name: Name | None, rng: random.Random) -> tuple[Im
 
 
 def _word(name: Name | None, rng: random.Random) -> str:
-    """The word to write: the last word of the picture's name, or a common phrase."""
+    """Choose the text to write: the last word of the depicted object's name, or a common phrase."""
     noun = name.definite.split()[-1] if name else ""
     if noun.isascii() and noun.isalpha() and rng.random() < _NAME_SHARE:
         return rng.choice((noun.upper(), noun.capitalize()))
@@ -81,7 +84,7 @@ def _word(name: Name | None, rng: random.Random) -> str:
 
 
 def _face(word: str, size: tuple[int, int], width: float) -> ImageFont.FreeTypeFont:
-    """A font in which the word fills this share of the picture's width, but not too much of its height."""
+    """Return a font sized so that the word fills the fraction `width` of the image, with a height limit."""
     reference = _font(100)
     pixels = min(100 * width * size[0] / reference.getlength(word), 0.16 * size[1])
     if pixels < _LEAST_HEIGHT:
@@ -96,7 +99,7 @@ def _font(pixels: float) -> ImageFont.FreeTypeFont:
 
 
 def _color(image: Image.Image, box: tuple[float, float, float, float], rng: random.Random) -> str:
-    """A colour that is legible on the pixels behind the word: much lighter or darker."""
+    """Choose a text colour that is much lighter or darker than the pixels behind the word."""
     behind = np.asarray(image.convert("L").crop(box).resize((16, 4), Image.Resampling.BOX), np.float64)
     nearest = {name: float(np.abs(behind - _luma(rgb)).min()) for name, rgb in COLORS.items()}
     clear = [name for name, distance in nearest.items() if distance >= _CONTRAST]

@@ -1,4 +1,4 @@
-"""The result of making an edit, or why it cannot be made."""
+"""The result of making a synthetic edit, and the error that explains why an edit cannot be made."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ _QUALITY = 95
 
 @dataclass(frozen=True)
 class Made:
-    """An edit as encoded pictures, before and after."""
+    """A finished synthetic edit: the encoded images before and after, and the instruction."""
 
     before: bytes
     after: bytes
     instruction: str
     parents: tuple[int, ...]
-    """Sample ids of the curated pictures that it is made from."""
+    """The sample ids of the curated images that the edit is made from."""
     truth: str | None = None
 
 
 class CannotEditError(Exception):
-    """This picture allows no edit of this task: `reason` for the catalogue, `detail` for people."""
+    """The error for an edit task that is impossible on an image, with a catalogue `reason` and a `detail`."""
 
     def __init__(self, reason: str, detail: str) -> None:
         super().__init__(reason, detail)
@@ -33,8 +33,11 @@ class CannotEditError(Exception):
 
 
 def encode(image: Image.Image, suffix: str = "png") -> bytes:
-    """Encode a new picture with little or no loss: as PNG, or as JPEG of quality 95 with full colour
-    resolution (4:4:4) if `suffix` says that the original was compressed with loss."""
+    """Encode a new image with little or no loss.
+
+    The format is PNG, or JPEG at quality 95 without chroma subsampling (4:4:4) if the original's `suffix` is
+    a lossy format.
+    """
     if suffix in ("jpg", "webp", "heic"):
         return encoded(image, "JPEG", quality=_QUALITY, subsampling=0)
     return encoded(image, "PNG", compress_level=6)

@@ -1,7 +1,7 @@
-"""The inputs of synthetic edits: the pictures of one tar of curated documents.
+"""Read the inputs of synthetic edits, which are the images in one tar of curated documents.
 
-A picture is a *scene* if drawing its place in the embedded world again gives the same bytes, a *cutout* if
-transparency leaves only part of it, and a *picture* otherwise.
+There are three kinds of image. A *scene* is from the synthetic shapes dataset, and rendering it again gives
+the same bytes. A *cutout* is an object on a transparent background. Any other image is a *picture*.
 """
 
 from __future__ import annotations
@@ -21,38 +21,41 @@ Kind = Literal["scene", "cutout", "picture"]
 
 _OPAQUE = 127
 _LEAST_OBJECT, _MOST_OBJECT = 0.02, 0.95
-"""Lowest and highest share of opaque pixels in a cut-out object."""
+"""The lowest and the highest fraction of opaque pixels at which an image counts as a cut-out object."""
 
 
 @dataclass(frozen=True)
 class Material:
-    """One curated picture."""
+    """A curated image that synthetic edits can be made from, with its kind and its object's name."""
 
     source: str
     sample_id: int
     data: bytes
     kind: Kind
     name: Name | None
-    """What the caption calls the object in the picture."""
+    """The name that the caption gives to the object in the image, or None if no name was found."""
     side: int
-    """Width in pixels."""
+    """The image's width in pixels."""
     is_whole: bool
-    """Whether nothing in it is transparent, so that it can serve as a background."""
+    """Whether the image is fully opaque, so that it can serve as a background."""
     scene: Any = None
-    """The oracle's own object."""
+    """The oracle's opaque description of a synthetic scene, or None for any other image."""
 
     def picture(self, max_pixels: int) -> Image.Image:
-        """The picture on white. Raises DecodeError."""
+        """Decode the image as RGB, with white behind any transparency. Raises DecodeError."""
         return decode(self.data, max_pixels)
 
     def layer(self, max_pixels: int) -> Image.Image:
-        """The cut-out object as RGBA, cropped to its own box. Raises DecodeError."""
+        """Decode the cut-out object as RGBA, cropped to its bounding box. Raises DecodeError."""
         layer = decode_rgba(self.data, max_pixels)
         return layer.crop(_mask(layer).getbbox())
 
 
 def read_materials(folder: str, tar_path: str, max_pixels: int) -> list[Material]:
-    """The pictures of a tar, in order. All their bytes are in memory, but only one is decoded at a time."""
+    """Read the images of a tar in order, and classify each as a scene, a cut-out or an ordinary image.
+
+    All encoded bytes are held in memory, but only one image is decoded at a time.
+    """
     return [_material(document, media, max_pixels) for document, media in iter_unit(folder, tar_path)]
 
 
@@ -77,13 +80,13 @@ def _material(document: Document, media: dict[str, bytes], max_pixels: int) -> M
 
 
 def _opaque_share(data: bytes, max_pixels: int) -> float:
-    """Share of opaque pixels; 0 if the picture cannot be read."""
+    """Return the fraction of an image's pixels that are opaque, or 0 if the image cannot be decoded."""
     try:
         if picture_format(data) == "jpg":
             return 1.0
         layer = decode_rgba(data, max_pixels)
     except DecodeError:
-        return 0.0  # the error is reported when the picture is edited
+        return 0.0  # The error is reported when the image is edited.
     return _mask(layer).histogram()[255] / (layer.width * layer.height)
 
 

@@ -1,9 +1,10 @@
-"""The name that a caption gives to its object, in words that an instruction can use.
+"""Extract the name of the depicted object from a caption, as a noun phrase that an instruction can use.
 
-The rule: take the caption's first clause (up to punctuation or a bracket) without phrases such as `a photo
-of`, and cut it at the first word that leads on to something else (`with`, `in`, `used`, `is`, ...). The rest
-is a name if it begins with an article, a number or `some`, and has one to five more words, none of which
-joins two things or starts another phrase. Otherwise the object has no name and is called `the object`.
+The heuristic takes the caption's first clause (up to punctuation or a bracket) and removes phrases such as `a
+photo of`. It cuts the clause at the first word that leads on to something else (`with`, `in`, `used`, `is`,
+...). The rest is a name if it begins with an article, a number or `some`, and has one to five more words,
+none of which joins two things or starts another phrase. Otherwise the object has no name and is called `the
+object`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Name:
-    """A noun phrase: `the brown bear` for a known object, `a brown bear` for a new one."""
+    """An object's name in definite and indefinite form, such as `the brown bear` and `a brown bear`."""
 
     definite: str
     indefinite: str
@@ -37,7 +38,7 @@ _MOST_WORDS = 5
 
 
 def name_of(caption: str) -> Name | None:
-    """The name of the object in a caption, or None."""
+    """Extract the noun phrase that names a caption's main object, or return None if it is unclear."""
     clause = _CLAUSE_END.split(caption.strip(), maxsplit=1)[0].strip()
     ends_with_comma = caption.strip()[len(clause) :].lstrip().startswith(",")
     framed = _FRAME.sub("", clause)
@@ -48,7 +49,8 @@ def name_of(caption: str) -> Name | None:
     article, noun = found[1].lower(), found[2]
     words = noun.split()
     cut_off = whole != framed
-    # "A ripe, red tomato", "A spider dancing with a fly": the noun, or its object, is yet to come.
+    # In "A ripe, red tomato" and "A spider dancing with a fly", the phrase was cut before its noun or its
+    # object.
     incomplete = (ends_with_comma and len(words) == 1) or (cut_off and words[-1].endswith("ing"))
     if len(words) > _MOST_WORDS or incomplete or _JOINS.search(f" {noun}"):
         return None

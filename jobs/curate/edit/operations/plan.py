@@ -1,8 +1,8 @@
-"""Plan which edits to make from which pictures: tasks that a picture allows, close to the target's weights.
+"""Plan which synthetic edits to make from which images, so that the tasks approach the target weights.
 
-The quota of a task is its weight's share of all planned edits, by largest remainders, among the tasks that
-some picture of the tar allows. Pictures that allow few tasks choose first, each taking the task with the most
-quota left. The plan depends only on the ids of this tar's pictures, the seed and the weights.
+All planned edits are split into quotas by weight, with the largest remainder method, among the tasks that at
+least one image of the tar allows. Images that allow few tasks choose first, and each takes the task with the
+most quota left. The plan depends only on the ids of this tar's images, the seed and the weights.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from nextscale.jobs.sources.settings import EditTask
 
 @dataclass(frozen=True)
 class Planned:
-    """A planned edit: number `number` of a picture."""
+    """A planned synthetic edit: the source image, the index among that image's edits, and the task."""
 
     material: Material
     number: int
@@ -31,12 +31,12 @@ class Planned:
 
     @property
     def source(self) -> str:
-        """Its place, which is as unique as the picture's."""
+        """The edit's unique name in the catalogue: the image's name followed by `#edit-<number>`."""
         return f"{self.material.source}#edit-{self.number}"
 
     @property
     def maker(self) -> Kind:
-        """How it is made."""
+        """The method that makes the edit: `scene`, `cutout`, or `picture` for an edit of the whole image."""
         is_whole = self.material.kind == "cutout" and self.task not in CUTOUT_TASKS
         return "picture" if is_whole else self.material.kind
 
@@ -44,7 +44,7 @@ class Planned:
 def plan_edits(
     materials: Sequence[Material], per_picture: float, weights: Mapping[str, float], seed: int
 ) -> list[Planned]:
-    """Plan the edits of one tar's pictures, in their order. No picture gets the same task twice."""
+    """Assign edit tasks to the images of one tar, in the images' order. No image gets a task twice."""
     possible = {one.sample_id: _tasks(one, weights, seed) for one in materials}
     slots = [
         (one, number)
@@ -69,12 +69,12 @@ def plan_edits(
 
 
 def edit_rng(seed: int, material: Material, task: EditTask) -> random.Random:
-    """The random generator for the details of a picture's edit of this task."""
+    """Return the seeded random generator that decides the details of one image's edit of one task."""
     return random.Random(f"synthetic {seed} {format_id(material.sample_id)} {task}")
 
 
 def _tasks(material: Material, weights: Mapping[str, float], seed: int) -> frozenset[EditTask]:
-    """The tasks that a picture allows and that have weight."""
+    """Return the edit tasks that are possible for an image and have a positive weight."""
     allowed: Iterable[EditTask] = TASKS
     if material.scene is not None:
         allowed = [
@@ -86,7 +86,7 @@ def _tasks(material: Material, weights: Mapping[str, float], seed: int) -> froze
 
 
 def _edits(material: Material, per_picture: float, seed: int) -> int:
-    """How many edits to make from a picture."""
+    """Return the number of edits for an image: `per_picture`, rounded up or down by a hash of its id."""
     whole = int(per_picture)
     drawn = int.from_bytes(lot(seed, material.sample_id, "count"), "big") / 2**64
     return whole + (drawn < per_picture - whole)

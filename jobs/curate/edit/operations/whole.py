@@ -1,6 +1,6 @@
-"""Edits of whole pictures, whatever they show: lighting, style, text, zoom, viewpoint. Their size stays.
+"""Make synthetic edits that apply to any whole image: lighting, style, text, zoom and viewpoint.
 
-Every maker takes an RGB picture, and returns the edited one and the instruction.
+Each edit function takes an RGB image, and returns the edited image, of the same size, and the instruction.
 
 Shapes: H, W pixels; 3 is RGB in 0..255.
 """
@@ -33,24 +33,26 @@ Bytes = npt.NDArray[np.uint8]
 def make_whole_edit(
     material: Material, task: EditTask, rng: random.Random, settings: SyntheticSettings
 ) -> Made:
-    """Make an edit of one of WHOLE_TASKS. If the picture is small enough, its original bytes are kept.
+    """Make a lighting, style, text, zoom or viewpoint edit of a whole image.
+
+    If the image needs no downscaling, its original bytes serve as the image before the edit.
 
     Raises:
-        CannotEditError: with reason `no_room`.
-        DecodeError: the picture cannot be read.
+        CannotEditError: the image is too small for text, with the reason `no_room`.
+        DecodeError: the image cannot be read.
     """
     picture = material.picture(settings.max_pixels)
     suffix = picture_format(material.data)
     side = settings.synthetic.max_side
     image = picture.copy()
-    image.thumbnail((side, side), Image.Resampling.LANCZOS, reducing_gap=3.0)  # enlarges nothing
+    image.thumbnail((side, side), Image.Resampling.LANCZOS, reducing_gap=3.0)  # This never enlarges.
     before = material.data if image.size == picture.size else encode(image, suffix)
     after, instruction = _MAKERS[task](image, material.name, rng)
     return Made(before, encode(after, suffix), instruction, (material.sample_id,))
 
 
 def relight(image: Image.Image, rng: random.Random) -> tuple[Image.Image, str]:
-    """Brighter, darker, with lighter shadows, warmer or cooler."""
+    """Change the exposure, shadows or colour temperature at random. Return the image and the instruction."""
     light, *wordings = rng.choice(_LIGHTS)
     amount, strength = rng.choice((("a little ", 0.5), ("", 1.0), ("a lot ", 1.9)))
     lit_HW3 = light(np.asarray(image, np.float32), strength)
@@ -59,14 +61,14 @@ def relight(image: Image.Image, rng: random.Random) -> tuple[Image.Image, str]:
 
 
 def _expose(pixels_HW3: Floats, stops: float) -> Floats:
-    """Double the light for each stop. Highlights approach white instead of being clipped."""
+    """Change the exposure by `stops`, each of which doubles the light, without clipping highlights."""
     light_HW3 = (pixels_HW3 / 255) ** 2.2
     light_HW3 = 1 - (1 - light_HW3) ** 2**stops if stops > 0 else light_HW3 * 2**stops
     return np.asarray(255 * light_HW3 ** (1 / 2.2), np.float32)
 
 
 def _lift(pixels_HW3: Floats, strength: float) -> Floats:
-    """Apply a gamma curve: black and white stay, and dark tones are lifted most."""
+    """Brighten the shadows with a gamma curve, which leaves black and white unchanged."""
     return np.asarray(255 * (pixels_HW3 / 255) ** (1 / (1 + 0.5 * strength)), np.float32)
 
 
@@ -81,44 +83,44 @@ _LIGHTS: list[tuple[Callable[[Floats, float], Floats], *tuple[str, ...]]] = [
     (_warm, "Make the light {}warmer", "Make the colors {}warmer"),
     (lambda pixels, n: _warm(pixels, -n), "Make the light {}cooler", "Make the colors {}cooler"),
 ]
-"""What changes the light, by a strength, and wordings for it."""
+"""The lighting edits: each is a function of the pixels and a strength, followed by instruction templates."""
 
 
 def restyle(image: Image.Image, rng: random.Random) -> tuple[Image.Image, str]:
-    """In another style, from greyscale to cartoon."""
+    """Apply a random style filter, such as sepia or cartoon. Return the image and the instruction."""
     make, *wordings = rng.choice(_STYLES)
     return make(image), say(rng, *wordings)
 
 
 def grayscale(image: Image.Image) -> Image.Image:
-    """Without colours."""
+    """Convert an image to greyscale, keeping three RGB channels."""
     return image.convert("L").convert("RGB")
 
 
 def sepia(image: Image.Image) -> Image.Image:
-    """In the browns of an old photograph."""
+    """Tint an image in the sepia tones of an old photograph."""
     red, green, blue = (0.393, 0.769, 0.189, 0.0), (0.349, 0.686, 0.168, 0.0), (0.272, 0.534, 0.131, 0.0)
     return image.convert("RGB", (*red, *green, *blue))
 
 
 def pencil(image: Image.Image) -> Image.Image:
-    """As a grey pencil sketch."""
+    """Turn an image into a grey pencil sketch."""
     gray, _ = cv2.pencilSketch(_bgr(image), sigma_s=40, sigma_r=0.07, shade_factor=0.06)
     return Image.fromarray(gray).convert("RGB")
 
 
 def painting(image: Image.Image) -> Image.Image:
-    """Patches of even colour without fine detail."""
+    """Turn an image into a painting, with patches of even colour and no fine detail."""
     return _rgb(cv2.pyrMeanShiftFiltering(_bgr(image), sp=10, sr=32))
 
 
 def inked(image: Image.Image) -> Image.Image:
-    """Soft colours within dark, uneven outlines."""
+    """Turn an image into an ink drawing, with soft colours inside dark, uneven outlines."""
     return _rgb(cv2.stylization(_bgr(image), sigma_s=50, sigma_r=0.5))
 
 
 def cartoon(image: Image.Image) -> Image.Image:
-    """Flat colours with black lines around them."""
+    """Turn an image into a cartoon, with flat colours and black outlines."""
     flat = cv2.pyrMeanShiftFiltering(_bgr(image), sp=8, sr=24)
     gray = cv2.medianBlur(cv2.cvtColor(flat, cv2.COLOR_BGR2GRAY), 7)
     reach = max(9, min(image.size) // 40 | 1)
@@ -128,7 +130,7 @@ def cartoon(image: Image.Image) -> Image.Image:
 
 
 def pixel_art(image: Image.Image) -> Image.Image:
-    """Large pixels, 40 along the longer side, of 24 colours."""
+    """Turn an image into 24-colour pixel art, with 40 large pixels along its longer side."""
     scale = 40 / max(image.size)
     width, height = (max(1, round(side * scale)) for side in image.size)
     small = image.resize((width, height), Image.Resampling.BOX)
@@ -137,7 +139,7 @@ def pixel_art(image: Image.Image) -> Image.Image:
 
 
 def poster(image: Image.Image) -> Image.Image:
-    """Four levels of each colour, including black and white."""
+    """Posterise an image to four evenly spaced levels per channel."""
     return image.point([round(value / 85) * 85 for value in range(256)] * 3)
 
 
@@ -159,11 +161,11 @@ _STYLES: list[tuple[Callable[[Image.Image], Image.Image], *tuple[str, ...]]] = [
     (pixel_art, "Turn the picture into pixel art", "Make it look like pixel art"),
     (poster, "Posterize the picture", "Turn the picture into a poster with few flat colors"),
 ]
-"""What changes the style, and wordings for it."""
+"""The style edits: each is a filter function, followed by the wordings of its instruction."""
 
 
 def zoom(image: Image.Image, rng: random.Random) -> tuple[Image.Image, str]:
-    """A part of the picture, enlarged; usually the middle."""
+    """Zoom in on the middle or a corner of an image. Return the new image and the instruction."""
     part = "middle" if rng.random() < 0.6 else rng.choice(list(_PARTS))
     after = closer(image, _PARTS[part], rng.uniform(0.4, 0.65))
     return after, say(
@@ -181,7 +183,7 @@ _PARTS: dict[str, Box] = {
 
 
 def turn(image: Image.Image, rng: random.Random) -> tuple[Image.Image, str]:
-    """Mirrored, rotated a little, tilted, or cropped towards one side."""
+    """Mirror, rotate, tilt or crop an image at random. Return the new image and the instruction."""
     return rng.choice((_mirror, _rotate, _tilt, _crop))(image, rng)
 
 
@@ -198,7 +200,7 @@ def _crop(image: Image.Image, rng: random.Random) -> tuple[Image.Image, str]:
 
 
 def _rotate(image: Image.Image, rng: random.Random) -> tuple[Image.Image, str]:
-    """Rotate about the middle, enlarged so that no corner is empty."""
+    """Rotate an image by a few degrees, enlarged so that no corner is empty. Also return the instruction."""
     degrees = rng.uniform(4, 9)
     way, angle = rng.choice((("clockwise", -degrees), ("counterclockwise", degrees)))
     sine, cosine = math.sin(math.radians(degrees)), math.cos(math.radians(degrees))
@@ -211,11 +213,14 @@ def _rotate(image: Image.Image, rng: random.Random) -> tuple[Image.Image, str]:
 
 
 def _tilt(image: Image.Image, rng: random.Random) -> tuple[Image.Image, str]:
-    """Tilt in perspective, with the left or right side nearer; anything beyond the frame is cut off."""
+    """Tilt an image in perspective so that its left or right side is nearer. Also return the instruction.
+
+    Anything that moves beyond the frame is cut off.
+    """
     side, depth = rng.choice(("left", "right")), rng.uniform(0.14, 0.24)
     width, height = image.size
     inset = depth * height
-    # The part of the picture that fills the frame afterwards: a trapezoid, shorter on the nearer side.
+    # The region that fills the frame afterwards is a trapezoid, shorter on the nearer side.
     left, right = (inset, 0.0) if side == "left" else (0.0, inset)
     shown = np.array([(0, left), (width, right), (width, height - right), (0, height - left)], np.float32)
     whole = np.array([(0, 0), (width, 0), (width, height), (0, height)], np.float32)

@@ -1,4 +1,4 @@
-"""The wording of instructions."""
+"""Vary the wording of the instructions for synthetic edits."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ _NO_FULL_STOP, _PLEASE = 0.15, 0.15
 
 
 def say(rng: random.Random, *wordings: str) -> str:
-    """Choose one of several wordings of an instruction, and vary it as people do."""
+    """Choose one wording of an instruction at random, sometimes adding "Please" or omitting the full stop."""
     text = rng.choice(wordings)
     if rng.random() < _PLEASE:
         text = f"Please {text[0].lower()}{text[1:]}"
