@@ -1,7 +1,13 @@
-"""Curation of subject pairs: scored, embedded, grouped, candidates, confirmed (paper 5.3.2).
+"""Curation of image pairs that show the same subject, for subject-driven generation (paper 5.3.2).
 
-Up to `grouped` a record is a picture; from `candidates` on it is a pair of pictures from one group.
+A *group* is a set of images that appeared together, such as a folder, an album or a web page. In a pair, the
+*reference* is the image that the model sees, and the *target* is the image that it learns to generate.
+
+Read the stages in order. `score.py` measures the images, `pictures/embed.py` embeds them, and `group.py`
+filters each group. `candidates.py` pairs the images by embedding similarity, and `confirm.py` names the
+shared subject and writes the documents. Up to `grouped`, a record is an image. From `candidates` on, a record
+is a pair of images from one group.
 """
 
 JOINT = " + "
-"""Separates the sources of the two pictures in the source of a pair."""
+"""The separator that joins the names of two images into the name (`source`) of their pair."""

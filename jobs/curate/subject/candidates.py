@@ -1,10 +1,10 @@
-"""subject/candidates: pairs of pictures from one group that are neither too different nor too similar.
+"""The stage subject/candidates: pair images of a group that are neither too different nor too similar.
 
-Here the unit changes from pictures to pairs: the input records are all pairs of kept pictures within a group.
-So the stage accounts for pairs, not for the pictures of the stage before. Every pair of a group is considered
-once. A pair that occurs in two groups, because both contain the same two files, counts in the first.
+This stage's input records are all pairs of kept images within a group, so its catalogue accounts for pairs
+and not for the images of the previous stage. Every pair of a group is considered once. If two groups contain
+the same two files, the pair counts only in the first group.
 
-Shapes: N pictures, G of a group, P pairs, D width of an embedding.
+Shapes: N images, G images of a group, P pairs, D width of an embedding.
 """
 
 from __future__ import annotations
@@ -48,11 +48,11 @@ Numbers = npt.NDArray[np.int64]
 Embeddings = npt.NDArray[np.floating[Any]]
 
 _DIGITS = 6
-"""Decimals to which cosines are stored and compared; beyond them, machines differ."""
+"""The number of decimals to which cosines are rounded, because machines disagree on further decimals."""
 
 
 def run(spec: JobSpec[CandidateSettings], report: Reporter) -> Manifest:
-    """Consider every pair of the drop once."""
+    """Form all image pairs within each group, filter them by similarity, and publish their catalogue."""
     output = Output(spec.output)
     folder, embedded = only_input(spec, "subject/grouped"), only_input(spec, "subject/embedded")
     figures = encoder_figures(embedded, spec.settings)
@@ -87,25 +87,26 @@ def run(spec: JobSpec[CandidateSettings], report: Reporter) -> Manifest:
 
 @dataclass(frozen=True)
 class Pairs:
-    """Pairs as positions of pictures: the reference, and the target to be drawn from it."""
+    """Pairs of images, as the indices of each reference and target, with similarities and sample ids."""
 
     reference_P: Numbers
     target_P: Numbers
     similarity_P: Floats
-    """Cosines."""
+    """The cosine similarity of each pair's embeddings."""
     ids: list[int]
-    """The sample ids of the documents, which depend on the two files but not on their order."""
+    """The sample id of each pair's document, which depends on the two files but not on their order."""
 
 
 def pairs_within(groups: Sequence[str], checksums: Sequence[str], embeddings_ND: Embeddings) -> Pairs:
-    """Every pair of pictures within a group, in the order of the pictures.
+    """Form every pair of images within each group, and compute its cosine similarity.
 
-    A hash of both files decides which picture of a pair is the target.
+    The pairs are in the order of the images. A hash of both files decides which image of a pair is the
+    target.
 
     Args:
-        groups: the group of each picture; the pictures of a group are adjacent.
-        checksums: SHA-256 of each picture's file, in hex.
-        embeddings_ND: of any length except zero.
+        groups: the group of each image. The images of a group must be adjacent.
+        checksums: the SHA-256 of each image's file, in hex.
+        embeddings_ND: the embeddings, which may have any non-zero norm.
     """
     sides: list[Numbers] = [np.empty((2, 0), np.int64)]
     cosines: list[Floats] = [np.empty(0)]
@@ -120,7 +121,7 @@ def pairs_within(groups: Sequence[str], checksums: Sequence[str], embeddings_ND:
     ids, swaps = [], []
     for first, second in zip(first_P, second_P, strict=True):
         ids.append(pair_id(checksums[first], checksums[second]))
-        # Order by checksum, so that names and places do not matter; then swap if the id's last bit is set.
+        # Order by checksum, so that names and locations do not matter. Then swap if the id's last bit is set.
         swaps.append((checksums[first] > checksums[second]) ^ bool(ids[-1] & 1))
     swap_P = np.array(swaps, bool)
     reference_P, target_P = np.where(swap_P, second_P, first_P), np.where(swap_P, first_P, second_P)
@@ -128,15 +129,15 @@ def pairs_within(groups: Sequence[str], checksums: Sequence[str], embeddings_ND:
 
 
 def pair_id(one: str, other: str) -> int:
-    """The sample id of a pair of files, in either order, from their checksums in hex."""
+    """Compute the sample id of a pair from the hex checksums of its two files, regardless of their order."""
     return sample_id("subject", sorted(bytes.fromhex(checksum) for checksum in (one, other)))
 
 
 def judge_pairs(pairs: Pairs, settings: CandidateSettings) -> Verdicts:
-    """The reason for rejecting each pair, and its detail.
+    """Return the rejection reason and the detail of each pair, which are None for a kept pair.
 
-    Of the pairs within both limits, the most similar are taken first, as long as both of their pictures are
-    in fewer than `pairs_per_picture` pairs.
+    Among the pairs within both similarity limits, the most similar are taken first, as long as both of their
+    images are in fewer than `pairs_per_picture` pairs.
     """
     reasons, details = judge(pa.table({"similarity": pairs.similarity_P}), RULES, settings)
     seen: set[int] = set()

@@ -1,8 +1,8 @@
-"""subject/confirmed: find the subject that both pictures of a pair share, and write the curated documents.
+"""The stage subject/confirmed: name the subject that both images of a pair share, and write the documents.
 
-The answer comes from a vision-language model or from the source. A unit of work is the pairs whose references
-are in one shard, and is written as one tar. The catalogue has one row per pair considered, including those
-that `candidates` rejected.
+The answer comes from a vision-language model (VLM) or from the source's own data. A work unit has the pairs
+whose references are in one shard, and is written as one tar. The catalogue has one row per pair considered,
+including the pairs that `candidates` rejected.
 """
 
 from __future__ import annotations
@@ -62,12 +62,12 @@ _PICTURE += ["bytes", "sha256", "format", "width", "height"]
 
 _VERDICT = ["source", "subject", "subject_type", "instruction", "unit", "status", "reason", "detail"]
 VERDICTS = pa.schema([(name, pa.string()) for name in _VERDICT])
-"""One row per candidate."""
+"""The schema of the per-unit tables of verdicts, which have one row per candidate pair."""
 
 
 @dataclass(frozen=True)
 class PairBatch:
-    """The pairs of one unit, their pictures by source, and the shards that contain these."""
+    """The payload of one work unit: its pairs, their images' rows by name, and these images' shards."""
 
     pairs: tuple[Row, ...]
     pictures: dict[str, Row]
@@ -75,14 +75,14 @@ class PairBatch:
 
 
 def run(spec: JobSpec[ConfirmSettings], report: Reporter) -> Manifest:
-    """Ask about every candidate of the drop and publish the confirmed pairs."""
+    """Check whether each candidate pair of the drop shares a subject, and publish the confirmed pairs."""
     output = Output(spec.output)
     folder = only_input(spec, "subject/candidates")
     candidates = kept_rows(read_catalogue(folder))
     pictures = kept_rows(read_catalogue(only_input(spec, "subject/grouped")))
     units = plan_units(candidates.to_pylist(), pictures, read_shards(folder), UNIT_BYTES)
     encoder = read_manifest(folder).metadata.get(ENCODER, OWN)
-    # The small encoder that a project trains knows too little to vouch for a pair.
+    # The small encoder that a project trains is too weak to confirm a pair by itself.
     alike_from = math.inf if encoder == OWN else thresholds_of(encoder).subject
     arguments = (output, spec.settings, spec.cache, alike_from)
     resources = within_memory(spec.resources, spec.settings.vlm)
@@ -107,13 +107,15 @@ def run(spec: JobSpec[ConfirmSettings], report: Reporter) -> Manifest:
 def plan_units(
     pairs: list[Row], pictures: pa.Table, shards: list[Shard], unit_bytes: int
 ) -> list[Unit[PairBatch]]:
-    """Split pairs by the shard of their references; those of a group stay together if the limit allows it.
+    """Split pairs into work units by the shard of their reference image.
+
+    The pairs of a group stay together if the size limit allows it.
 
     Args:
-        pairs: rows with `source`, `group`, `reference` and `target`.
-        pictures: rows of pictures, at least those of the pairs.
+        pairs: rows with the columns `source`, `group`, `reference` and `target`.
+        pictures: the catalogue rows of the images, including all images of the pairs.
         shards: the drop's shards.
-        unit_bytes: limit for the pictures of a unit, exceeded only by a single larger pair.
+        unit_bytes: the size limit for the images of a unit. A larger pair gets a unit of its own.
     """
     sources = {row[side] for row in pairs for side in SIDES}
     wanted = pictures.filter(pc.is_in(pictures["source"], pa.array(sorted(sources), pa.string())))
@@ -135,7 +137,7 @@ def plan_units(
 
 
 def _cut(pairs: Iterable[Row], known: dict[str, Row], unit_bytes: int) -> Iterator[list[Row]]:
-    """Split pairs into parts whose pictures are within the limit, each counted once."""
+    """Split pairs into consecutive groups whose distinct images total at most `unit_bytes`."""
     part: list[Row] = []
     held: set[str] = set()
     size = 0
@@ -151,18 +153,25 @@ def _cut(pairs: Iterable[Row], known: dict[str, Row], unit_bytes: int) -> Iterat
 
 
 class ConfirmWorker:
-    """A worker that keeps its connection to the model between units."""
+    """A worker that checks whether image pairs share a subject, keeping its VLM connection between units."""
 
     def __init__(
         self, output: Output, settings: ConfirmSettings, cache: str | None, alike_from: float = math.inf
     ) -> None:
-        """`alike_from` is the cosine from which a pair without captions shows one kind of subject."""
+        """Connect to the VLM, and prepare the subject keywords.
+
+        `alike_from` is the cosine at or above which a pair that lacks a caption counts as showing the same
+        kind of subject.
+        """
         self._output, self._settings, self._alike_from = output, settings, alike_from
         self._vlm = open_vlm(settings.vlm, cache)
         self._words = SubjectWords(settings.words)
 
     def __call__(self, unit: Unit[PairBatch]) -> Receipt:
-        """Publish `data/<unit>.verdicts.parquet`, and `data/<unit>.tar` if any pair is confirmed.
+        """Judge a unit's pairs, and publish the verdicts and a tar with the confirmed pairs' documents.
+
+        The verdicts are in `data/<unit>.verdicts.parquet`. `data/<unit>.tar` is written only if a pair is
+        confirmed.
 
         Raises:
             UserError: the model is not available.
@@ -200,7 +209,7 @@ class ConfirmWorker:
     def _ask(
         self, pair: Row, part: PairBatch, images: dict[str, bytes]
     ) -> tuple[Question[SubjectVerdict], Own | None]:
-        """The question about a pair, and the source's own verdict if no model is asked."""
+        """Build the VLM question about a pair. If there is no VLM, also return a verdict from the source."""
         told = []
         for source in (pair[side] for side in SIDES):
             row = part.pictures[source]
@@ -221,13 +230,13 @@ class ConfirmWorker:
 
 
 def judge_pair(pair: Row, target: Row, reply: Reply[SubjectVerdict], own: Own | None) -> Row:
-    """The row of VERDICTS of a pair, by the reply or the source's own verdict.
+    """Convert the reply about a pair to its row in `VERDICTS`: a rejection, or a subject and an instruction.
 
     Args:
-        pair: with `source` and `sample_id`.
-        target: the row of the picture to draw. An unusable caption is left out.
-        reply: to the question about the pair.
-        own: the source's verdict that is the reply's answer, if no model was asked.
+        pair: the pair's row, with `source` and `sample_id`.
+        target: the row of the target image. Its caption goes into the instruction if it is usable.
+        reply: the reply to the question about the pair.
+        own: the verdict from the source's data that served as the answer, if no model was queried.
     """
     row: Row = {"source": pair["source"], "status": "rejected"}
     answer = reply.answer

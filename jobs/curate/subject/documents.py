@@ -1,4 +1,4 @@
-"""Documents of confirmed pairs: the reference, the instruction, and the target."""
+"""Build the documents of confirmed subject pairs: a reference image, an instruction and a target image."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ Row = dict[str, Any]
 FAMILY: Final = "subject"
 
 SIDES = ("reference", "target")
-"""The two pictures of a pair: the one that is shown, and the one to draw."""
+"""The roles of the two images in a pair: the reference is shown, and the target is generated."""
 
 Likeness = Literal["same", "alike", "style"]
-"""What two pictures share: the same subject, subjects of one kind, or a style."""
+"""The relation between two images: the same subject, subjects of the same kind, or the same style."""
 
 _CAPTIONED: dict[Likeness, tuple[str, ...]] = {
     "same": (
@@ -45,13 +45,13 @@ _ARTICLE = re.compile(r"^(?:an?|the)\s+", re.IGNORECASE)
 def pair_document(
     pair: Row, pictures: Mapping[str, Row], images: Mapping[str, bytes]
 ) -> tuple[Document, Media]:
-    """The document of a confirmed pair, with the original bytes of both pictures.
+    """Build the document (reference, instruction, target) of a confirmed pair from the original image bytes.
 
     Args:
-        pair: with `sample_id`, `source`, `group`, `reference`, `target`, `subject`, `subject_type` and
-            `instruction`.
-        pictures: the rows of both pictures by source.
-        images: their bytes by source.
+        pair: the pair's row, with `sample_id`, `source`, `group`, `reference`, `target`, `subject`,
+            `subject_type` and `instruction`.
+        pictures: the catalogue rows of both images, by name.
+        images: the bytes of both images, by name.
     """
     sources = [pair[side] for side in SIDES]
     shown = [pictures[source] for source in sources]
@@ -62,12 +62,12 @@ def pair_document(
 
 
 def instruction(subject: str, likeness: Likeness, caption: str | None, lot: int) -> str:
-    """The instruction that asks for the target, with the subject and, if there is one, the target's caption.
+    """Write the instruction that requests the target image, from the subject and the target's caption.
 
     Args:
-        subject: a few words, with or without an article.
-        likeness: what the pictures share.
-        caption: the target's caption.
+        subject: the subject's name in a few words, with or without an article.
+        likeness: the relation between the two images.
+        caption: the target's caption, if it has one.
         lot: a number that selects the wording.
     """
     text = normalise(caption or "")

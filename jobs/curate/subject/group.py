@@ -1,8 +1,9 @@
-"""subject/grouped: select the pictures of each group that can be paired.
+"""The stage subject/grouped: select the images of each group that can be paired.
 
-A rejected picture has one reason, the first that applies: those of text-to-image curation, with duplicates
-searched for within a group, since a pair of near copies teaches copying; `over_group_limit`, drawn by lot in
-very large groups; and `alone`, if the group has no other picture left. A group is limited to one drop.
+A rejected image gets the first reason that applies. The filters of text-to-image curation come first. Their
+duplicate search is limited to each group, where a pair of near copies would teach copying. Then
+`over_group_limit` rejects random images of very large groups, and `alone` rejects an image whose group has no
+other image left. A group is limited to one drop.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from nextscale.jobs.curate.subject.show import show_grouped
 
 
 def run(spec: JobSpec[GroupSettings], report: Reporter) -> Manifest:
-    """Decide which pictures of the drop to keep, from their stored measures."""
+    """Filter and deduplicate the drop's images group by group, and publish the catalogue."""
     folder = only_input(spec, "subject/scored")
     scores = with_scores(read_scores(folder, SCHEMA, ("thumbnail",)), spec)
     catalogue = in_order(decide_groups(scores, spec.settings, spec.seed), HIDDEN)
@@ -43,9 +44,13 @@ def run(spec: JobSpec[GroupSettings], report: Reporter) -> Manifest:
 
 
 def decide_groups(scores: pa.Table, settings: GroupSettings, seed: int) -> pa.Table:
-    """Set `status`, `reason`, `detail` and `duplicate_of` in a table of picture measures."""
+    """Filter and deduplicate the images of each group, cap the group sizes, and reject lone images.
+
+    This sets the columns `status`, `reason`, `detail` and `duplicate_of` in the table of measures.
+    """
     ordered = scores.sort_by([("group", "ascending"), ("source", "ascending")])
-    decided = [_decide_group(ordered.slice(0, 0), settings, seed)]  # has the columns, if there is no group
+    # The empty table supplies the columns if there is no group.
+    decided = [_decide_group(ordered.slice(0, 0), settings, seed)]
     start = 0
     for _, members in groupby(ordered["group"].to_pylist()):
         length = len(list(members))
@@ -55,7 +60,7 @@ def decide_groups(scores: pa.Table, settings: GroupSettings, seed: int) -> pa.Ta
 
 
 def _decide_group(scores: pa.Table, settings: GroupSettings, seed: int) -> pa.Table:
-    """Do the same for one group, sorted by source."""
+    """Filter, deduplicate and cap the images of one group, whose rows must be sorted by source."""
     table = decide(scores, settings.filters, settings.duplicates, Captions(), settings.scores)
     reasons, details = table["reason"].to_pylist(), table["detail"].to_pylist()
     ids = table["sample_id"].to_pylist()

@@ -1,9 +1,12 @@
-"""The source's own verdict on a pair: from the truth of drawn scenes, else from captions and folder names.
+"""Decide without a VLM whether two images share a subject, from the source's own data.
 
-The truth of scenes is verified: the subject must be visible in the pixels of both pictures. For a picture
-without a caption, the last part of its group's name is used, as in folders `dog/`, `backpack/`. Words, from a
-small taxonomy (`curation.subject.words`), identify the class, not the individual: two captions that say
-`a dog` need not show the same dog. If a caption is missing and no word is shared, the encoder decides.
+Synthetic scenes are judged by their ground truth, which is verified: the subject must be visible in the
+pixels of both images. Other images are judged by their captions. For an image without a caption, the last
+part of its group's name is used, as in the folders `dog/` and `backpack/`.
+
+Keywords from a small taxonomy (`curation.subject.words`) identify the class and not the individual: two
+captions that say `a dog` need not show the same dog. If a caption is missing and no keyword is shared, the
+encoder's similarity decides.
 """
 
 from __future__ import annotations
@@ -25,11 +28,11 @@ from nextscale.jobs.vlm.answers import SubjectVerdict
 
 @dataclass(frozen=True)
 class Told:
-    """One picture of a pair, with what its source says about it."""
+    """One image of a pair, with the caption, ground truth and group that its source provides."""
 
     image: bytes
     pixels: int
-    """Width times height, as scored: no larger picture is decoded."""
+    """The image's width times height as measured earlier, which serves as the limit for decoding."""
     caption: str | None
     truth: str | None
     group: str
@@ -37,21 +40,26 @@ class Told:
 
 @dataclass(frozen=True)
 class Own:
-    """The source's verdict; if nothing is shared, `reason` and `detail` say why."""
+    """A verdict on a pair that was derived from the source's data, with a reason if no subject is shared."""
 
     verdict: SubjectVerdict
     same: bool = False
-    """Whether the pictures share the same subject, or only its kind."""
+    """Whether both images show the same individual subject, and not only the same kind of subject."""
     reason: str | None = None
     detail: str | None = None
 
 
 def own_verdict(reference: Told, target: Told, words: SubjectWords, look_alike: bool = False) -> Own:
-    """The source's verdict on a pair; `look_alike` is whether a published encoder finds one kind in both."""
+    """Decide whether two images share a subject, from their ground truth, captions or folder names.
+
+    `look_alike` says whether a pretrained encoder finds the images similar enough to show the same kind of
+    subject.
+    """
     told = (reference, target)
     if reference.truth and target.truth and (known := oracle().subject(reference.truth, target.truth)):
         return _by_scene(told, *known)
-    # The last part of the name of a folder or page; empty for the source's own folder.
+    # Without a caption, use the last part of the folder's or page's name. This is empty for the source's root
+    # folder.
     texts = [one.caption or PurePosixPath(one.group).name.replace("_", " ") for one in told]
     if shared := words(*texts):
         return Own(shared)
@@ -64,6 +72,7 @@ def own_verdict(reference: Told, target: Told, words: SubjectWords, look_alike: 
 
 
 def _by_scene(told: Sequence[Told], subject: object, words: str, is_in_both: bool) -> Own:
+    """Judge a pair of synthetic scenes by their ground truth, and check the subject in their pixels."""
     if not is_in_both:
         return _nothing("no_shared_subject", f"not in both: {words}")
     if not all(sees(decode(one.image, one.pixels), subject) for one in told):
@@ -72,7 +81,7 @@ def _by_scene(told: Sequence[Told], subject: object, words: str, is_in_both: boo
 
 
 def sees(picture: Image.Image, subject: object) -> bool:
-    """Whether a scene's pixels show a shape."""
+    """Return whether the image of a synthetic scene visibly contains the given subject."""
     return oracle().sees(picture, subject)
 
 
@@ -85,17 +94,21 @@ _WORD = re.compile(r"[^\W\d_]+")
 
 
 class SubjectWords:
-    """Finds the subject that two captions share."""
+    """A matcher that finds a subject keyword, such as `dog`, which occurs in both of two captions."""
 
     def __init__(self, words: Mapping[SubjectType, Sequence[str]]) -> None:
         self._kinds = {
             _singular(fold(word)): kind for kind in reversed(_KINDS) for word in words.get(kind, ())
         }
         self._others = whole_words(word for word in self._kinds if not word.isascii())
-        """Words that are not ASCII are matched as they are written."""
+        """The pattern for the keywords that are not ASCII, which are matched exactly as written."""
 
     def __call__(self, one: str, other: str) -> SubjectVerdict | None:
-        """The first word in `other`, of the first kind, that both texts share; None if they share none."""
+        """Return a verdict that names a subject keyword found in both texts, or None if they share none.
+
+        Among several shared keywords, the highest-ranking subject type wins, and then the first keyword in
+        `other`.
+        """
         elsewhere = set(self._known(one))
         shared = [word for word in self._known(other) if word in elsewhere]
         if not shared:
@@ -104,7 +117,7 @@ class SubjectWords:
         return SubjectVerdict(shared=True, kind=self._kinds[subject], subject=subject)
 
     def _known(self, text: str) -> list[str]:
-        """The words of the taxonomy in a text, in its order."""
+        """Return the taxonomy's keywords that occur in a text, in the order of their occurrence."""
         text = fold(text)
         found = [(match.start(), match[0]) for match in self._others.finditer(text)]
         for match in _WORD.finditer(text):
@@ -113,14 +126,19 @@ class SubjectWords:
 
 
 def _singulars(word: str) -> tuple[str, ...]:
-    """Possible singulars of a word; shoes and tomatoes, vases and buses end alike, so both are tried."""
+    """Return the possible singular forms of a word.
+
+    Both endings are tried where plurals are ambiguous, as in shoes and tomatoes, or vases and buses.
+    """
     either = word.endswith(("oes", "ses", "zes"))
     return (_singular(word), word[:-2]) if either else (_singular(word),)
 
 
 def _singular(word: str) -> str:
-    """The singular of a regular English plural; if both `s` and `es` could be the ending, only the `s` is
-    removed. Other words are unchanged."""
+    """Return the singular of a regular English plural, and any other word unchanged.
+
+    If the ending could be either `s` or `es`, only the `s` is removed.
+    """
     if len(word) > 3 and word.endswith("ies"):
         return word[:-3] + "y"
     if len(word) > 3 and word.endswith(("ches", "shes", "sses", "xes")):

@@ -1,4 +1,4 @@
-"""Limits that a pair of pictures must meet to be a candidate."""
+"""The similarity rules that a pair of images must pass to be a candidate."""
 
 from __future__ import annotations
 
@@ -8,4 +8,4 @@ RULES = (
     Rule("dissimilar", "min_similarity", "similarity", "cosine of the two embeddings"),
     Rule("too_similar", "max_similarity", "similarity", "cosine of the two embeddings"),
 )
-"""In the order in which they are tried; a rejected pair has one reason."""
+"""The rules for a pair's embedding similarity, in the order in which they are applied."""

@@ -1,6 +1,6 @@
-"""subject/scored: measure every picture as in text-to-image curation, and record its group.
+"""The stage subject/scored: measure every image as in text-to-image curation, and record its group.
 
-There are no thresholds here: every decodable picture with a group is kept.
+No thresholds are applied here, so every decodable image with a group is kept.
 """
 
 from __future__ import annotations
@@ -25,13 +25,16 @@ SCHEMA = pictures.SCORES_SCHEMA.append(pa.field("group", pa.string()))
 
 
 def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
-    """Score the drop's pictures and publish their catalogue."""
+    """Decode and measure the drop's images, record their groups, and publish their catalogue."""
     catalogue, files = measure(spec, report, measures(spec.settings, spec.earlier), "images")
     return commit(spec, files, count_rows(catalogue), {})
 
 
 def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[Record]:
-    """How grouped pictures are measured. A picture in several groups has the same sample id in each."""
+    """Build the `Measures` for grouped images: the image measures, plus the column `group`.
+
+    An image without a group is rejected. An image in several groups has the same sample id in each.
+    """
     of_pictures = pictures.measures(settings, earlier)
 
     def row(record: Record, shard: Shard) -> dict[str, Any]:

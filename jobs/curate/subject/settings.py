@@ -1,4 +1,4 @@
-"""Curation of subject pairs (paper 5.3.2): its section of the recipe, and the settings of each stage."""
+"""The recipe section `curation.subject` (paper 5.3.2), and the settings of each of its stages."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.vlm.settings import VlmSettings
 
 SubjectType = Literal["human", "animal", "object", "abstract", "style"]
-"""What two pictures may share (paper 5.3.2)."""
+"""The types of subject that two images may share (paper 5.3.2)."""
 
 _WORDS: dict[SubjectType, str] = {
     "human": (
@@ -46,7 +46,7 @@ _WORDS: dict[SubjectType, str] = {
     "abstract": "chart crest diagram emblem flag icon logo map monogram pattern pictogram texture",
     "style": "cartoon collage cubism engraving manga mosaic silhouette sketch watercolor watercolour",
 }
-"""A small taxonomy of English nouns, for captions that no model has read."""
+"""The default English keywords for each subject type, used to match captions when there is no VLM."""
 
 WORDS: dict[SubjectType, list[str]] = {kind: words.split() for kind, words in _WORDS.items()}
 
@@ -58,32 +58,38 @@ class SubjectCuration(Section):
 
     filters: Filters = Filters()
     scores: Annotated[Scores, scores_of("subject")] = Field(default={}, exclude_if=_is_empty)
-    """Further scores to store and filter by, by name: built-in ones or plug-ins (docs/extending.md)."""
+    """Further named scores to store and filter by, either built in or plug-ins (docs/extending.md)."""
     duplicates: Duplicates = Duplicates()
-    """Deduplication within a group: a pair of near-duplicates would teach copying."""
+    """The thresholds for deduplication within a group, where a pair of near-duplicates would teach copying.
+    """
     max_group: int = Field(default=32, ge=2)
-    """Maximum images per group; larger groups are subsampled, since pairs grow quadratically."""
+    """Maximum number of images per group. Larger groups are subsampled, since pairs grow quadratically."""
     min_similarity: _Cosine = 0.6
-    """Minimum cosine similarity of a candidate pair's embeddings. `auto`: the encoder's own threshold."""
+    """Minimum cosine similarity of a candidate pair's embeddings. `auto`: the default for the encoder."""
     max_similarity: _Cosine = 0.97
-    """Cosine similarity above which two images are near-duplicates. `auto`: the encoder's own threshold."""
+    """Maximum cosine similarity of a candidate pair, above which its images are near-duplicates. `auto`: the
+    default for the encoder.
+    """
     pairs_per_picture: int = Field(default=3, ge=1)
-    """Maximum number of candidates with the same image; the most similar are taken first."""
+    """Maximum number of candidate pairs that contain the same image. The most similar pairs are taken first.
+    """
     words: dict[SubjectType, list[str]] = WORDS
-    """Keywords that name a subject in captions, by its type, for `vlm.kind: source`. If captions share
-    several, the types rank human, animal, object, abstract, style."""
+    """The keywords that name a subject in captions, by subject type. They are used with `vlm.kind: source`.
+    If two captions share several keywords, the types rank human, animal, object, abstract, style.
+    """
     encoder: AnyEmbedder | None = Field(default=None, exclude_if=is_none)
-    """The image encoder. Null: that of `curation.t2i.embedding` if its kind is `transformers`, else the
-    semantic encoder."""
+    """The image encoder that measures the similarity of pairs. Null: the encoder of `curation.t2i.embedding`
+    if its kind is `transformers`, otherwise the semantic encoder.
+    """
 
     def embedding(self, of_t2i: Embedding | None) -> Embedding:
-        """How the pictures are embedded, given `curation.t2i.embedding`."""
+        """Return the embedding settings for subject pairs, given the value of `curation.t2i.embedding`."""
         shared = of_t2i.encoder if of_t2i and isinstance(of_t2i.encoder, TransformersEmbedder) else None
         return Embedding(encoder=encoder) if (encoder := self.encoder or shared) else Embedding()
 
 
 class GroupSettings(Section):
-    """subject/grouped, input subject/scored."""
+    """The settings of the stage subject/grouped, which filters each group of images in subject/scored."""
 
     filters: Filters
     duplicates: Duplicates
@@ -92,7 +98,10 @@ class GroupSettings(Section):
 
 
 class CandidateSettings(Section):
-    """subject/candidates, inputs subject/grouped, subject/embedded and subject/scored (thumbnails)."""
+    """The settings of the stage subject/candidates, which pairs images by their embedding similarity.
+
+    The inputs are subject/grouped, subject/embedded, and subject/scored for the thumbnails.
+    """
 
     min_similarity: float | Literal["auto"]
     max_similarity: float | Literal["auto"]
@@ -100,9 +109,12 @@ class CandidateSettings(Section):
 
 
 class ConfirmSettings(Blurring, Redacting):
-    """subject/confirmed, inputs subject/candidates, subject/grouped and subject/scored (thumbnails)."""
+    """The settings of the stage subject/confirmed, which verifies the pairs and writes their documents.
+
+    The inputs are subject/candidates, subject/grouped, and subject/scored for the thumbnails.
+    """
 
     source: Source
     vlm: VlmSettings
     words: dict[SubjectType, list[str]]
-    """Empty if a model is asked, which does not need them."""
+    """The subject keywords by type. This is empty if a VLM is queried, because a VLM does not need them."""

@@ -1,4 +1,4 @@
-"""Charts of subject curation: sheets of pictures, strips of pairs, bars of types and similarities."""
+"""Draw the charts of subject curation: sheets of images and pairs, and charts of types and similarities."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from nextscale.jobs.curate.subject.documents import SIDES
 
 SHEET_PICTURES = 18
 SHEET_PAIRS = 6
-"""More would not fit at a readable size."""
+"""The number of pairs on a preview sheet. More would not fit at a readable size."""
 BINS = 20
 
 _CELL = 68
@@ -42,7 +42,7 @@ _BLOCK = 2 * _CELL + _ARROW + _GAP + _TEXT_WIDTH
 
 
 def show_grouped(output: Output, report: Reporter, catalogue: pa.Table, scored: str) -> None:
-    """Contact sheets of the kept pictures and, by reason, of the rejected ones; a chart of group sizes."""
+    """Publish contact sheets of the kept images and of each rejection reason, and a chart of group sizes."""
     sheets = by_reason(catalogue, SHEET_PICTURES)
     thumbnails = thumbnails_of(scored, (row for rows in sheets.values() for row in rows))
     for name, rows in sheets.items():
@@ -57,14 +57,14 @@ def show_grouped(output: Output, report: Reporter, catalogue: pa.Table, scored: 
 def show_candidates(
     output: Output, report: Reporter, catalogue: pa.Table, scored: str, pictures: pa.Table
 ) -> None:
-    """Strips of the candidates and, by reason, of the rejected pairs; a histogram of all similarities.
+    """Publish sheets of the kept pairs and of each rejection reason, and a histogram of all similarities.
 
     Args:
         output: the stage's output.
-        report: receives the locations of the charts.
-        catalogue: one row per pair.
-        scored: the finished stage that has the thumbnails.
-        pictures: rows of pictures, at least those of the pairs.
+        report: the receiver of the charts' locations.
+        catalogue: the stage's catalogue, with one row per pair.
+        scored: the output folder of the finished stage that has the thumbnails.
+        pictures: the catalogue rows of the images, including all images of the pairs.
     """
     sheets = by_reason(catalogue, SHEET_PAIRS)
     _show_pairs(output, report, sheets, scored, pictures, lambda row: _last(row["group"]))
@@ -83,9 +83,9 @@ def show_candidates(
 def show_confirmed(
     output: Output, report: Reporter, catalogue: pa.Table, scored: str, pictures: pa.Table
 ) -> None:
-    """Strips of the kept pairs by type and of the rejected ones by reason, a chart of types, the funnel.
+    """Publish sheets of kept pairs by type and rejected pairs by reason, a chart of types, and a funnel.
 
-    See `show_candidates`; here, the catalogue has the column `stage`.
+    The arguments are as in `show_candidates`, except that the catalogue has the column `stage`.
     """
     own = catalogue.filter(pc.equal(catalogue["stage"], "confirmed"))
     sheets = by_reason(own, SHEET_PAIRS)
@@ -110,7 +110,7 @@ def _show_pairs(
     pictures: pa.Table,
     words: Callable[[Row], str],
 ) -> None:
-    """Publish a picture for each sheet of pairs; `words` gives the text for a pair."""
+    """Draw and publish a sheet for each named list of pairs. `words` returns the text beside a pair."""
     sources = {row[side] for rows in sheets.values() for row in rows for side in SIDES}
     shown = pictures.filter(pc.is_in(pictures["source"], pa.array(sources, pa.string())))
     images = thumbnails_of(scored, shown.select(["source", "shard"]).to_pylist())
@@ -121,7 +121,7 @@ def _show_pairs(
 def _sheet(
     rows: list[Row], images: Mapping[str, Image.Image], title: str, words: Callable[[Row], str]
 ) -> bytes:
-    """Pairs in two columns: both pictures, the subject if there is one, the similarity, and the text."""
+    """Draw a two-column sheet that shows each pair's images, subject (if any), similarity and text."""
     columns = min(_COLUMNS, len(rows))
     lines = math.ceil(len(rows) / columns)
     width = 2 * _MARGIN + max(columns * (_BLOCK + _GAP) - _GAP, math.ceil(font(16).getlength(title)))
@@ -147,5 +147,5 @@ def _sheet(
 
 
 def _last(group: str) -> str:
-    """The last part of a group's name."""
+    """Return the last path component of a group's name."""
     return group.rstrip("/").rpartition("/")[2]
