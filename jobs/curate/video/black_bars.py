@@ -1,7 +1,8 @@
 """Find the black bars around a video's content: letterboxes above and below, pillarboxes at the sides.
 
 Bars come in opposite pairs, stay black in all frames apart from subtitles and logos, and end in a straight
-edge. So a night sky, a dark scene and an object on a black ground are not taken for bars.
+edge. A night sky, a dark scene or an object on a black background is therefore not mistaken for bars. A pixel
+is *lit* if it is not black in at least one of the sampled frames.
 
 Shapes: H W pixels, N lines (rows or columns) from a side inwards, L pixels of a line.
 """
@@ -17,31 +18,37 @@ import numpy.typing as npt
 from nextscale.jobs.media.videos import Box, Frame, Video
 
 _FRAMES = 6
-"""Looked at in a stretch, spread evenly."""
+"""The number of evenly spaced frames that are examined in a stretch of video."""
 _SEEK_FROM = 30.0
-"""Seconds. A shorter stretch is decoded in one go: each seek decodes from the last key frame."""
+"""The length in seconds from which a stretch is sampled by seeking.
+
+A shorter stretch is decoded in one pass, because each seek decodes from the last key frame.
+"""
 
 _BLACK = 24
-"""The brightest channel of a black pixel, in steps of 0..255; compression leaves noise."""
+"""The highest channel value (0..255) at which a pixel counts as black, allowing for compression noise."""
 _EDGE = 0.5
-"""Share of a line that is lit where the content begins."""
+"""The minimum fraction of non-black pixels in the line where the content begins."""
 _CLEAR, _WRITING = 0.05, 0.15
-"""Share that may be lit of a bar's line next to the content, and of the whole bar."""
+"""The maximum fraction of non-black pixels in a bar's line next to the content, and in the whole bar."""
 _BLUR = 3
-"""Lines over which scaling and compression smear an edge."""
+"""The number of lines over which scaling and compression smear an edge."""
 _THINNEST, _THICKEST = 0.01, 0.4
-"""Of a bar, as shares of the frame. An upright video in a wide frame has 0.34."""
+"""The minimum and maximum thickness of a bar, as fractions of the frame.
+
+The bars of an upright video in a wide frame have a thickness of 0.34.
+"""
 
 
 def find_content(video: Video, start: float, end: float, usual: Box | None = None) -> Box:
-    """The box that a stretch of an uncropped video has inside its bars; the whole frame if there are none.
+    """Return the box inside the black bars of a stretch of video, or the whole frame if it has no bars.
 
     Args:
-        video: is moved to another position.
-        start: seconds.
-        end: seconds; finite.
-        usual: the box of the whole video. Its bars count where they are black, even if the stretch is too
-            dark to show their edges.
+        video: the uncropped video. Its read position changes.
+        start: the start of the stretch, in seconds.
+        end: the end of the stretch, in seconds. It must be finite.
+        usual: the content box of the whole video. Its bars count wherever they are black, even if the stretch
+            is too dark to show their edges.
     """
     width, height = video.width, video.height
     brightest_hw = np.zeros((height, width), np.uint8)
@@ -50,13 +57,14 @@ def find_content(video: Video, start: float, end: float, usual: Box | None = Non
             np.maximum(brightest_hw, channel_hw, out=brightest_hw)
     usual = usual or (0, 0, width, height)
     left, right = 0, width
-    for _ in range(2):  # bars on all four sides hide a part of each other's edges
+    for _ in range(2):  # Repeat, because bars on all four sides hide a part of each other's edges.
         top, bottom = _inside(brightest_hw[:, left:right], usual[1], usual[3])
         left, right = _inside(brightest_hw[top:bottom].T, usual[0], usual[2])
     return left, top, right, bottom
 
 
 def _spread(video: Video, start: float, end: float) -> Iterator[Frame]:
+    """Yield `_FRAMES` evenly spaced frames between two times."""
     step = (end - start) / _FRAMES
     if end - start >= _SEEK_FROM:
         for number in range(_FRAMES):
@@ -66,11 +74,11 @@ def _spread(video: Video, start: float, end: float) -> Iterator[Frame]:
 
 
 def _inside(lines_nl: npt.NDArray[np.uint8], usual_start: int, usual_end: int) -> tuple[int, int]:
-    """The first line of the content, and the one after its last."""
+    """Return the start and the exclusive end of the lines that lie between two opposite black bars."""
     lit_n, mean_n = (lines_nl > _BLACK).mean(axis=1), lines_nl.mean(axis=1)
     length, back_n = len(lit_n), lit_n[::-1]
     first, last = _bar(lit_n), _bar(back_n)
-    # A scene can be dark along one edge; the bars are then taken as equal.
+    # A scene can be dark along one edge. Both bars are then assumed to be equally thick.
     for one, other in ((usual_start, length - usual_end), (first, last), (first, first), (last, last)):
         is_outdone = min(first, last) > max(one, other) + _BLUR
         if not is_outdone and _is_bar(lit_n, one) and _is_bar(back_n, other):
@@ -79,21 +87,21 @@ def _inside(lines_nl: npt.NDArray[np.uint8], usual_start: int, usual_end: int) -
 
 
 def _smear(mean_n: npt.NDArray[np.float64]) -> int:
-    """How many of the content's first lines are still more bar than content, by their brightness."""
+    """Count the content's first lines that are still closer to the bar than to the content in brightness."""
     return int(np.argmax(mean_n[: _BLUR + 1] >= mean_n[: _BLUR + 1].max() / 2))
 
 
 def _bar(lit_n: npt.NDArray[np.float64]) -> int:
-    """The thickness of a bar that ends in a straight edge, or 0."""
+    """Return the thickness of the straight-edged black bar at the start of the lines, or 0 if none."""
     for end in np.flatnonzero((lit_n[_BLUR:] >= _EDGE) & (lit_n[:-_BLUR] <= _CLEAR))[::-1] + _BLUR:
-        # Subtitles have edges too, so the innermost one is tried first.
+        # Subtitles have edges too, so the innermost edge is tried first.
         if lit_n[end - 1] < _EDGE and _is_bar(lit_n, int(end)):
             return int(end)
     return 0
 
 
 def _is_bar(lit_n: npt.NDArray[np.float64], thickness: int) -> bool:
-    """Whether the first lines are black, apart from writing that does not reach the content."""
+    """Return whether the first `thickness` lines are black, apart from writing away from the content."""
     if not max(_BLUR, _THINNEST * len(lit_n)) <= thickness <= _THICKEST * len(lit_n):
         return False
     clear_n = lit_n[: thickness - _BLUR + 1]

@@ -1,7 +1,7 @@
-"""Clips, the records of this family: stretches of a video without a cut, of a limited length.
+"""Split videos into clips, which are the records of this family: short stretches without a cut.
 
-A clip is named after its video and its times: `trip.mp4#t=12.500-20.000`. So it can be read again without
-looking for cuts.
+A clip is named after its video and its times, as in `trip.mp4#t=12.500-20.000`. It can therefore be read
+again without searching for cuts.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.sources.shards import Shard
 
 MAX_SECONDS = 20.0
-"""Limit on the length of a clip; longer scenes are cut into equal parts."""
+"""The maximum length of a clip in seconds. Longer scenes are split into equal parts."""
 
 _NAME = re.compile(rf"(?P<video>.*){CLIP_TIMES}", re.DOTALL)
 
 Fetch = Callable[[VideoRecord], VideoRecord]
-"""Gets a video that its source only has a URL for; if that fails, the record has a reason."""
+"""A function that downloads a record's video from its URL. On failure, the returned record has a reason."""
 
 
 @dataclass(frozen=True)
 class _Cropped(VideoRecord):
-    """A clip of which only a box is used."""
+    """A clip whose frames are cropped to `box` when its video is opened."""
 
     box: Box = (0, 0, 0, 0)
 
@@ -44,16 +44,16 @@ class _Cropped(VideoRecord):
 def read_clips(
     source: Source, shard: Shard, max_bytes: int, wanted: frozenset[str], fetch: Fetch
 ) -> Iterator[VideoRecord]:
-    """Read clips of a shard again by their names, in a fixed order, without looking for cuts.
+    """Re-read the named clips of a shard in a fixed order, taking their times from their names.
 
-    If there is no video any more, they have its reason.
+    If a video can no longer be read, its clips get the video's reason.
 
     Args:
         source: the recipe's source.
-        shard: one of its shards.
-        max_bytes: larger videos are not read; their clips have the reason `too_many_bytes`.
-        wanted: names of the clips.
-        fetch: gets a video that the source only has a URL for.
+        shard: the shard that contains the videos.
+        max_bytes: the size limit of a video. The clips of a larger video get the reason `too_many_bytes`.
+        wanted: the names of the clips.
+        fetch: the function that downloads a video for which the source has only a URL.
     """
     clips = defaultdict[str, list[tuple[float, float]]](list)
     for match in map(_NAME.fullmatch, wanted):
@@ -66,16 +66,18 @@ def read_clips(
 
 
 def split(video: VideoRecord, crop_bars: bool = False) -> Iterator[VideoRecord]:
-    """The clips of a video, or the reason why it has none; what is damaged is one more record.
+    """Split a video at its cuts and dissolves, and yield a record for each clip.
 
-    With `crop_bars`, each clip is `cropped` to what is inside its black bars.
+    A video without clips yields one record with the reason. A partly damaged video yields its clips and an
+    extra record with the reason `damaged`. With `crop_bars`, each clip is cropped to the content inside its
+    black bars.
 
     Raises:
         OSError: the file cannot be read at the moment.
     """
     limit = math.inf if video.end is None else video.end
     try:
-        # Bars never change, so with them a cut would look like a small change.
+        # Crop the bars first: they never change, so they would make a cut look like a small change.
         usual = _content(video) if crop_bars else None
         with open_video(cropped(video, usual)) as opened:
             scenes = find_scenes(opened.frames(video.start, limit, short_side=SHORT_SIDE))
@@ -98,20 +100,20 @@ def split(video: VideoRecord, crop_bars: bool = False) -> Iterator[VideoRecord]:
 
 
 def cropped(clip: VideoRecord, box: Box | None) -> VideoRecord:
-    """A clip whose frames are cropped to a box when it is opened; without a box, the clip itself."""
+    """Return a copy of a clip that is cropped to `box` when opened, or the clip itself if `box` is None."""
     return _Cropped(**vars(clip) | {"box": box}) if box else clip
 
 
 def box_of(clip: VideoRecord) -> Box | None:
-    """The box to which a clip is cropped, if any."""
+    """Return the box to which a clip is cropped, or None if it is not cropped."""
     return clip.box if isinstance(clip, _Cropped) else None
 
 
 def open_video(record: VideoRecord) -> Video:
-    """Open the video of a record.
+    """Open a record's video for decoding, with the record's crop applied if it has one.
 
     Raises:
-        DecodeError: see `Video`.
+        DecodeError: the video cannot be decoded; see `Video`.
         OSError: the file cannot be read at the moment.
     """
     assert record.video is not None, f"{record.source} has no video"
@@ -124,7 +126,7 @@ def open_video(record: VideoRecord) -> Video:
 
 
 def _content(clip: VideoRecord, usual: Box | None = None) -> Box | None:
-    """What is inside the black bars of a clip or video; None if it has none."""
+    """Return the box inside the black bars of a clip or video, or None if it has no bars."""
     with open_video(clip) as video:
         # A recording that was never closed states no duration.
         end = clip.end or video.seconds or clip.start + MAX_SECONDS

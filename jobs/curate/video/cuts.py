@@ -1,8 +1,8 @@
-"""Split a video into scenes: the stretches between cuts and dissolves.
+"""Split a video into scenes, which are the stretches between cuts and dissolves.
 
-PySceneDetect finds the cuts: frames that differ from the one before much more than their neighbours do, so
-that fast motion is no cut. It knows neither flashes, which look like two cuts, nor dissolves, which change
-each frame only a little. Both are recognised here, from thumbnails.
+PySceneDetect finds the cuts: frames that differ from the previous frame much more than their neighbours do,
+so that fast motion is not a cut. It does not handle flashes, which look like two cuts, or dissolves, which
+change each frame only a little. This module recognises both from thumbnails.
 """
 
 from __future__ import annotations
@@ -21,22 +21,29 @@ from scenedetect.detectors import AdaptiveDetector
 from nextscale.jobs.media.videos import Frame
 
 SHORT_SIDE = 72
-"""Frames of this size are enough."""
+"""The shorter side, in pixels, to which frames are downscaled for cut detection."""
 
 _MILLISECOND = Fraction(1, 1000)
 _ANY_FPS = 25.0
-"""PySceneDetect wants a frame rate, but does not use it for frames with time stamps."""
+"""A placeholder frame rate. PySceneDetect requires one, but ignores it for frames with time stamps."""
 
 _WINDOW = 0.4
-"""Seconds in which a dissolve must change the picture; also the longest flash."""
+"""The window in seconds within which a dissolve must change the image, and the length of the longest flash.
+"""
 _MIN_FRAMES = 6
-"""The window has at least this many frames."""
+"""The minimum number of frames in the window for dissolve detection."""
 _MIN_CHANGE = 7.0
-"""Mean difference of two pictures, in steps of 0..255, beyond what light and the camera explain. Measured in
-such windows: 9 and more in dissolves of up to 1.5 seconds, 5 at most in motion as steady as a dissolve."""
+"""The minimum mean pixel difference (0..255), beyond light and camera motion, between different shots.
+
+Measured within one window, it is 9 or more in dissolves of up to 1.5 seconds, and at most 5 in motion that is
+as steady as a dissolve.
+"""
 _MAX_BEND = 0.2
-"""How far the middle of a dissolve is from the mean of its ends, as a share of their difference. Measured: up
-to 0.1 between calm scenes and 0.17 with some motion in them; from 0.26 on for motion without a dissolve."""
+"""The maximum distance of a dissolve's middle frame from the mean of its ends, relative to their difference.
+
+Measured values are up to 0.1 between calm scenes and 0.17 with some motion, but 0.26 or more for motion
+without a dissolve.
+"""
 
 _Thumbnail = npt.NDArray[np.float32]
 _WIDTH, _HEIGHT = 32, 18
@@ -51,9 +58,9 @@ class _Cut:
 
 
 def find_scenes(frames: Iterable[Frame]) -> list[tuple[float, float]]:
-    """Start and end of each scene in seconds; a frame at its end belongs to it no more.
+    """Detect cuts and dissolves, and return each scene's start and exclusive end in seconds.
 
-    What is between two scenes is a dissolve. Memory does not depend on the number of frames.
+    A gap between two scenes is a dissolve. Memory use does not depend on the number of frames.
     """
     detector = AdaptiveDetector(min_scene_len=1)
     recent: deque[tuple[float, _Thumbnail]] = deque()
@@ -80,18 +87,19 @@ def find_scenes(frames: Iterable[Frame]) -> list[tuple[float, float]]:
 def _thumbnail(frame: Frame) -> _Thumbnail:
     grey = cv2.cvtColor(frame.pixels_hw3, cv2.COLOR_RGB2GRAY)
     small = cv2.resize(grey, (_WIDTH, _HEIGHT), interpolation=cv2.INTER_AREA).astype(np.float32)
-    return np.asarray(cv2.GaussianBlur(small, (0, 0), 1.0))  # fine textures would mix while the camera pans
+    # Blur, because fine textures would look like a dissolve while the camera pans.
+    return np.asarray(cv2.GaussianBlur(small, (0, 0), 1.0))
 
 
 def _cut(time: float, recent: Iterable[tuple[float, _Thumbnail]]) -> _Cut:
-    """A cut with the frames on both sides of it, which are among the recent ones."""
+    """Build a `_Cut` at `time`, with the recent thumbnails from just before and just after it."""
     sides = list(recent)
     after = next(place for place, (moment, _) in enumerate(sides) if moment >= time)
     return _Cut(time, sides[max(0, after - 1)][1], sides[after][1])
 
 
 def _without_flashes(cuts: Iterable[_Cut]) -> list[_Cut]:
-    """The cuts, except for pairs shortly after each other with the same picture before and after them."""
+    """Remove flashes, which are pairs of cuts in quick succession with the same image before and after."""
     kept: list[_Cut] = []
     for cut in cuts:
         if kept and cut.time - kept[-1].time <= _WINDOW and _change(kept[-1].before, cut.after) < _MIN_CHANGE:
@@ -102,7 +110,7 @@ def _without_flashes(cuts: Iterable[_Cut]) -> list[_Cut]:
 
 
 def _is_dissolve(thumbnails: list[_Thumbnail]) -> bool:
-    """Whether one picture turns into another one by mixing them, so that halfway it is their mean."""
+    """Return whether the frames are a cross-fade: their ends differ, and the middle is the ends' mean."""
     first, middle, last = thumbnails[0], thumbnails[len(thumbnails) // 2], thumbnails[-1]
     bend, difference = np.abs(middle - (first + last) / 2).mean(), np.abs(last - first).mean()
     is_mix = len(thumbnails) >= _MIN_FRAMES and bend < _MAX_BEND * difference
@@ -110,7 +118,7 @@ def _is_dissolve(thumbnails: list[_Thumbnail]) -> bool:
 
 
 def _change(before_hw: _Thumbnail, after_hw: _Thumbnail) -> float:
-    """Mean difference of two pictures that neither light nor a small motion of the camera explains."""
+    """Return the mean difference of two thumbnails that light and small camera motion do not explain."""
     down_hw, right_hw = np.gradient((before_hw + after_hw) / 2)
     causes = [np.ones_like(before_hw), before_hw, down_hw, right_hw, _Y * down_hw + _X * right_hw]
     causes_p5 = np.stack([cause_hw.ravel() for cause_hw in causes], axis=1)
@@ -121,7 +129,7 @@ def _change(before_hw: _Thumbnail, after_hw: _Thumbnail) -> float:
 def _between(
     breaks: Iterable[tuple[float, float]], start: float, end: float
 ) -> Iterator[tuple[float, float]]:
-    """What is left of a stretch without the breaks, which may overlap."""
+    """Yield the parts of the span from `start` to `end` outside the sorted breaks, which may overlap."""
     for begin, finish in breaks:
         if begin > start:
             yield start, begin

@@ -1,6 +1,7 @@
-"""Interleaved documents: frames of a clip in order, each with the text of what happened since the one before.
+"""Build interleaved documents: a clip's frames in order, each preceded by a text on what has changed.
 
-The texts come from a model, or, for drawn scenes, from their truth. Otherwise, a clip's caption stands first.
+The texts come from a vision-language model (VLM) or, for synthetic scenes, from the ground truth. Without
+either, the only text is the clip's caption, which precedes the first frame.
 """
 
 from __future__ import annotations
@@ -32,29 +33,29 @@ Row = dict[str, Any]
 
 @dataclass(frozen=True)
 class Still:
-    """A frame as a picture of its own."""
+    """A video frame encoded as a standalone image, with its time and size."""
 
     time: float
-    """Seconds from the start of the video."""
+    """The frame's time in seconds from the start of the video."""
     image: bytes
-    """JPEG with little loss, as the video was compressed with more."""
+    """The frame as a high-quality JPEG, which loses less than the video's own compression did."""
     width: int
     height: int
 
     @classmethod
     def of(cls, frame: Frame) -> Still:
-        """Encode a frame; equal frames give equal bytes."""
+        """Encode a decoded frame as JPEG. Equal frames give equal bytes."""
         data = encoded(Image.fromarray(frame.pixels_hw3), "JPEG", quality=_QUALITY, subsampling=0)
         height, width, _ = frame.pixels_hw3.shape
         return cls(frame.time, data, width, height)
 
 
 def questions(clip: Row, stills: Sequence[Still]) -> list[Question[Any]]:
-    """What the first frame shows, and what changes from each frame to the next.
+    """Build a clip's VLM questions: a caption for the first frame, and the change up to each later frame.
 
     Args:
-        clip: with `sample_id`, `caption`, `caption_problem` and `truth`.
-        stills: its frames.
+        clip: the clip's row, with `sample_id`, `caption`, `caption_problem` and `truth`.
+        stills: the clip's chosen frames.
     """
     key, pixels = format_id(clip["sample_id"]), stills[0].width * stills[0].height
     text, _, _ = judge_caption(clip["caption"], clip["caption_problem"], Captions())
@@ -75,9 +76,9 @@ def questions(clip: Row, stills: Sequence[Still]) -> list[Question[Any]]:
 
 
 def interleave(clip: Row, stills: Sequence[Still], texts: Sequence[str | None]) -> tuple[Document, Media]:
-    """The document of a clip: the text that belongs to each frame, if there is one, and the frame.
+    """Build a clip's interleaved document, in which each frame follows its text, if it has one.
 
-    Everything is learnt but a first frame that no text announces.
+    All segments have a loss, except for a first frame that no text precedes.
     """
     segments: list[Segment] = []
     media: Media = {}

@@ -1,7 +1,8 @@
-"""video/filtered: reject short, small, plain and unclear clips, duplicates, and what there is too much of.
+"""The stage video/filtered: reject low-quality clips and duplicates, and downsample frequent classes.
 
-A pure function of the stored scores, which sees the whole drop. Our measures are not on the scales of the
-paper's models, so their limits are ranks among the clips that are left: "the best 30%" (paper 5.4).
+The decisions are a pure function of the stored scores of the whole drop. The project's aesthetic and clarity
+measures are not on the scales of the paper's models. Their limits are therefore ranks among the remaining
+clips, such as "the best 30%" (paper 5.4).
 """
 
 from __future__ import annotations
@@ -36,13 +37,16 @@ from nextscale.jobs.curate.video.show import show_clips
 from nextscale.jobs.media.words import fold, whole_words
 
 FEW = 20
-"""A smaller drop is treated as if it had this many clips, the others worse: a third of three says nothing."""
+"""The minimum number of clips among which ranks are computed.
+
+A smaller drop is treated as if it were padded with worse clips, because ranks among a few clips mean little.
+"""
 
 _RANKED_BY = {"looks_rank": "aesthetic", "clarity_rank": "sharpness"}
 
 
 def run(spec: JobSpec[VideoFilterSettings], report: Reporter) -> Manifest:
-    """Filter the drop's clips; publish the catalogue and contact sheets."""
+    """Filter, deduplicate and downsample the drop's clips, and publish the catalogue and contact sheets."""
     folder = only_input(spec, "video/scored")
     schema = CROPPED_SCHEMA if CROP in read_catalogue(folder).column_names else SCHEMA
     scores = with_scores(read_scores(folder, schema, ("thumbnail",)), spec)
@@ -52,7 +56,11 @@ def run(spec: JobSpec[VideoFilterSettings], report: Reporter) -> Manifest:
 
 
 def decide(scores: pa.Table, settings: VideoFilterSettings, seed: int) -> tuple[pa.Table, dict[str, Any]]:
-    """The catalogue for a table of scores, and for each class how many clips there are and may be kept."""
+    """Apply the quality rules, deduplication and class quotas to a table of clip scores.
+
+    Returns:
+        The catalogue, and the number of available clips and the quota of each class.
+    """
     for number, rule in enumerate(RULES):
         if isinstance(rule.measure, str) and rule.measure in _RANKED_BY:
             earlier, _ = judge(scores, RULES[:number], settings.filters)
@@ -82,7 +90,10 @@ def decide(scores: pa.Table, settings: VideoFilterSettings, seed: int) -> tuple[
 
 
 def classify(captions: list[str | None], classes: dict[str, VideoClass]) -> list[str]:
-    """The class of each caption, or an empty string; of several, the one with the smallest share."""
+    """Return the class whose keywords occur in each caption, or "" if there is none.
+
+    If several classes match, the class with the smallest `keep` wins.
+    """
     ranked = sorted(classes, key=lambda name: (classes[name].keep, name))
     patterns = [(name, whole_words(classes[name].words)) for name in ranked]
     texts = (fold(caption or "") for caption in captions)
@@ -90,7 +101,10 @@ def classify(captions: list[str | None], classes: dict[str, VideoClass]) -> list
 
 
 def _places(scores: pa.Table, measure: str, reasons: list[str | None]) -> npt.NDArray[np.float64]:
-    """The place of each clip among those without a reason, best first, as a share; 0 if it is rated."""
+    """Return each clip's rank by a measure among the clips not yet rejected, as a fraction, best first.
+
+    Clips that the source has rated get 0, so they always pass.
+    """
     values, rated = scores[measure].to_numpy(), np.asarray(scores["rated"], bool)
     ours = np.sort(values[~rated & np.array([reason is None for reason in reasons], bool)])
     better = len(ours) - np.searchsorted(ours, values, side="right")
@@ -98,10 +112,11 @@ def _places(scores: pa.Table, measure: str, reasons: list[str | None]) -> npt.ND
 
 
 def _copies(scores: pa.Table, reasons: list[str | None], limits: Duplicates) -> dict[int, int]:
-    """The rows of copies, and of clips that look like one of another video, each with the row of that clip.
+    """Map the row of each duplicate clip to the row of the clip that it duplicates.
 
-    Clips of one video may look alike, as in a recording by a fixed camera, and still show different things.
-    A list may name its video in every row, so the video's content tells.
+    A duplicate is the same stretch of the same video, or a clip that looks like a clip of another video.
+    Clips of one video may look alike, as with a fixed camera, and still show different things. Videos are
+    compared by checksum, because a list may name the same video in every row.
     """
     rows = [row for row in by_worth(scores, Captions()) if reasons[row] is None]
     left = scores.take(pa.array(rows, pa.int64()))

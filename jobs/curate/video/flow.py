@@ -1,6 +1,6 @@
-"""Optical flow: how far each pixel of a frame moves until the next one.
+"""Compute optical flow, the displacement of each pixel from one frame to the next, with DIS or RAFT.
 
-Legend: N pairs of frames; H, W pixels; 3 is RGB; 2 is x to the right, then y downwards.
+Shapes: N pairs of frames; H, W pixels; 3 is RGB; 2 is x to the right, then y downwards.
 """
 
 from __future__ import annotations
@@ -26,43 +26,53 @@ Frames = npt.NDArray[np.uint8]
 Flows = npt.NDArray[np.float32]
 
 Flow = Callable[[Frames, Frames], Flows]
-"""From frames and their successors, both [N, H, W, 3], to displacements in pixels, [N, H, W, 2]."""
+"""An optical flow function, from frames and their successors [N, H, W, 3] to pixel shifts [N, H, W, 2]."""
 
 _SETTING = "curation.video.flow.weights"
 _RAFT_STEP, _RAFT_SIDE = 8, 128
-"""The sides that RAFT needs: multiples of the first, and at least the second."""
+"""The constraints on RAFT's input sides: multiples of `_RAFT_STEP`, and at least `_RAFT_SIDE` pixels."""
 _MOST_CORRELATIONS = 1 << 28
-"""RAFT compares every cell of a frame with every cell of the next one, 4 bytes each. An interval of a usual
-video takes a tenth of this; of one that is very wide, fewer pairs fit at once."""
+"""The maximum number of entries, 4 bytes each, in the correlation volumes of one RAFT batch.
+
+RAFT compares every cell of a frame with every cell of the next frame. An interval of a typical video takes a
+tenth of this limit. For a very wide video, fewer pairs fit at once.
+"""
 
 
 def open_flow(method: DisFlow | RaftFlow, inference: Inference | None = None) -> Flow:
-    """The method that the recipe names, ready to use.
+    """Return the optical flow function that the recipe selects, loading its weights if it has any.
 
     Raises:
-        UserError: its weights cannot be loaded.
+        UserError: the weights cannot be loaded.
     """
     return Raft(method, inference) if isinstance(method, RaftFlow) else dis_flow
 
 
 def dis_flow(before_NHW3: Frames, after_NHW3: Frames) -> Flows:
-    """Kroeger et al., "Fast optical flow using dense inverse search" (2016), in OpenCV's fast preset."""
+    """Compute the optical flow between pairs of frames with the fast preset of OpenCV's DIS.
+
+    See Kroeger et al., "Fast optical flow using dense inverse search" (2016).
+    """
     method: Any = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_FAST)
     flows_NHW2 = np.empty((*before_NHW3.shape[:3], 2), np.float32)
     for before_HW3, after_HW3, flow_HW2 in zip(before_NHW3, after_NHW3, flows_NHW2, strict=True):
         before_HW, after_HW = (cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in (before_HW3, after_HW3))
-        flow_HW2[:] = method.calc(before_HW, after_HW, None)  # an array here would be its first guess
+        # Pass None, because OpenCV would use an array as its initial estimate.
+        flow_HW2[:] = method.calc(before_HW, after_HW, None)
     return flows_NHW2
 
 
 class Raft:
-    """RAFT (Teed and Deng, "RAFT: Recurrent all-pairs field transforms for optical flow", 2020)."""
+    """An optical flow estimator that runs torchvision's RAFT network.
+
+    See Teed and Deng, "RAFT: Recurrent all-pairs field transforms for optical flow" (2020).
+    """
 
     def __init__(self, method: RaftFlow, inference: Inference | None = None) -> None:
-        """Load its weights; nothing in their file is executed.
+        """Build RAFT and load its weights, without executing any code from the weights file.
 
         Raises:
-            UserError: they cannot be read or downloaded, or belong to another model.
+            UserError: the weights cannot be read or downloaded, or belong to another model.
         """
         from torchvision.models import optical_flow
 
@@ -84,7 +94,7 @@ class Raft:
             self._model = model.eval().to(self._device)
 
     def __call__(self, before_NHW3: Frames, after_NHW3: Frames, /) -> Flows:
-        """Displacements in pixels, [N, H, W, 2].
+        """Compute the optical flow between pairs of frames, as displacements in pixels [N, H, W, 2].
 
         Raises:
             UserError: memory ran out.
@@ -107,7 +117,7 @@ class Raft:
         return self._model(*(self._input(np.stack(frames)) for frames in zip(*pairs, strict=True)))[-1]
 
     def _input(self, frames_NHW3: Frames) -> Tensor:
-        """Frames from -1 to 1 [N, 3, H, W], with their last row and column repeated up to a size for RAFT."""
+        """Convert frames to a tensor [N, 3, H, W] from -1 to 1, edge-padded to a size that RAFT accepts."""
         import torch
         from torch.nn.functional import pad
 
@@ -122,7 +132,7 @@ def _padded(side: int) -> int:
 
 
 def _weights(method: RaftFlow) -> dict[str, Tensor]:
-    """Read the weights of a local file, or those that torchvision publishes."""
+    """Load RAFT's state dict from a local file, or download the weights that torchvision publishes."""
     from safetensors import SafetensorError
     from safetensors.torch import load_file
     from torchvision.models import optical_flow
@@ -132,7 +142,7 @@ def _weights(method: RaftFlow) -> dict[str, Tensor]:
 
     fix = f"Specify a file with the weights of torchvision's raft_{method.model}, or use `kind: dis`"
     if method.weights is None or Path(method.weights).suffix != ".safetensors":
-        # Not `DEFAULT`: another version of torchvision could mean others by it.
+        # Avoid `DEFAULT`, which could refer to other weights in another version of torchvision.
         small, large = optical_flow.Raft_Small_Weights.C_T_V2, optical_flow.Raft_Large_Weights.C_T_SKHT_V2
         published = small if method.model == "small" else large
         return load_weights(method.weights, published.url, _SETTING, fix)

@@ -1,7 +1,7 @@
-"""video/interleaved: read the chosen frames of each clip, ask what changes in between, and write documents.
+"""The stage video/interleaved: read each clip's chosen frames, describe the changes, and write documents.
 
-A unit of work is the clips of a shard, or some of them, and is written as one tar. The catalogue has one row
-per clip of the drop, including those that earlier stages rejected.
+A work unit has some or all clips of a shard, and is written as one tar. The catalogue has one row per clip of
+the drop, including the clips that earlier stages rejected.
 """
 
 from __future__ import annotations
@@ -47,14 +47,14 @@ from nextscale.jobs.vlm.usage import merge_usage
 from nextscale.jobs.vlm.worker_count import within_memory
 
 OUTCOMES = pa.schema([(name, pa.string()) for name in ("source", "status", "reason", "detail", "unit")])
-"""One row per clip; `unit` names the tar with its document."""
+"""The schema of the per-unit tables of outcomes, one row per clip. `unit` names the tar with the document."""
 
 _CLIP = ["sample_id", "source", "shard", "bytes", "sha256", "width", "height"]
 _CLIP += ["caption", "caption_problem", "truth", "frames"]
 
 
 def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
-    """Publish the documents of the drop.
+    """Build interleaved frame-and-text documents from the drop's selected clips, and publish them.
 
     Raises:
         UserError: the model is not available.
@@ -86,19 +86,22 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
 
 
 def _weighed(clip: Row) -> Row:
-    """A clip whose `bytes` are those that its frames take at most, instead of its video's."""
+    """Return a clip's row with `bytes` set to an upper estimate of its frames' size, not its video's."""
     return clip | {"bytes": clip["width"] * clip["height"] * len(clip["frames"])}
 
 
 class Interleaver:
-    """A worker that keeps its connection to the model between units."""
+    """A worker that turns clips into interleaved documents, and keeps its VLM connection between units."""
 
     def __init__(self, output: Output, settings: InterleaveSettings, cache: str | None) -> None:
         self._output, self._settings = output, settings
         self._vlm = open_vlm(settings.vlm, cache)
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
-        """Publish `data/<unit>.outcomes.parquet`, and `data/<unit>.tar` if there are any documents.
+        """Extract a unit's frames, get their texts from the VLM, and publish the outcomes and documents.
+
+        The outcomes are in `data/<unit>.outcomes.parquet`. `data/<unit>.tar` is written only if there are
+        documents.
 
         Raises:
             UserError: the model is not available.
@@ -130,9 +133,9 @@ class Interleaver:
 
 
 def _stills(clip: VideoRecord, times: Sequence[float]) -> list[Still]:
-    """The frames of a clip at some times, found as when its motion was measured, even in a damaged video.
+    """Decode a clip's frames at the given times as JPEGs, or return an empty list if its video is gone.
 
-    None if its video is gone.
+    The frames are found in the same way as when motion was measured, so they match even in a damaged video.
     """
     if clip.reason is not None:
         return []
@@ -141,11 +144,14 @@ def _stills(clip: VideoRecord, times: Sequence[float]) -> list[Still]:
 
 
 def _problem(replies: Sequence[Reply[Any]]) -> dict[str, str]:
-    """Why a clip cannot be used, if a question about it failed; a source need not know an answer."""
+    """Return the status, reason and detail of a clip's first failed VLM request, or {} if none failed.
+
+    A text that the source simply does not have is not a failure.
+    """
     lost = next((reply for reply in replies if reply.problem not in (None, "no_answer")), None)
     return unanswered(lost) if lost else {}
 
 
 def _text(reply: Reply[Any]) -> str | None:
-    """The only field of an answer."""
+    """Return the text in a reply's single-field answer, or None if there is no answer."""
     return None if reply.answer is None else next(value for _, value in reply.answer)

@@ -1,4 +1,4 @@
-"""From the measured intervals of a clip to the clip's own measures, and to the frames worth showing."""
+"""Reduce a clip's per-interval motion measures to measures of the clip, and choose the frames to show."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from nextscale.jobs.curate.video.rules import MOTION_RULES
 from nextscale.jobs.curate.video.settings import PaperMotion, ResidualMotion
 
 Row = Mapping[str, Any]
-"""The fields of an `Interval`, as a catalogue stores them."""
+"""The fields of a motion `Interval`, as a catalogue stores them."""
 
 
 def clip_measures(intervals: Sequence[Row]) -> dict[str, Any]:
-    """The measures of a clip: those of its liveliest interval, so that one lively moment keeps a clip.
+    """Return a clip's motion measures, taken from its liveliest interval, so one lively moment keeps a clip.
 
-    `change`, `speed`, `camera` and `camera_kind` are those of the interval with the largest change;
-    `magnitude` and `direction_variance`, which the paper's rule uses, those of the one with the most flow.
+    `change`, `speed`, `camera` and `camera_kind` come from the interval with the largest change. `magnitude`
+    and `direction_variance`, which the paper's rule uses, come from the interval with the most flow.
 
     Raises:
         ValueError: there is no interval.
@@ -33,15 +33,15 @@ def clip_measures(intervals: Sequence[Row]) -> dict[str, Any]:
 
 
 def moments(intervals: Sequence[Row], limits: ResidualMotion | PaperMotion, most: int) -> list[float]:
-    """When to take the frames of a document, so that each differs from the one before.
+    """Choose the times of a document's frames, so that each frame differs from the previous frame.
 
     Args:
-        intervals: of one clip, in order.
-        limits: an interval that they reject adds no frame.
-        most: frames; if there would be more, those that differ least are left out.
+        intervals: the motion measures of one clip's intervals, in order.
+        limits: the motion thresholds. An interval that fails them adds no frame.
+        most: the maximum number of frames. Beyond it, the frames that differ least are left out.
 
     Returns:
-        The start of the clip and the ends of intervals, in seconds from the start of the video.
+        The start of the clip and the ends of the chosen intervals, in seconds from the start of the video.
     """
     reasons, _ = judge(pa.Table.from_pylist(list(intervals)), MOTION_RULES[limits.mode], limits)
     found = [(intervals[0]["start"], math.inf)]
@@ -51,6 +51,6 @@ def moments(intervals: Sequence[Row], limits: ResidualMotion | PaperMotion, most
     while len(found) > most:
         least = min(range(len(found)), key=lambda at: found[at][1])
         _, change = found.pop(least)
-        if least < len(found):  # the next frame now shows both changes
+        if least < len(found):  # The next frame now shows both changes.
             found[least] = (found[least][0], found[least][1] + change)
     return [time for time, _ in found]

@@ -1,15 +1,16 @@
-"""Measure what moves in a clip: the camera, and what moves against it.
+"""Measure the motion in a clip, separating the camera's motion from the motion of objects.
 
-Flow is computed between frames a quarter of a second apart, so that it is short enough to be found, and
-averaged over the intervals between the frames that a document can show. Nothing is judged here.
+Optical flow is computed between frames a quarter of a second apart, so that displacements are small enough to
+be found. It is averaged over the intervals between the frames that a document can show. No thresholds on the
+results are applied here.
 
-For each pair of frames, a homography fitted to the flow is the camera's motion. A cell of the picture *moves*
-if neither this motion nor noise explains how it changes. Three things only look like objects and are left
-out: near and far things that pass at another speed while the camera travels (parallax), changes of the light,
-and logos, subtitles and black bars, which stay while the camera moves.
+For each pair of frames, a homography fitted to the flow gives the camera's motion. A *cell* (8x8 pixels)
+*moves* if neither this motion nor noise explains how it changes. Three effects look like moving objects and
+are excluded: parallax while the camera travels, changes of the light, and overlays that stay in place while
+the camera moves (logos, subtitles and black bars).
 
-Legend: N pairs of frames, or N + 1 frames; H, W pixels; Y, X cells of the picture; 3 is RGB; 2 is x to the
-right, then y downwards.
+Shapes: N pairs of frames, or N + 1 frames; H, W pixels; Y, X cells of a frame; 3 is RGB; 2 is x to the right,
+then y downwards.
 """
 
 from __future__ import annotations
@@ -34,74 +35,88 @@ Pixels = npt.NDArray[np.uint8]
 CameraKind = Literal["static", "pan", "zoom", "roll", "shake"]
 
 INTERVAL: Final = 2.0
-"""Seconds between the frames that a document can show (0.5 FPS, paper 5.4)."""
+"""The time in seconds between the frames that a document can show (0.5 FPS, paper 5.4)."""
 STEP: Final = 0.25
-"""Seconds between the frames of a pair; a video with fewer frames has longer pairs."""
+"""The time in seconds between the two frames of a flow pair. It is longer if the frame rate is lower."""
 SIDE: Final = 256
-"""Shorter side of the frames that are compared."""
+"""The shorter side, in pixels, to which frames are resized before they are compared."""
 CELL: Final = 8
-"""Pixels of a cell's side."""
+"""The side length, in pixels, of the square cells over which motion is averaged."""
 
 _SETTLED = 2.0
-"""Steps of 0..255 by which cells may differ in two frames that count as equal; no flow is computed."""
+"""The largest cell difference (0..255) at which two frames count as equal, so that no flow is computed."""
 _TEXTURE = 1.0
-"""Steps of 0..255 per pixel. Flow is a guess where there is less."""
+"""The minimum gradient (grey levels per pixel) at which a cell has enough texture for reliable flow."""
 _LIGHT = 0.05
-"""Share of its brightness by which the light on a cell can change."""
+"""The fraction of a cell's brightness that may change because of lighting without counting as motion."""
 _FAR, _CLEARLY_BETTER = 24.0, 0.7
-"""Pixels that the whole picture can move before flow needs help to find it. A longer jump must reduce the
-differences between the frames to this share."""
+"""The thresholds for pre-aligning two frames between which the whole image jumps.
+
+`_FAR` is the shift in pixels beyond which optical flow needs this help. The shift is used only if it reduces
+the difference between the frames to the fraction `_CLEARLY_BETTER`.
+"""
 _AGREES, _AGREES_SHARE = 1.0, 0.05
-"""Flow forth and back may miss the start by this many pixels, and by this share of its length."""
+"""The tolerance of the forward-backward flow check: a number of pixels, plus a fraction of the flow."""
 _FITS = 0.6
-"""Pixels between the flow and the camera's motion that count as none."""
+"""The distance in pixels within which the flow counts as equal to the camera's motion."""
 _MIN_GROUND = 0.15
-"""Share of the picture that a camera's motion must explain; less is an object on a plain ground."""
+"""The minimum fraction of the frame that a camera motion must explain.
+
+Less than this is taken to be an object that moves on a plain background.
+"""
 _BETTER = 0.9
-"""The camera is static unless its motion reduces the differences between two frames to this share."""
+"""The fraction to which camera motion must reduce the frames' difference, or else the camera is static."""
 _NEARER, _FARTHER = 1.5, 0.5
-"""Parallax: how much faster and slower than most of the picture things can pass, as shares of its speed."""
+"""The parallax allowance: how much faster and slower than the camera's motion a cell may move with it.
+
+Both values are fractions of the camera's speed.
+"""
 _STATIC = 0.005
-"""Diagonals per second; a slower camera counts as static."""
+"""The speed, in frame diagonals per second, below which the camera counts as static."""
 _STAYS, _TRAVEL = 8.0, 4.0
-"""An edge with so many steps per pixel belongs to a logo if it stays while the camera travels so far."""
+"""The thresholds for overlays such as logos: an edge's strength, and the camera's travel in pixels.
+
+An edge with a gradient above `_STAYS` grey levels per pixel is an overlay if it stays in place while the
+camera travels more than `_TRAVEL`.
+"""
 
 
 @dataclass(frozen=True)
 class Interval:
-    """Motion between two moments. Lengths are shares of the picture's diagonal."""
+    """The motion measures of one time interval of a clip. Lengths are fractions of the frame's diagonal."""
 
     start: float
-    """Seconds from the start of the video."""
+    """The start of the interval, in seconds from the start of the video."""
     end: float
     magnitude: float
-    """Mean length of the flow, per second."""
+    """The mean length of the optical flow, in diagonals per second."""
     direction_variance: float
-    """Circular variance of the flow's directions, where there is flow: 0 if all are equal, at most 1."""
+    """The circular variance of the flow's directions where there is flow: 0 if all are equal, at most 1."""
     change: float
-    """Share of the picture that changes by more than the camera's motion, averaged over time."""
+    """The fraction of the frame that changes more than the camera's motion explains, averaged over time."""
     speed: float
-    """How fast most of it moves against the camera, per second."""
+    """The median speed of the moving cells relative to the camera, in diagonals per second."""
     camera: float
-    """How fast the camera moves the picture, per second."""
+    """The mean speed at which the camera moves the image, in diagonals per second."""
     camera_kind: CameraKind
 
 
 def measure(frames: Iterable[Frame], flow: Flow) -> tuple[Interval, ...]:
-    """Measure the motion of one clip, holding the frames of one interval in memory.
+    """Measure the camera and object motion of a clip, holding the frames of one interval in memory.
 
     Args:
-        frames: in order; those that are closer together than STEP are skipped.
-        flow: a method from `jobs.curate.video.flow`.
+        frames: the clip's frames in order. Frames that are closer together than `STEP` are skipped.
+        flow: an optical flow function from `jobs.curate.video.flow`.
 
     Returns:
-        An interval for every INTERVAL seconds, the last one shorter; none if there are less than two frames.
+        An `Interval` for every `INTERVAL` seconds, of which the last may be shorter. The result is empty if
+        there are fewer than two frames.
     """
     return tuple(_interval(times, frames_NHW3, flow) for times, frames_NHW3 in _groups(frames))
 
 
 def _groups(frames: Iterable[Frame]) -> Iterator[tuple[list[float], Pixels]]:
-    """The reduced frames by interval; each interval starts with the last frame of the one before."""
+    """Yield the times and resized frames of each interval. Consecutive intervals share one frame."""
     times: list[float] = []
     group: list[Pixels] = []
     start, taken = 0.0, 0
@@ -122,9 +137,9 @@ def _groups(frames: Iterable[Frame]) -> Iterator[tuple[list[float], Pixels]]:
 
 
 def _size(pixels_HW3: Pixels) -> tuple[int, int]:
-    """Width and height to compare frames at: whole cells, at least as many as methods of flow need.
+    """Return the width and height at which to compare frames: whole cells, and enough for flow methods.
 
-    Small videos are enlarged, or little would be left of what moves in them.
+    Small videos are enlarged, because their moving objects would otherwise cover too few cells.
     """
     height, width = pixels_HW3.shape[:2]
     share = SIDE / min(height, width)
@@ -133,7 +148,7 @@ def _size(pixels_HW3: Pixels) -> tuple[int, int]:
 
 
 def _interval(times: list[float], frames_NHW3: Pixels, flow: Flow) -> Interval:
-    """Measure the motion in some consecutive frames."""
+    """Measure the camera and object motion across the consecutive frames of one interval."""
     before_NHW3, after_NHW3 = frames_NHW3[:-1], _same_light(frames_NHW3)
     differ = [
         _cells(cv2.absdiff(*pair)).max() > _SETTLED for pair in zip(before_NHW3, after_NHW3, strict=True)
@@ -154,7 +169,7 @@ def _interval(times: list[float], frames_NHW3: Pixels, flow: Flow) -> Interval:
 
 
 def _jump(before_HW3: Pixels, after_HW3: Pixels) -> Array:
-    """How far the whole picture moves, in pixels, if that is too far for methods of flow; else 0."""
+    """Estimate the whole frame's shift in pixels by phase correlation, or 0 if flow can find it unaided."""
     before_YX, after_YX = (_cells(_grey(frame_HW3), 4) for frame_HW3 in (before_HW3, after_HW3))
     window_YX = cv2.createHanningWindow(before_YX.shape[::-1], cv2.CV_32F)
     shift, _ = cv2.phaseCorrelate(before_YX, after_YX, window_YX)
@@ -171,7 +186,7 @@ def _jump(before_HW3: Pixels, after_HW3: Pixels) -> Array:
 
 
 def _shifted(picture: npt.NDArray[Any], jump_2: Array) -> npt.NDArray[Any]:
-    """Undo a jump; its last row or column is repeated where the picture ends."""
+    """Shift an image back by a global jump, repeating its edge pixels to fill the gap."""
     if not jump_2.any():
         return picture
     back_23 = np.array([[1, 0, -jump_2[0]], [0, 1, -jump_2[1]]], np.float32)
@@ -181,7 +196,7 @@ def _shifted(picture: npt.NDArray[Any], jump_2: Array) -> npt.NDArray[Any]:
 def _compare(
     before_HW3: Pixels, after_HW3: Pixels, jump_2: Array, forth_HW2: Array, back_HW2: Array
 ) -> tuple[Array, Array, Mask]:
-    """The flow of each cell, what the camera adds to it, and which cells move against the camera."""
+    """Return each cell's flow, the camera's part of that flow, and a mask of independently moving cells."""
     before_HW, after_HW = _grey(before_HW3), _grey(after_HW3)
     height, width = before_HW.shape
     places_HW2 = np.stack(np.meshgrid(np.arange(width), np.arange(height)), axis=2).astype(np.float32)
@@ -207,7 +222,10 @@ def _compare(
 
 
 def _error(before_HW: Array, after_HW: Array, homography_33: npt.NDArray[np.float64]) -> Array:
-    """How much each cell differs without the camera's motion; above 255 where the camera shows new places."""
+    """Return each cell's difference between two frames after compensating for the camera's motion.
+
+    The value is above 255 for cells that have left the view.
+    """
     how = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
     size = before_HW.shape[::-1]
     aligned_HW = cv2.warpPerspective(after_HW, homography_33, size, flags=how, borderValue=-1e5)
@@ -215,7 +233,7 @@ def _error(before_HW: Array, after_HW: Array, homography_33: npt.NDArray[np.floa
 
 
 def _camera(places_YX2: Array, flow_YX2: Array, usable_YX: Mask) -> npt.NDArray[np.float64]:
-    """The homography that explains most of the flow; none if that is little of the picture."""
+    """Fit a homography to the flow as the camera's motion, or return the identity if too few cells fit."""
     start_M2, end_M2 = places_YX2[usable_YX], (places_YX2 + flow_YX2)[usable_YX]
     if len(start_M2) < _MIN_GROUND * usable_YX.size:
         return np.eye(3)
@@ -226,7 +244,7 @@ def _camera(places_YX2: Array, flow_YX2: Array, usable_YX: Mask) -> npt.NDArray[
 
 
 def _goes_along(flow_YX2: Array, camera_YX2: Array) -> Mask:
-    """Whether cells move with the camera, or in its direction at another speed, as near and far things do."""
+    """Return a mask of the cells whose flow matches the camera's motion, allowing for parallax."""
     speed_YX = np.linalg.norm(camera_YX2, axis=2)
     direction_YX2 = camera_YX2 / np.maximum(speed_YX, 1e-6)[..., None]
     own_YX2 = flow_YX2 - camera_YX2
@@ -237,7 +255,7 @@ def _goes_along(flow_YX2: Array, camera_YX2: Array) -> Mask:
 
 
 def _stays(frames_NHW3: Pixels, camera_NYX2: Array) -> Mask:
-    """Cells with edges that stay in place while the camera travels: logos, subtitles, black bars."""
+    """Return a mask of overlay cells (logos, subtitles, bars), whose edges stay while the camera moves."""
     travel_YX = np.linalg.norm(np.ptp(np.cumsum(camera_NYX2, axis=0), axis=0), axis=2)
     if travel_YX.max() < _TRAVEL:
         return np.zeros(travel_YX.shape, np.bool_)
@@ -250,7 +268,10 @@ def _stays(frames_NHW3: Pixels, camera_NYX2: Array) -> Mask:
 def _summary(
     times: list[float], diagonal: float, flow_NYX2: Array, camera_NYX2: Array, moving_NYX: Mask
 ) -> Interval:
-    """Average over the pairs, which are equally long but for a video with few frames."""
+    """Average the per-cell motion of an interval's frame pairs into an `Interval`.
+
+    The pairs count equally, because they are equally long unless the video has a low frame rate.
+    """
     per_second = len(flow_NYX2) / (times[-1] - times[0]) / diagonal
     length_NYX = np.linalg.norm(flow_NYX2, axis=3)
     moves_M2 = flow_NYX2[length_NYX > _FITS] / length_NYX[length_NYX > _FITS][:, None]
@@ -269,7 +290,7 @@ def _summary(
 
 
 def _kind(camera_NYX2: Array) -> CameraKind:
-    """What the camera's motion amounts to in the end."""
+    """Classify the camera's net motion over an interval as `pan`, `zoom`, `roll` or `shake`."""
     total_YX2 = camera_NYX2.sum(axis=0)
     rows, columns = total_YX2.shape[:2]
     x_YX, y_YX = np.meshgrid(np.arange(columns) - (columns - 1) / 2, np.arange(rows) - (rows - 1) / 2)
@@ -285,7 +306,7 @@ def _kind(camera_NYX2: Array) -> CameraKind:
 
 
 def _same_light(frames_NHW3: Pixels) -> Pixels:
-    """All frames but the first, each as bright as the one before it."""
+    """Return all frames but the first, each scaled to the brightness of the previous frame."""
     light_N = [max(cv2.norm(frame_HW3), 1.0) for frame_HW3 in frames_NHW3]
     ratios = (before / after for before, after in pairwise(light_N))
     return np.stack(
@@ -294,17 +315,17 @@ def _same_light(frames_NHW3: Pixels) -> Pixels:
 
 
 def _grey(pixels_HW3: Pixels) -> Array:
-    """The luminance, slightly smoothed."""
+    """Convert a frame to its luminance, slightly smoothed."""
     return np.asarray(cv2.GaussianBlur(cv2.cvtColor(pixels_HW3, cv2.COLOR_RGB2GRAY), (5, 5), 1.0), np.float32)
 
 
 def _gradient(grey_HW: Array) -> Array:
-    """Steps of 0..255 per pixel."""
+    """Return the magnitude of the Sobel gradient, in grey levels (0..255) per pixel."""
     x_HW, y_HW = (cv2.Sobel(grey_HW, cv2.CV_32F, *order, scale=1 / 8) for order in ((1, 0), (0, 1)))
     return np.asarray(cv2.magnitude(x_HW, y_HW))
 
 
 def _cells(values_HW: npt.NDArray[Any], side: int = CELL) -> npt.NDArray[Any]:
-    """The mean of each cell."""
+    """Downsample an array by averaging each cell of `side` x `side` pixels."""
     height, width = values_HW.shape[:2]
     return np.asarray(cv2.resize(values_HW, (width // side, height // side), interpolation=cv2.INTER_AREA))

@@ -1,4 +1,4 @@
-"""Read the clips of finished stages again, and fetch videos that a source only has a URL for."""
+"""Re-read the clips of finished stages, and download videos for which the source has only a URL."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ from nextscale.jobs.sources.settings import Source
 UNAVAILABLE = "unavailable"
 
 CROP = "crop"
-"""A column that catalogues have only with `crop_bars`: the box inside a clip's bars, or null."""
+"""The column with the box inside a clip's black bars, or null. Catalogues have it only with `crop_bars`."""
 
 
 def read_again(
     part: ShardRows, source: Source, max_bytes: int, *, skip_changed: bool = False
 ) -> Iterator[tuple[Row, VideoRecord]]:
-    """Yield each row of a part with its clip, one at a time, in the order of the shard.
+    """Re-read a unit's clips from the source, and yield each row with its clip, in shard order.
 
-    A clip has the reason `unavailable` if its video was fetched, is no longer in the cache, and cannot be had
-    again. It is cropped as its row says. See `match` for `skip_changed`.
+    Each clip is cropped as its row specifies. A clip gets the reason `unavailable` if its downloaded video is
+    no longer in the cache and cannot be downloaded again. See `match` for `skip_changed`.
 
     Raises:
         UserError: the source no longer matches the catalogue, or a site refuses to answer at the moment.
@@ -63,13 +63,13 @@ def read_again(
 
 
 def rows_of(clips: pa.Table, columns: Sequence[str]) -> list[Row]:
-    """Rows for `read_again`: some columns of a catalogue, and the boxes of its clips if it has any."""
+    """Return the given columns of a clip catalogue as rows for `read_again`, with the crop box if present."""
     rows: list[Row] = clips.select([*columns, *{CROP}.intersection(clips.column_names)]).to_pylist()
     return rows
 
 
 def content_of(clip: VideoRecord) -> tuple[int, str]:
-    """The size of a clip's video, and its checksum; in an object store, its version instead."""
+    """Return the size and the checksum of a clip's video. In an object store, its version is the checksum."""
     if isinstance(clip.video, bytes):
         return len(clip.video), hashlib.sha256(clip.video).hexdigest()
     assert clip.video is not None, f"{clip.source} has no video"
@@ -78,6 +78,6 @@ def content_of(clip: VideoRecord) -> tuple[int, str]:
 
 
 def fetching(max_bytes: int) -> Fetch:
-    """Fetches videos into this user's cache, where later stages find them again."""
+    """Return a function that downloads videos into the user's cache, where later stages find them again."""
     caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     return partial(fetch_video, folder=caches / "nextscale" / "videos", max_bytes=max_bytes)

@@ -1,4 +1,4 @@
-"""Limits that a clip must meet to be kept: for its source's scores, for its looks, and for its motion."""
+"""The filter rules that a clip must pass: for its source's scores, its image quality and its motion."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from nextscale.jobs.curate.pictures.rules import shorter_side
 from nextscale.jobs.curate.rules import Rule
 
 LARGE_DISPLACEMENT = 0.2
-"""Diagonals of the picture per second. The paper keeps frames with so much flow whatever its directions."""
+"""The flow magnitude, in diagonals per second, from which the paper's rule ignores the flow's directions."""
 
 
 def change_before_static_camera(clips: pa.Table) -> pa.ChunkedArray:
-    """`change`, or 1 if the camera moves, which is the other rule's case."""
+    """Return each clip's `change` if its camera is static, else 1, which leaves it to the next rule."""
     return pc.if_else(pc.equal(clips["camera_kind"], "static"), clips["change"], 1.0)
 
 
 def direction_variance(clips: pa.Table) -> pa.ChunkedArray:
-    """`direction_variance`, or 1 for a large displacement."""
+    """Return each clip's `direction_variance`, or 1 if its flow is large enough to pass regardless."""
     return pc.if_else(
         pc.greater_equal(clips["magnitude"], LARGE_DISPLACEMENT), 1.0, clips["direction_variance"]
     )
@@ -51,11 +51,11 @@ MOTION_RULES: dict[Literal["residual", "paper"], tuple[Rule, ...]] = {
         ),
     ),
 }
-"""By `mode`, in the order in which they are tried. They apply to a clip and to each of its intervals."""
+"""The motion rules of each `mode`, in order. They apply to a whole clip and to each of its intervals."""
 
 
 def seconds(clips: pa.Table) -> pa.ChunkedArray:
-    """The length, to the millisecond."""
+    """Return the duration of each clip in seconds, rounded to the millisecond."""
     return pc.round(pc.subtract(clips["end"], clips["start"]), 3)
 
 
@@ -64,7 +64,7 @@ SOURCE_RULES = (
     Rule("low_clarity", "min_clarity", "clarity_score", "the source's clarity score"),
     Rule("low_motion", "min_motion", "motion_score", "the source's motion score"),
 )
-"""For scores that the source gives, by their names in its metadata. A missing one is not judged."""
+"""The rules for the scores in a source's own metadata. A rule is skipped if its score is missing."""
 
 RULES = (
     Rule("short", "min_seconds", seconds, "seconds"),
@@ -72,4 +72,4 @@ RULES = (
     Rule("plain", "max_looks_rank", "looks_rank", "rank by aesthetic score, as a share of the clips left"),
     Rule("unclear", "max_clarity_rank", "clarity_rank", "rank by sharpness, as a share of the clips left"),
 )
-"""For the frame in the middle of a clip, by our own measures."""
+"""The rules for a clip's duration and size, and for the quality measured on its middle frame."""

@@ -1,8 +1,8 @@
-"""video/scored: split the videos into clips, and measure how the frame in the middle of each looks.
+"""The stage video/scored: split videos into clips, and measure the middle frame of each clip.
 
-This is the only measuring stage with thresholds: those for the scores that the source itself gives (paper
-5.4). They are applied before a video is fetched or opened, which takes thousands of times longer than reading
-a row of a list. Changing one measures the drop again.
+This is the only measuring stage with thresholds, which apply to the scores that the source itself gives
+(paper 5.4). They are applied before a video is downloaded or opened, because that takes thousands of times
+longer than reading a row of a list. Changing such a threshold measures the drop again.
 """
 
 from __future__ import annotations
@@ -44,21 +44,24 @@ SCHEMA = pa.schema(
         *(field for field in pictures.SCORES_SCHEMA if field.name != "format"),
         ("start", pa.float64()),  # in seconds, like `end`
         ("end", pa.float64()),
-        ("fps", pa.float64()),  # 0 if the file does not say
-        ("aesthetic", pa.float64()),  # our own score, 0 to 10
+        ("fps", pa.float64()),  # 0 if the file does not state it
+        ("aesthetic", pa.float64()),  # the heuristic score, 0 to 10
         ("rated", pa.bool_()),  # whether the source gives scores
     ]
 )
-"""One row per clip, and one for each video without any. Looks are those of the frame in the middle."""
+"""The schema of the clip measures: a row per clip, and a row for each video without clips.
+
+The image measures are taken from the clip's middle frame.
+"""
 
 CROPPED_SCHEMA = SCHEMA.append(pa.field(CROP, pa.list_(pa.int32())))
-"""The same with `crop_bars`. Sizes and looks are those of what is inside the bars."""
+"""The schema of the clip measures with `crop_bars`. Sizes and measures describe the cropped frames."""
 
 _TOLD = ("source", "reason", "detail", "caption", "caption_problem", "truth", "metadata", "start", "end")
 
 
 def run(spec: JobSpec[VideoScoreSettings], report: Reporter) -> Manifest:
-    """Score the drop's clips and publish their catalogue."""
+    """Split the drop's videos into clips, measure each clip's middle frame, and publish the catalogue."""
     catalogue, files = measure(spec, report, measures(spec.settings), "clips")
     show_clips(Output(spec.output), report, catalogue, spec.output)
     kept = kept_rows(catalogue)
@@ -72,7 +75,7 @@ def run(spec: JobSpec[VideoScoreSettings], report: Reporter) -> Manifest:
 
 
 def measures(settings: VideoScoreSettings) -> Measures[VideoRecord]:
-    """How the clips of a source are measured."""
+    """Build the `Measures` that read a source's videos, split them into clips and measure the clips."""
     read = partial(read_videos, settings.source, max_bytes=settings.max_bytes)
     fetch = fetching(settings.max_bytes)
     clips = partial(clips_of, limits=settings.source_scores, fetch=fetch, crop_bars=settings.crop_bars)
@@ -83,7 +86,10 @@ def measures(settings: VideoScoreSettings) -> Measures[VideoRecord]:
 def clips_of(
     video: VideoRecord, limits: SourceScores, fetch: Fetch, crop_bars: bool = False
 ) -> Iterator[VideoRecord]:
-    """The clips of a video, fetched if need be, or the reason why it has none."""
+    """Yield a video's clips, downloading the video if necessary, or one record with a rejection reason.
+
+    The source's own scores are checked first, so a video that fails them is never downloaded.
+    """
     verdict = judge_source_scores(video, limits) if video.reason is None else None
     if verdict is not None:
         video = replace(video, reason=verdict[0], detail=verdict[1])
@@ -96,7 +102,7 @@ def clips_of(
 
 
 def judge_source_scores(record: VideoRecord, limits: SourceScores) -> tuple[str, str] | None:
-    """The reason and detail to reject a clip by the scores that its source gives, or None."""
+    """Return the reason and detail if a record fails the limits on its source's scores, otherwise None."""
     scores = source_scores(record)
     rules = [rule for rule in SOURCE_RULES if rule.measure in scores]
     if not rules:
@@ -106,7 +112,7 @@ def judge_source_scores(record: VideoRecord, limits: SourceScores) -> tuple[str,
 
 
 def source_scores(record: VideoRecord) -> dict[str, float]:
-    """The scores that the source gives a clip; NaN if one is not a number."""
+    """Read the aesthetic, clarity and motion scores in a record's metadata. Non-numbers become NaN."""
     known = json.loads(record.metadata or "{}")
     names = (str(rule.measure) for rule in SOURCE_RULES)
     return {
@@ -117,8 +123,11 @@ def source_scores(record: VideoRecord) -> dict[str, float]:
 
 
 def score_row(clip: VideoRecord, shard: Shard) -> Row:
-    """The SCHEMA row of a clip; an unusable one has a reason and no scores."""
-    cv2.setNumThreads(1)  # the other cores belong to other workers
+    """Decode and measure a clip's middle frame, and return the clip's row in `SCHEMA`.
+
+    The row of an unusable clip has a reason and no scores.
+    """
+    cv2.setNumThreads(1)  # The other cores belong to other workers.
     row: dict[str, Any] = {name: getattr(clip, name) for name in _TOLD}
     row |= {"shard": shard.name, "sample_id": sample_id(FAMILY, [clip.source.encode()])}
     if clip.reason is not None:
@@ -131,7 +140,7 @@ def score_row(clip: VideoRecord, shard: Shard) -> Row:
         return row | {"reason": error.reason, "detail": error.detail}
     if frame is None:
         return row | {"reason": "no_frames", "detail": "none can be decoded on its own"}
-    # A clip is the same wherever its video lies, and whatever that is called.
+    # The id depends on the content only, not on the video's name or location.
     content = [(clip.caption or "").encode(), frame.pixels_hw3.tobytes(), f"{clip.start}-{clip.end}".encode()]
     picture = Image.fromarray(frame.pixels_hw3)
     found = pictures.measure(picture)
@@ -142,7 +151,7 @@ def score_row(clip: VideoRecord, shard: Shard) -> Row:
 
 
 def _middle(video: Video, clip: VideoRecord) -> Frame | None:
-    """The frame in the middle of a clip, or its first one if there is none from there on."""
+    """Decode the middle frame of a clip, or its first frame if nothing decodes from the middle onwards."""
     assert clip.end is not None, f"{clip.source} has no end"
     middle = (clip.start + clip.end) / 2
     return next((frame for start in (middle, clip.start) for frame in video.frames(start, clip.end)), None)

@@ -1,6 +1,7 @@
-"""video/selected: keep clips in which something moves or changes, and choose the frames that show it.
+"""The stage video/selected: keep clips in which something moves or changes, and choose their frames.
 
-A pure function of the stored measures of motion. A clip is judged by its liveliest two seconds.
+The decisions are a pure function of the stored motion measures. A clip is judged by its liveliest two
+seconds.
 """
 
 from __future__ import annotations
@@ -19,11 +20,11 @@ from nextscale.jobs.curate.video.settings import SelectSettings
 from nextscale.jobs.curate.video.show import show_motion
 
 _STILL = {"change": 0.0, "speed": 0.0, "camera": 0.0, "magnitude": 0.0, "direction_variance": 0.0}
-"""The measures of a clip with a single frame."""
+"""The motion measures, all zero, that are assigned to a clip with a single frame."""
 
 
 def run(spec: JobSpec[SelectSettings], report: Reporter) -> Manifest:
-    """Select clips by their motion; publish the catalogue, strips of frames, and a chart of the limits."""
+    """Select clips by their motion, and publish the catalogue, frame strips and a chart of the thresholds."""
     folder = only_input(spec, "video/tracked")
     catalogue = select(kept_rows(read_catalogue(folder)), spec.settings)
     show_motion(Output(spec.output), report, catalogue, folder, spec.settings.motion)
@@ -32,14 +33,18 @@ def run(spec: JobSpec[SelectSettings], report: Reporter) -> Manifest:
 
 
 def select(clips: pa.Table, settings: SelectSettings) -> pa.Table:
-    """Add the measures of each clip, set `status`, `reason` and `detail`, and the times of the `frames`."""
+    """Reject clips with too little motion, and choose the frames of the kept clips.
+
+    This adds each clip's motion measures, sets `status`, `reason` and `detail`, and stores the chosen times
+    in `frames`.
+    """
     tracks = clips["intervals"].to_pylist()
     measures = [clip_measures(track) if track else {**_STILL, "camera_kind": "static"} for track in tracks]
     for name in (*_STILL, "camera_kind"):
         type_ = pa.string() if name == "camera_kind" else pa.float64()
         clips = set_column(clips, name, [found[name] for found in measures], type_)
     reasons, details = judge(clips, MOTION_RULES[settings.motion.mode], settings.motion)
-    # A single frame makes no document, whatever the limits.
+    # A single frame cannot make a document, whatever the limits are.
     reasons = [reason if track else "static" for track, reason in zip(tracks, reasons, strict=True)]
     frames = [
         None if reason else moments(track, settings.motion, settings.max_frames)

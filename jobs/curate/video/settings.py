@@ -1,4 +1,4 @@
-"""Sections of the recipe for videos."""
+"""The recipe section `curation.video`, and the settings of each video curation stage."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from nextscale.jobs.vlm.settings import VlmSettings
 
 
 class DisFlow(Section):
-    """OpenCV's dense inverse search (DIS). It needs no weights, and a CPU suffices."""
+    """Optical flow by OpenCV's dense inverse search (DIS). It needs no weights, and a CPU suffices."""
 
     kind: Literal["dis"] = "dis"
 
@@ -26,51 +26,55 @@ class RaftFlow(Section):
 
     kind: Literal["raft"] = "raft"
     model: Literal["small", "large"] = "small"
-    """The size of RAFT."""
+    """The size of the RAFT model."""
     weights: Annotated[str | None, Weights("path")] = None
-    """A `.safetensors` or `.pth` file with torchvision's names. Null: torchvision's own, downloaded once."""
+    """The RAFT weights: a `.safetensors` or `.pth` file with torchvision's parameter names. Null:
+    torchvision's published weights, which are downloaded once.
+    """
     device: Literal["cpu", "cuda"] = "cpu"
-    """Where RAFT runs. GPUs round differently, so the measures differ slightly."""
+    """The device on which RAFT runs. GPUs round differently, so the measures differ slightly."""
     gpus_per_worker: float = Field(default=1.0, gt=0)
-    """GPUs per worker with `cuda`; below 1, workers share a GPU."""
+    """The number of GPUs per worker with `device: cuda`. Below 1, workers share a GPU."""
 
 
 FlowMethod = Annotated[DisFlow | RaftFlow, Field(discriminator="kind")]
 
 
 class SourceScores(Section):
-    """Limits for scores that the source gives its clips, as Koala-36M does. The defaults are from paper 5.4.
+    """The thresholds for quality scores that the source provides with its clips, as Koala-36M does.
 
-    Clips without such scores are judged by our own measures instead."""
+    The defaults are from paper 5.4. Clips without such scores are filtered by nextscale's own measures
+    instead.
+    """
 
     min_aesthetic: float | None = 4.3
-    """Minimum aesthetic score; null: no limit."""
+    """Minimum value of the source's aesthetic score. Null: no limit."""
     min_clarity: float | None = 0.7
-    """Minimum clarity score; null: no limit."""
+    """Minimum value of the source's clarity score. Null: no limit."""
     min_motion: float | None = 4.0
-    """Minimum motion score; null: no limit."""
+    """Minimum value of the source's motion score. Null: no limit."""
 
 
 class VideoFilters(Section):
-    """Quality filters of clips. Image measures are taken from the middle frame."""
+    """The thresholds of the quality filters for clips. Image quality is measured on a clip's middle frame."""
 
     min_seconds: float = Field(default=2.0, ge=0)
-    """Minimum duration of a clip."""
+    """Minimum duration of a clip, in seconds."""
     min_side: int = Field(default=64, ge=1)
-    """Minimum shorter side of a frame, in pixels."""
+    """Minimum length of a frame's shorter side, in pixels."""
     max_looks_rank: float = Field(default=0.3, ge=0, le=1)
-    """Share of the remaining clips to keep, by aesthetic score. Very small drops lose fewer."""
+    """The fraction of the remaining clips to keep, best aesthetic score first. Very small drops keep more."""
     max_clarity_rank: float = Field(default=0.5, ge=0, le=1)
-    """Share of those to keep, by sharpness."""
+    """The fraction of clips to keep, sharpest first, among the clips that pass `max_looks_rank`."""
 
 
 class VideoClass(Section):
-    """A class of clips to downsample."""
+    """An over-represented class of clips, identified by caption keywords, that is downsampled."""
 
     words: list[str] = Field(min_length=1)
-    """Keywords; a clip belongs to the class if its caption has one."""
+    """The keywords of the class. A clip belongs to the class if its caption contains any of them."""
     keep: float = Field(default=0.5, gt=0, le=1)
-    """The share of these clips to keep."""
+    """The fraction of the class's clips to keep."""
 
 
 _PERSON = "person people man men woman women boy boys girl girls child children"
@@ -79,60 +83,68 @@ CLASSES = {"person": VideoClass(words=_PERSON.split()), "television news broadca
 
 
 class ResidualMotion(Section):
-    """Keep clips in which something changes that the camera's motion doesn't explain."""
+    """A motion filter that keeps clips in which something changes that camera motion does not explain."""
 
     mode: Literal["residual"] = "residual"
     min_change: float = Field(default=0.004, ge=0, le=1)
-    """Share of the image that moves against the camera or is replaced, averaged over the two seconds in which
-    it is largest. A person who walks through a wide street scene takes about 0.01."""
+    """The minimum fraction of the frame that must move relative to the camera or be replaced, averaged over
+    the clip's liveliest two seconds. A person who walks through a wide street scene gives about 0.01.
+    """
 
 
 class PaperMotion(Section):
-    """The paper's rule (5.4), which judges the flow of the whole image. It drops most single objects and
-    keeps a camera that zooms or rolls; it is here for comparison. The paper gives no values."""
+    """The paper's motion filter (5.4), which judges the optical flow of the whole frame.
+
+    It rejects most clips of a single moving object, and keeps clips in which the camera zooms or rolls. It is
+    included for comparison. The paper gives no threshold values.
+    """
 
     mode: Literal["paper"] = "paper"
     min_magnitude: float = Field(default=0.001, ge=0)
-    """Mean length of the flow, in diagonals of the image per second; less is static."""
+    """The minimum mean flow, in frame diagonals per second. A clip with less is rejected as static."""
     min_direction_variance: float = Field(default=0.01, ge=0, le=1)
-    """Circular variance of the flow's directions; less is a moving camera, unless the flow is very long."""
+    """The minimum circular variance of the flow's directions. A clip with less is rejected as camera motion,
+    unless its flow is very large.
+    """
 
 
 MotionLimits = Annotated[ResidualMotion | PaperMotion, Field(discriminator="mode")]
-"""Thresholds for what moves in a clip."""
+"""The settings of either motion filter for clips, selected by `mode`."""
 
 
 class VideoCuration(Section):
     """Curation of videos into interleaved documents of frames and text."""
 
     max_bytes: int = Field(default=4_000_000_000, ge=1)
-    """Maximum file size of a video."""
+    """Maximum file size of a video, in bytes."""
     source_scores: SourceScores = SourceScores()
     filters: VideoFilters = VideoFilters()
     scores: Annotated[Scores, scores_of("video")] = Field(default={}, exclude_if=_is_empty)
-    """Further scores to store and filter by, by name: built-in ones or plug-ins (docs/extending.md)."""
+    """Further named scores to store and filter by, either built in or plug-ins (docs/extending.md)."""
     duplicates: Duplicates = Duplicates()
-    """Deduplication between clips of different videos."""
+    """The thresholds for finding duplicates among clips of different videos."""
     classes: dict[str, VideoClass] = CLASSES
-    """Over-represented classes to downsample, by name. A clip counts in the one with the smallest `keep`."""
+    """The over-represented classes of clips to downsample, by name. A clip that matches several classes
+    counts in the class with the smallest `keep`.
+    """
     flow: FlowMethod = DisFlow()
-    """The optical flow method."""
+    """The optical flow method with which motion is measured: DIS or RAFT."""
     motion: MotionLimits = ResidualMotion()
-    """The motion filter; `mode` defaults to `residual`."""
+    """The filter that rejects clips with too little motion. Its `mode` defaults to `residual`."""
     max_frames: int = Field(default=5, ge=2)
-    """Maximum frames per document. `levels.<name>.max_frames` can lower it for a level."""
+    """Maximum number of frames per document. `levels.<name>.max_frames` can lower it for a level."""
     crop_bars: bool = False
     """Whether black bars (letterboxes, pillarboxes) are cropped off before measuring and writing."""
 
     @field_validator("motion", mode="before")
     @classmethod
     def _residual_by_default(cls, limits: Any) -> Any:
-        """So that `--set curation.video.motion.min_change=0` needs no `mode`."""
+        """Default `mode` to `residual`, so that `--set curation.video.motion.min_change=0` works alone."""
         return {"mode": "residual"} | limits if isinstance(limits, dict) else limits
 
 
 class VideoScoreSettings(Section):
-    """video/scored, input raw/video."""
+    """The settings of the stage video/scored, which splits the videos of raw/video into measured clips."""
 
     source: VideoSource
     max_bytes: int
@@ -141,7 +153,7 @@ class VideoScoreSettings(Section):
 
 
 class VideoFilterSettings(Section):
-    """video/filtered, input video/scored."""
+    """The settings of the stage video/filtered, which filters and deduplicates the clips of video/scored."""
 
     filters: VideoFilters
     duplicates: Duplicates
@@ -150,7 +162,7 @@ class VideoFilterSettings(Section):
 
 
 class TrackSettings(Section):
-    """video/tracked, input video/filtered."""
+    """The settings of the stage video/tracked, which measures the motion in the clips of video/filtered."""
 
     source: VideoSource
     max_bytes: int
@@ -158,14 +170,14 @@ class TrackSettings(Section):
 
 
 class SelectSettings(Section):
-    """video/selected, input video/tracked."""
+    """The settings of the stage video/selected, which picks clips and frames from video/tracked by motion."""
 
     motion: MotionLimits
     max_frames: int
 
 
 class InterleaveSettings(Blurring, Redacting):
-    """video/interleaved, input video/selected: publishes the curated documents."""
+    """The settings of the stage video/interleaved, which turns the clips of video/selected into documents."""
 
     source: VideoSource
     max_bytes: int

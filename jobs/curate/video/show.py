@@ -1,4 +1,4 @@
-"""Charts of video curation: clips by outcome, strips of frames, optical flow, limits of motion, a funnel."""
+"""Draw the charts of video curation: clips by outcome, frame strips, optical flow, limits and a funnel."""
 
 from __future__ import annotations
 
@@ -46,19 +46,19 @@ DOCUMENTS = 3
 
 _WHEEL = 128
 _SMALL = 0.001
-"""Below it, the axes of motion are linear, so that they have a zero."""
+"""The value below which the motion chart's log axes become linear, so that they can show zero."""
 _STILL = 0.5
-"""Pixels; shorter flow is drawn in white."""
+"""The flow length in pixels below which the flow is drawn in white."""
 
 
 def show_clips(output: Output, report: Reporter, catalogue: pa.Table, scored: str) -> None:
-    """A sheet of the kept clips and one for each reason, with the frame in the middle of each.
+    """Publish contact sheets of the clips' middle frames, for the kept clips and for each rejection reason.
 
     Args:
         output: the stage's output.
-        report: receives the locations of the sheets.
-        catalogue: rows of clips; those without a picture are left out.
-        scored: the finished stage that has the thumbnails.
+        report: the receiver of the sheets' locations.
+        catalogue: the clips' rows. Clips without a decoded frame are left out.
+        scored: the output folder of the finished stage that has the thumbnails.
     """
     seen = catalogue.filter(catalogue["width"].is_valid())
     sheets = by_reason(seen, SHEET_CLIPS)
@@ -70,7 +70,7 @@ def show_clips(output: Output, report: Reporter, catalogue: pa.Table, scored: st
 
 
 def show_flows(output: Output, report: Reporter, clips: pa.Table) -> None:
-    """The optical flow of some clips, each beside its frame, after a wheel that explains the colours."""
+    """Publish a sheet of sample frames beside their optical flow, with a colour wheel as the legend."""
     moving = [any(interval["magnitude"] for interval in track) for track in clips["intervals"].to_pylist()]
     if rows := sample(clips.filter(pa.array(moving, pa.bool_())), FLOWS):
         flows = (_stored(row, output.uri, "flow") for row in rows)
@@ -83,14 +83,16 @@ def show_flows(output: Output, report: Reporter, clips: pa.Table) -> None:
 def show_motion(
     output: Output, report: Reporter, catalogue: pa.Table, tracked: str, limits: MotionLimits
 ) -> None:
-    """Strips of kept and rejected clips, with the chosen frames marked, and what both rules say about all.
+    """Publish frame strips of kept and rejected clips, and a chart that compares both motion rules.
+
+    The chosen frames are marked in the strips.
 
     Args:
         output: the stage's output.
-        report: receives the locations of the charts.
-        catalogue: clips with the measures of their motion, and `frames`.
-        tracked: the finished stage that has the thumbnails.
-        limits: the rule that decided.
+        report: the receiver of the charts' locations.
+        catalogue: the clips' rows, with their motion measures and the column `frames`.
+        tracked: the output folder of the finished stage that has the thumbnails.
+        limits: the settings of the motion rule that made the decisions.
     """
     for name, rows in by_reason(catalogue, STRIPS).items():
         sheet = sample_grid(
@@ -103,15 +105,16 @@ def show_motion(
 
 
 def show_documents(output: Output, report: Reporter, catalogue: pa.Table, tars: list[str]) -> None:
-    """Some documents, of different videos if possible, a row each: frames above the texts that announce them.
+    """Publish a funnel chart of all stages, and a sheet of sample interleaved documents.
 
-    And the funnel.
+    Each row of the sheet is one document, with every frame above the text that precedes it. The documents are
+    from different videos if possible.
     """
     show_stages(output, report, catalogue, STAGES, "Clips kept by each stage")
     found = list(islice((pair for tar in tars for pair in iter_unit(output.uri, tar)), 8 * DOCUMENTS))
     if not found:
         return
-    before: Counter[str] = Counter()  # documents of the same video
+    before: Counter[str] = Counter()  # The number of documents seen so far from each video.
     order = []
     for document, _ in found:
         name = video_of(document.metadata["source"])
@@ -128,7 +131,7 @@ def show_documents(output: Output, report: Reporter, catalogue: pa.Table, tars: 
 
 
 def flow_colours(flow_hw2: npt.NDArray[np.float32]) -> npt.NDArray[np.uint8]:
-    """Flow as RGB: the hue is its direction, the saturation its length relative to the longest."""
+    """Render optical flow as an RGB image, with direction as hue and relative length as saturation."""
     length_hw, angle_hw = cv2.cartToPolar(flow_hw2[..., 0], flow_hw2[..., 1], angleInDegrees=True)
     longest = max(float(np.quantile(length_hw, 0.99)), 2 * _STILL)
     saturation_hw = np.where(length_hw > _STILL, np.minimum(length_hw / longest, 1), 0)
@@ -137,7 +140,7 @@ def flow_colours(flow_hw2: npt.NDArray[np.float32]) -> npt.NDArray[np.uint8]:
 
 
 def _wheel() -> Image.Image:
-    """Every direction in its colour, as seen from the middle."""
+    """Draw the colour wheel that is the legend for the flow's directions."""
     x_hw, y_hw = np.meshgrid(*2 * [np.arange(_WHEEL, dtype=np.float32) - (_WHEEL - 1) / 2])
     colours_hw3 = flow_colours(np.stack([x_hw, y_hw], axis=2))
     colours_hw3[np.hypot(x_hw, y_hw) > _WHEEL / 2] = 255
@@ -145,13 +148,13 @@ def _wheel() -> Image.Image:
 
 
 def _motion(track: Row) -> str:
-    """What moves in the interval that changes most."""
+    """Return a label with the camera motion and the changed fraction of a clip's liveliest interval."""
     most = max(track["intervals"], key=lambda interval: (interval["change"], interval["magnitude"]))
     return f"camera: {most['camera_kind']}; {most['change']:.1%} changed"
 
 
 def _strip(clip: Row, tracked: str) -> SampleRow:
-    """The frames that the clip's document could show."""
+    """Build a row of thumbnails of a clip's candidate frames, with the chosen frames outlined in green."""
     thumbnails = _stored(clip, tracked, "thumbnails")
     times = [interval["start"] for interval in clip["intervals"][:1]]
     times += [interval["end"] for interval in clip["intervals"]]
@@ -164,14 +167,14 @@ def _strip(clip: Row, tracked: str) -> SampleRow:
 
 
 def _stored(clip: Row, tracked: str, column: str) -> Any:
-    """What `video/tracked` stored about a clip, apart from its catalogue."""
+    """Read one clip's value in a column of the per-shard motion table that `video/tracked` stored."""
     table = read_table(storage.join(tracked, f"data/{clip['shard']}.motion.parquet"), ["source", column])
     (found,) = table.filter(pc.equal(table["source"], clip["source"]))[column].to_pylist()
     return found
 
 
 def _limits_chart(clips: pa.Table, limits: MotionLimits) -> bytes:
-    """Each clip by what each of the two rules looks at, in the colour of its verdict."""
+    """Draw a scatter plot of the clips for each of the two motion rules, coloured by that rule's verdict."""
     figure = new_figure(8.4, 3.8)
     others = PaperMotion() if isinstance(limits, ResidualMotion) else ResidualMotion()
     for place, one in enumerate((limits, others), start=1):
@@ -203,7 +206,7 @@ def _limits_chart(clips: pa.Table, limits: MotionLimits) -> bytes:
 
 
 def _frames(document: Document, media: Media) -> list[tuple[Image.Image, str]]:
-    """The frames of a document, each with the text before it."""
+    """Return thumbnails of a document's frames, each paired with the text that precedes it."""
     frames, text = [], ""
     for segment in document.segments:
         if isinstance(segment, TextSegment):
@@ -215,7 +218,7 @@ def _frames(document: Document, media: Media) -> list[tuple[Image.Image, str]]:
 
 
 def _open(data: bytes, side: int) -> Image.Image:
-    """A small copy of a picture."""
+    """Decode an image and downscale it to at most `side` pixels a side."""
     picture = Image.open(io.BytesIO(data))
     picture.thumbnail((side, side))
     return picture

@@ -1,6 +1,7 @@
-"""video/tracked: measure the motion in every clip that passed the filters, without thresholds.
+"""The stage video/tracked: measure the motion in every clip that passed the filters.
 
-Stores the intervals of `motion.py`, and thumbnails of the frames between them, which a document can show.
+No thresholds are applied here. The stage stores each clip's intervals (see `motion.py`), and thumbnails of
+the frames at the intervals' boundaries, which are the frames that a document can show.
 """
 
 from __future__ import annotations
@@ -43,18 +44,19 @@ INTERVALS = pa.list_(
 TRACKS = pa.schema(
     [
         pa.field("source", pa.string(), nullable=False),
-        ("intervals", INTERVALS),  # null if the video is gone, like everything else
-        ("thumbnails", pa.list_(pa.binary())),  # JPEG: where the first interval starts, and where each ends
+        ("intervals", INTERVALS),  # null, like the other columns, if the video is gone
+        # JPEGs of the first interval's start and of each interval's end.
+        ("thumbnails", pa.list_(pa.binary())),
         ("flow", pa.binary()),  # JPEG: a frame of the liveliest interval, and its flow in colours
     ]
 )
 
 
 def run(spec: JobSpec[TrackSettings], report: Reporter) -> Manifest:
-    """Measure the motion in every kept clip of the drop; rejects only fetched videos that are gone.
+    """Measure the motion in every kept clip of the drop. Reject only downloaded videos that are gone.
 
     Raises:
-        UserError: the weights of the method cannot be loaded.
+        UserError: the weights of the optical flow model cannot be loaded.
     """
     output, folder = Output(spec.output), only_input(spec, "video/filtered")
     kept = kept_rows(read_catalogue(folder))
@@ -78,15 +80,15 @@ def run(spec: JobSpec[TrackSettings], report: Reporter) -> Manifest:
 
 
 class Tracker:
-    """A worker that loads the method of optical flow once, and then measures unit after unit."""
+    """A worker that loads the optical flow method once, and measures the motion in each unit's clips."""
 
     def __init__(self, output: Output, settings: TrackSettings, inference: Inference | None = None) -> None:
-        cv2.setNumThreads(1)  # the other cores belong to other workers
+        cv2.setNumThreads(1)  # The other cores belong to other workers.
         self._output, self._settings = output, settings
         self._flow = open_flow(settings.flow, inference)
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
-        """Publish `data/<unit>.motion.parquet`."""
+        """Measure the motion in a unit's clips, and publish the results as `data/<unit>.motion.parquet`."""
         clips = read_again(unit.payload, self._settings.source, self._settings.max_bytes, skip_changed=True)
         rows = [self._row(clip) for _, clip in track(clips)]
         changed = list_unread(unit.payload, (row["source"] for row in rows))
@@ -121,7 +123,10 @@ class Tracker:
 
 
 def _flow_picture(intervals: tuple[Interval, ...], seen: dict[float, Pixels], flow: Flow) -> bytes | None:
-    """A frame of the interval that changes most, and its flow, so that both together are nearly square."""
+    """Render a JPEG preview of a frame from the liveliest interval next to its optical flow.
+
+    The two halves are arranged so that the preview is nearly square.
+    """
     if not intervals:
         return None
     most = max(intervals, key=lambda interval: (interval.change, interval.magnitude))
