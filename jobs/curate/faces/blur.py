@@ -1,4 +1,4 @@
-"""Applies `curation.blur_faces` to documents. An image without a face keeps its bytes."""
+"""Blur the faces in documents, as `curation.blur_faces` specifies. Images without faces stay unchanged."""
 
 from __future__ import annotations
 
@@ -21,16 +21,17 @@ from nextscale.jobs.media.portable import encoded
 from nextscale.jobs.runtime.earlier import Earlier
 
 FACES = "blurred_faces"
-"""The key of a document's metadata, and the column of a catalogue, with the number of blurred faces."""
+"""The name of the document metadata key and the catalogue column that hold the number of blurred faces."""
 
 _CELLS = 5
-"""A face and its margins are reduced to this many pixels a side, so no deconvolution brings it back."""
+"""The side length in pixels to which a face and its margin are reduced, so no deconvolution can restore it.
+"""
 
 _MARGIN = 0.3
-"""On each side, as a share of the face's size. The blur fades out in its outer half."""
+"""The blurred margin on each side of a face, as a fraction of its size. The blur fades in the outer half."""
 
 _SAME_SHAPE = 0.05
-"""By how much the aspect ratios of an edit's images may differ for their faces to be at the same places."""
+"""The largest relative difference of aspect ratios at which the images of an edit share their face boxes."""
 
 
 def blurred(
@@ -38,7 +39,10 @@ def blurred(
     settings: FaceBlur | None,
     earlier: Earlier[tuple[Document, Media]] | None = None,
 ) -> Iterator[tuple[Document, Media]]:
-    """The documents with blurred faces. Their ids stay, so that what was forgotten stays forgotten.
+    """Yield the documents with the faces in their images blurred, or unchanged if `settings` is None.
+
+    Sample ids do not change, so takedowns by id still apply. An image that an `earlier` output has already
+    blurred is copied from that output.
 
     Raises:
         UserError: the detector cannot be loaded.
@@ -55,7 +59,10 @@ def blurred(
 
 
 def earlier_blurred(folders: Sequence[str]) -> Earlier[tuple[Document, Media]]:
-    """The documents in outputs of `t2i/captioned`. Each ends with its only image, which its id determines."""
+    """Index the documents in earlier outputs of `t2i/captioned` by sample id, to reuse their blurred images.
+
+    Each document ends with its only image, and the sample id determines that image.
+    """
     ids = defaultdict[str, list[int]](list)
     for folder in folders:
         for row in read_table(storage.join(folder, CATALOGUE), ["sample_id", "unit"]).to_pylist():
@@ -70,7 +77,7 @@ def _documents_in(tar: str) -> dict[int, tuple[Document, Media]]:
 
 
 def blur(image: Image.Image, boxes: Sequence[Box]) -> Image.Image:
-    """A copy of an image in which nothing but coarse colours is left in some boxes."""
+    """Return a copy of the image in which each box is blurred so that only coarse colours remain."""
     image = image.copy()
     for x, y, width, height in boxes:
         dx, dy = _MARGIN * width, _MARGIN * height
@@ -91,11 +98,14 @@ def blur(image: Image.Image, boxes: Sequence[Box]) -> Image.Image:
 
 
 def _blurred(document: Document, media: Media, detect: Detector) -> tuple[Document, Media]:
+    """Detect and blur the faces in one document's images, and record their number in its metadata."""
     images = {one.member: one for one in document.segments if isinstance(one, ImageSegment)}
     found = {member: detect(decode(media[member], sys.maxsize)) for member in images}
     if not (faces := sum(map(len, found.values()))):
         return document, media
-    if document.family == "edit":  # a face that is found on one side only must not become the edit
+    # Blur every face in all images of an edit. Otherwise a face detected in only one image would become part
+    # of the edit that the model learns.
+    if document.family == "edit":
         found = {member: _of_all(image, images, found) for member, image in images.items()}
     written: Media = {}
     for member, image in images.items():
@@ -114,7 +124,7 @@ def _blurred(document: Document, media: Media, detect: Detector) -> tuple[Docume
 
 
 def _of_all(image: ImageSegment, images: dict[str, ImageSegment], found: dict[str, list[Box]]) -> list[Box]:
-    """The faces of an edit's images that have the shape of one of them, in its pixels."""
+    """Collect the face boxes from an edit's images with the aspect ratio of `image`, scaled to its size."""
     boxes = []
     for member, other in images.items():
         sx, sy = image.width / other.width, image.height / other.height

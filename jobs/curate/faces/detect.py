@@ -1,4 +1,4 @@
-"""Finds faces to blur. Unlike the tokenizer's search, it prefers a false alarm to a missed face."""
+"""Detect the faces to blur. Unlike the tokenizer's face detection, this prefers false alarms to misses."""
 
 from __future__ import annotations
 
@@ -15,30 +15,39 @@ from nextscale.jobs.curate.faces.settings import FaceBlur
 from nextscale.model.hub import UnavailableError, local_file
 
 Box = tuple[float, float, float, float]
-"""Left, top, width and height, in pixels."""
+"""A face's bounding box: left, top, width and height, in pixels."""
 
 Detector = Callable[[Image.Image], list[Box]]
 
 _SIDES = (5120, 1280, 320)
-"""Longer sides of the smaller copies that are searched: YuNet was trained on faces of 10 to 300 pixels."""
+"""The longer sides of the downscaled copies that YuNet searches. It was trained on faces of 10 to 300 px."""
 
 _TILE, _OVERLAP = 1280, 160
-"""Larger copies are searched in tiles, for faces that the next copy is too small for."""
+"""The size and overlap, in pixels, of the tiles in which large copies are searched.
+
+The tiles find the faces that are too small in the next smaller copy.
+"""
 
 _CASCADE_SIDE, _CASCADE_FACE = 1024, 30
-"""Cascades search a copy of this size; and the image itself for faces that have fewer pixels there."""
+"""The longer side of the copy that the Haar cascades search, and the size of a small face in that copy.
+
+Faces below this size, in pixels, are also searched for in the full-size image.
+"""
 
 _SAME_FACE = 0.8
-"""A box of which a larger one covers this share is left out: the margin of that one's blur hides the rest."""
+"""The fraction of a box that a larger box must cover for the smaller box to be dropped.
+
+The margin of the larger box's blur hides the rest.
+"""
 
 
 def detector(settings: FaceBlur) -> Detector:
-    """A function from an RGB image to its faces, which depends on nothing else.
+    """Load the face detector, and return a deterministic function from an RGB image to its face boxes.
 
     Raises:
         UserError: the model is missing, or is not YuNet.
     """
-    import cv2  # late: stages that write texts import this module, too
+    import cv2  # Imported late, because stages that write only text import this module too.
     from cv2.data import haarcascades
 
     if settings.model is None:
@@ -61,11 +70,13 @@ def detector(settings: FaceBlur) -> Detector:
 
 
 def _by_yunet(network: Any, image: Image.Image) -> list[Box]:
+    """Detect faces with YuNet, searching the image at several scales and in overlapping tiles."""
     found: list[Box] = []
     for side in dict.fromkeys(min(side, max(image.size)) for side in (max(image.size), *_SIDES)):
         copy, scale = _within(image, side)
         for x, y in product(*(range(0, max(1, one - _OVERLAP), _TILE - _OVERLAP) for one in copy.size)):
-            # On a canvas, because the network's last layers have no pixel left of a thin image.
+            # Pad to at least 64 pixels, because a thin image would have no pixels left in the network's last
+            # layers.
             width, height = (min(_TILE, max(64, left)) for left in (copy.width - x, copy.height - y))
             network.setInputSize((width, height))
             faces = network.detect(np.asarray(copy.crop((x, y, x + width, y + height)))[..., ::-1].copy())[1]
@@ -74,9 +85,11 @@ def _by_yunet(network: Any, image: Image.Image) -> list[Box]:
 
 
 def _by_cascades(frontal: Any, profile: Any, image: Image.Image) -> list[Box]:
+    """Detect frontal and profile faces with OpenCV's Haar cascades."""
+
     def search(copy: Image.Image, largest: int = 0) -> list[Any]:
         grey_hw, size = np.asarray(copy), (largest, largest)
-        # The cascade knows one profile; the other is in the mirrored image.
+        # The cascade detects profiles that face one way, so search the mirrored image too.
         mirrored = profile.detectMultiScale(grey_hw[:, ::-1].copy(), minNeighbors=5, maxSize=size)
         return [
             *frontal.detectMultiScale(grey_hw, minNeighbors=4, maxSize=size),
@@ -91,7 +104,7 @@ def _by_cascades(frontal: Any, profile: Any, image: Image.Image) -> list[Box]:
 
 
 def _within(image: Image.Image, side: int) -> tuple[Image.Image, float]:
-    """A copy with at most `side` pixels a side, and how many times larger the image is."""
+    """Return a copy downscaled to at most `side` pixels a side, and the factor by which it was reduced."""
     scale = max(1.0, max(image.size) / side)
     width, height = (max(1, round(one / scale)) for one in image.size)
     return image.resize((width, height), Image.Resampling.BILINEAR), scale
@@ -105,7 +118,7 @@ def _scaled(boxes: Any, scale: float) -> Iterator[Box]:
 
 
 def _distinct(boxes: list[Box]) -> list[Box]:
-    """The largest box of each face, in a fixed order."""
+    """Remove the boxes that a larger box mostly covers, and return the rest, largest first."""
     kept: list[Box] = []
     for box in sorted(boxes, key=lambda box: (-box[2] * box[3], box)):
         if all(_overlap(box, other) < _SAME_FACE * box[2] * box[3] for other in kept):

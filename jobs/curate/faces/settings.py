@@ -1,4 +1,4 @@
-"""The recipe's section `curation.blur_faces`, and the base of the settings of the stages that apply it."""
+"""The recipe section `curation.blur_faces`, and the base class for the settings of stages that apply it."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ class FaceBlur(Section):
     """The face detector: YuNet as an ONNX file, on disk or on Hugging Face. Null: OpenCV's Haar cascades,
     which need no download, but miss more faces."""
     min_confidence: float = Field(default=0.7, gt=0, lt=1)
-    """YuNet's score from which a detection is blurred."""
+    """The minimum YuNet confidence score at which a detected face is blurred."""
 
 
 class Blurring(Section):
-    """The settings of a stage that writes a source's images into documents."""
+    """The base class for the settings of stages that write source images and can blur their faces."""
 
     blur_faces: FaceBlur | None = Field(default=None, exclude_if=is_none)
-    """The recipe's `curation.blur_faces`; the asset graph fills it in."""
+    """The face blurring to apply, or None. The asset graph copies it from `curation.blur_faces`."""

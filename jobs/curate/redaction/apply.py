@@ -1,4 +1,4 @@
-"""Applies `curation.redact` to texts and documents; and the score `builtin:personal`."""
+"""Apply `curation.redact` to texts and documents, and compute the score `builtin:personal`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from nextscale.jobs.formats.curated_tars import Media
 
 
 def redact(text: str, settings: Redaction | None) -> str:
-    """The text with placeholders for its e-mail addresses and phone numbers."""
+    """Replace the e-mail addresses and phone numbers in a text with the configured placeholders."""
     if settings and settings.email:
         text = _replaced(text, emails(text), settings.email)
     if settings and settings.phone:
@@ -22,7 +22,7 @@ def redact(text: str, settings: Redaction | None) -> str:
 def redacted(
     documents: Iterable[tuple[Document, Media]], settings: Redaction | None
 ) -> Iterator[tuple[Document, Media]]:
-    """The documents with redacted texts. Their ids stay, so that what was forgotten stays forgotten."""
+    """Yield the documents with their texts redacted. Sample ids do not change, so takedowns still apply."""
     for document, media in documents:
         if settings is not None:
             segments = tuple(
@@ -36,7 +36,7 @@ def redacted(
 
 
 def count_personal(texts: Sequence[str], regions: Sequence[str]) -> list[int]:
-    """The number of e-mail addresses and phone numbers in each text."""
+    """Count the e-mail addresses and phone numbers in each text."""
     counts = []
     for text in texts:
         addresses = list(emails(text))

@@ -1,7 +1,7 @@
-"""Finds e-mail addresses and phone numbers, in time that is linear in the length of the text.
+"""Find e-mail addresses and phone numbers, in time that is linear in the length of the text.
 
-A pattern either has a bounded length, or starts only where a run of its characters starts and gives none
-back. libphonenumber judges candidates of bounded length; it never scans the text.
+Each pattern either has a bounded length, or starts only at the beginning of a run of its characters and never
+backtracks. libphonenumber only validates candidates of bounded length, and never scans the text.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ import regex
 
 Span = tuple[int, int]
 
-# Not `\w`: in scripts without spaces, it would take the sentence around an address, too.
+# `\w` is too wide: in scripts without spaces, it would also match the sentence around an address.
 _LETTER = r"\p{Latin}\p{Cyrillic}\p{Greek}\p{M}"
-# With invisible characters, such as soft hyphens, by which web pages let an address break.
+# This includes invisible characters, such as the soft hyphens at which web pages let an address wrap.
 _LOCAL = rf"[{_LETTER}\p{{Cf}}\d_.%+'-]"
 _LABEL = rf"[{_LETTER}\p{{Cf}}\d-]{{1,63}}+"
 _AT = (
@@ -26,7 +26,7 @@ _IN_URL = "%40"
 _NAME_AT = rf"(?:{_LOCAL}++{_AT}|(?:(?!{_IN_URL}){_LOCAL})++{_IN_URL})"
 _DOT = r"(?:[.．]| ?[\[({<](?:dot|\.)[\])}>] ?)"
 _NO_DOMAINS = "png|jpe?g|gif|webp|svg|avif"
-"""Ends of file names such as `logo@2x.png`."""
+"""The file extensions that are not top-level domains, so that `logo@2x.png` is not taken for an address."""
 _EMAIL = regex.compile(
     rf"(?:\G|(?<!{_LOCAL}))[.'-]*+(?P<address>{_NAME_AT}(?:{_LABEL}{_DOT}){{1,16}}\p{{Cf}}?"
     rf"(?!(?:{_NO_DOMAINS})\b)(?:xn--[a-z\d-]{{1,59}}|[{_LETTER}]{{2,24}}+))",
@@ -37,13 +37,13 @@ _HAS_AT = regex.compile(f"{_AT}|{_IN_URL}", regex.IGNORECASE)
 _DASH = r"\-‐-―−－"
 _GAP = rf"(?:\p{{Zs}}?[{_DASH}/]\p{{Zs}}?|[.\p{{Zs}}]|\p{{Zs}}?[(（]|[)）][{_DASH}\p{{Zs}}]?)"
 _RUN = regex.compile(rf"(?:\(?[+＋]\p{{Zs}}?\(?|[(（])?\d++(?:{_GAP}\d++)*+")
-"""Groups of digits with the punctuation of phone numbers between them."""
+"""The pattern for a run: groups of digits separated by the punctuation of phone numbers."""
 _GROUP = regex.compile(r"\d+")
 _AMERICAN = regex.compile(
     rf"(?<![\d.{_DASH}])(?:1[.{_DASH}\p{{Zs}}])?(?:\(\d{{3}}\)\p{{Zs}}?\d{{3}}[.{_DASH}\p{{Zs}}]"
     rf"|\d{{3}}([.{_DASH}])\d{{3}}\1)\d{{4}}(?![.{_DASH}]?\d)"
 )
-"""Its punctuation gives it away, whether or not the number is assigned."""
+"""The pattern for North American numbers, which are recognised by punctuation even if not assigned."""
 _CUE = regex.compile(
     r"(?<=(?:\b(?:t[eé]l|t[eé]l[eé](?:phone|fono?)|phone|cell(?:phone)?|mob(?:ile?)?|fax|call|sms|whatsapp"
     r"|hotline|тел(?:ефон)?)|电话|電話|手机|전화|[☎📞])"
@@ -53,7 +53,7 @@ _CUE = regex.compile(
 _JOINED = regex.compile(
     rf"(?<=[{_LETTER}\d_=#\p{{Sc}}][{_DASH}]?)|(?<=isbn(?:-1[03])?:?\s{{0,20}})", regex.IGNORECASE
 )
-"""Before a number that is a part of an identifier, a formula or a price."""
+"""The pattern that matches just before a number that is part of an identifier, a formula or a price."""
 _DECIMAL = regex.compile(r"\+?\d+\.\d{1,9}")
 _DATE = regex.compile(
     r"(?:\d{4}([./-])\d\d?\1\d\d?|\d\d?([./-])\d\d?\2\d{4}|(?:19|20)\d\d ?\D ?(?:19|20)\d\d)\b"
@@ -62,25 +62,28 @@ _DATE = regex.compile(
 _IS_POSSIBLE = phonenumbers.ValidationResult.IS_POSSIBLE
 
 _FEWEST, _MOST = 7, 17
-"""Digits of a phone number: E.164 allows 15, to which prefixes add."""
+"""The minimum and maximum number of digits in a phone number. E.164 allows 15, and prefixes add more."""
 _FEWEST_NATIONAL = 9
 _LONGEST_NATIONAL = 64
-"""Characters of a few national numbers in a row. A longer run is a table of numbers."""
+"""The maximum length in characters of a run that is searched for national numbers.
+
+It is enough for a few numbers in a row. A longer run is probably a table of numbers.
+"""
 
 
 def emails(text: str) -> Iterator[Span]:
-    """The spans of e-mail addresses, in order; also of those written as `name [at] host [dot] org`."""
+    """Yield the spans of the e-mail addresses in a text, in order, including `name [at] host [dot] org`."""
     if _HAS_AT.search(text):
         yield from (found.span("address") for found in _EMAIL.finditer(text))
 
 
 def phones(text: str, regions: Sequence[str]) -> Iterator[Span]:
-    """The spans of phone numbers, in order, without overlaps.
+    """Yield the spans of the phone numbers in a text, in order and without overlaps.
 
-    Bare digits count only after `+` or a word such as "phone": most are ids, times or amounts.
+    Ungrouped digits count only after `+` or a word such as "phone", because most are ids, times or amounts.
 
     Args:
-        regions: countries whose numbers count in their usual grouping, without a calling code.
+        regions: the countries whose numbers are recognised in their usual grouping, without a calling code.
     """
     for run in _RUN.finditer(text):
         start, digits = run.start(), run[0]
@@ -99,7 +102,7 @@ def phones(text: str, regions: Sequence[str]) -> Iterator[Span]:
 
 
 def _ends(run: str) -> list[int]:
-    """Where a phone number at the start of a run may end, the last first."""
+    """Return the offsets at which a phone number at the start of a run could end, longest first."""
     ends, digits = [], 0
     for group in _GROUP.finditer(run):
         digits += len(group[0])
@@ -111,13 +114,13 @@ def _ends(run: str) -> list[int]:
 
 
 def _international(run: str) -> int:
-    """The length of the number with a calling code that a run starts with, or 0."""
+    """Return the length of the international phone number at the start of a run, or 0 if there is none."""
     if not run.lstrip("(").startswith(("+", "＋", "00")) or _DECIMAL.fullmatch(run):
         return 0
     possible = 0
     for end in _ends(run):
         try:
-            number = phonenumbers.parse(run[:end], "GB")  # where 00 is the international prefix
+            number = phonenumbers.parse(run[:end], "GB")  # In GB, 00 is the international prefix.
         except phonenumbers.NumberParseException:
             continue
         if phonenumbers.is_valid_number(number) and not (run.startswith("00") and run[:end].isdecimal()):
@@ -128,7 +131,10 @@ def _international(run: str) -> int:
 
 
 def _any_number(run: str) -> int:
-    """The same for anything that has the length of a phone number and is no date."""
+    """Return the length of the run's leading digits that could be a phone number, or 0.
+
+    Any digits of the right length count, unless they form a date or a decimal number.
+    """
     if _DATE.match(run) or _DECIMAL.fullmatch(run):
         return 0
     american = _AMERICAN.match(run)
@@ -136,7 +142,7 @@ def _any_number(run: str) -> int:
 
 
 def _national(run: str, regions: Sequence[str]) -> Iterator[Span]:
-    """Assigned numbers of some regions, grouped as is usual there."""
+    """Yield the spans of numbers that are valid in one of the regions and grouped as is usual there."""
     groups = _GROUP.findall(run) if len(run) <= _LONGEST_NATIONAL else []
     digits = "".join(groups)
     # `regex` may know digits of a later Unicode version than `int` does.

@@ -1,4 +1,4 @@
-"""The recipe's section `curation.redact`, and the base of the settings of the stages that apply it."""
+"""The recipe section `curation.redact`, and the base class for the settings of stages that apply it."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Redaction(Section):
 
 
 class Redacting(Section):
-    """The settings of a stage that writes documents or trains on captions."""
+    """The base class for the settings of stages that redact the texts that they write or train on."""
 
     redact: Redaction | None = Field(default=None, exclude_if=is_none)
-    """The recipe's `curation.redact`; the asset graph fills it in."""
+    """The redaction to apply, or None. The asset graph copies it from `curation.redact`."""
