@@ -34,11 +34,11 @@ def run(spec: JobSpec[BalanceSettings], report: Reporter) -> Manifest:
     available = Counter(topics)
     quotas = topic_quotas(available, balance)
     if balance.target is None and available and topic_cap(available, balance.max_share) is None:
-        few = f"a share of {balance.max_share:g} is impossible with {len(available)} topic(s)"
-        report.log(f"{few}: nothing is removed")
+        few = f"balance.max_share of {balance.max_share:g} cannot be met with only {len(available)} topic(s)"
+        report.log(f"{few}, so no images are removed")
     for topic, quota in quotas.items():
         if available[topic] < quota:
-            report.log(f"topic {topic!r} is short: {available[topic]} of {quota}")
+            report.log(f"topic {topic!r} has only {available[topic]} images for a quota of {quota}")
     chosen = choose(catalogue["sample_id"].to_pylist(), topics, quotas, spec.seed)
     details = [
         None if keep else f"{topic}: {available[topic]}, the quota is {quotas.get(topic, 0)}"

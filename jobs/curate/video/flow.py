@@ -88,7 +88,7 @@ class Raft:
         except RuntimeError as error:
             where = f"{_SETTING}: {method.weights}"
             fix = f"Use weights of torchvision's raft_{method.model}, or set `model` to match them"
-            raise UserError("not the weights of this model", where, fix) from error
+            raise UserError("the weights do not match the RAFT model", where, fix) from error
         self._device = method.device
         with self._runner.loading():
             self._model = model.eval().to(self._device)

@@ -155,7 +155,10 @@ def test_a_topic_with_too_few_keeps_them_all_and_is_reported(tmp_path: Path) -> 
         "none": {"available": 0, "quota": 100, "kept": 0, "short": 100},
         "rare": {"available": 20, "quota": 100, "kept": 20, "short": 80},
     }
-    assert report.remarks == ["topic 'none' is short: 0 of 100", "topic 'rare' is short: 20 of 100"]
+    assert report.remarks == [
+        "topic 'none' has only 0 images for a quota of 100",
+        "topic 'rare' has only 20 images for a quota of 100",
+    ]
 
 
 def test_another_seed_chooses_others() -> None:
