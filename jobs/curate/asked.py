@@ -18,7 +18,7 @@ from nextscale.infra.manifest import FileEntry, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import CATALOGUE, read_parts, unanswered
 from nextscale.jobs.curate.originals import tar_units
-from nextscale.jobs.curate.redaction.apply import redacted
+from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.formats.curated_tars import Media, iter_unit, tar_bytes
 from nextscale.jobs.runtime.units import Unit, run_units
@@ -101,7 +101,7 @@ class Asker(ABC):
                     row["sample_id"] = documents[-1][0].sample_id
             rows.append(row)
         table = pa.Table.from_pylist(rows, schema=self.schema)
-        data = tar_bytes(redacted(documents, self._redact))
+        data = tar_bytes(redact_documents(documents, self._redact))
         entries = (
             self._output.publish(f"data/{unit.name}.tar", data, len(documents)),
             self._output.publish_table(f"data/{unit.name}.rows.parquet", table),

@@ -43,7 +43,7 @@ def fallback_caption(source: str, settings: Captions) -> Verdict:
     return judge_caption((settings.fallback or "").replace("{folder}", folder), None, settings)
 
 
-def templated(verdict: Verdict, settings: Captions) -> Verdict:
+def apply_template(verdict: Verdict, settings: Captions) -> Verdict:
     """Apply `captions.template` to a validated caption, and validate the result.
 
     A template without `{caption}` is a fixed text, so it also replaces captions that were rejected.

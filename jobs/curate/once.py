@@ -35,10 +35,12 @@ def once(spec: JobSpec[Any], work: Work) -> Work:
     forgotten = [storage.sha256(spec.forgotten)] if spec.forgotten else []
     made_by = digest([spec.asset, spec.version, spec.seed, as_compared(spec.settings), *forgotten])
     folder = storage.join(spec.cache, "shards", made_by[:16])
-    return partial(_once, work=work, output=Output(spec.output), source=spec.settings.source, folder=folder)
+    return partial(
+        _run_shard_cached, work=work, output=Output(spec.output), source=spec.settings.source, folder=folder
+    )
 
 
-def _once(unit: Unit[Shard], work: Work, output: Output, source: Source, folder: str) -> Receipt:
+def _run_shard_cached(unit: Unit[Shard], work: Work, output: Output, source: Source, folder: str) -> Receipt:
     """Reuse the shard's result if `folder` has a pointer to it. Otherwise do the work and store a pointer."""
     shard = unit.payload
     files = contents(source, shard)
@@ -46,10 +48,10 @@ def _once(unit: Unit[Shard], work: Work, output: Output, source: Source, folder:
         return work(unit)
     place = storage.join(folder, f"{digest([unit.name, shard.start, shard.records, files])[:32]}.json")
     # A file that changes after its checksum was taken must not leave its result under that checksum.
-    return _once_at(place, output, partial(work, unit), lambda: not has_changed_files(source, shard))
+    return _run_cached(place, output, partial(work, unit), lambda: not has_changed_files(source, shard))
 
 
-def _once_at(
+def _run_cached(
     place: str, output: Output, work: Callable[[], Receipt], is_reusable: Callable[[], bool] = lambda: True
 ) -> Receipt:
     """Copy the result that the pointer file at `place` refers to, or run `work` and write that pointer.

@@ -133,9 +133,9 @@ def match(
         if record.reason != SOURCE_CHANGED and same(row, record):
             yield row, record
         elif not skip_changed:
-            raise _changed(noun, record.source)
+            raise _make_changed_error(noun, record.source)
     if rows and not skip_changed:
-        raise _changed(noun, min(rows))
+        raise _make_changed_error(noun, min(rows))
 
 
 def list_unread(part: ShardRows, read: Iterable[str]) -> list[str]:
@@ -143,5 +143,5 @@ def list_unread(part: ShardRows, read: Iterable[str]) -> list[str]:
     return sorted(part.sources.difference(read))
 
 
-def _changed(noun: str, place: str) -> UserError:
+def _make_changed_error(noun: str, place: str) -> UserError:
     return UserError(f"this {noun} changed after it was measured", place, "Run again to relist the source")

@@ -62,13 +62,13 @@ class Rule:
             return {}
         values = self.values(records)
         return {
-            int(row): f"{_number(values[row], 4)}, the limit is {_number(limit)}"
+            int(row): f"{_format_number(values[row], 4)}, the limit is {_format_number(limit)}"
             for row in np.flatnonzero(self.beyond(values, limit))
         }
 
     def describe(self, defaults: Section) -> str:
         """Format the rule as a table row for docs/curation.md: its reason, measure, setting and default."""
-        default = _number(getattr(defaults, self.setting))
+        default = _format_number(getattr(defaults, self.setting))
         return f"| `{self.reason}` | {self.about} | `{self.setting}: {default}` |"
 
 
@@ -106,11 +106,15 @@ def _score_rules(scores: Mapping[str, Bounds]) -> tuple[Rule, ...]:
 def _with_bounds(limits: Section, scores: Mapping[str, Bounds]) -> Section:
     """Return a copy of `limits` with an extra field for the minimum and the maximum of each plug-in score."""
     more = {rule.setting: getattr(scores[rule.reason], rule.setting[:3]) for rule in _score_rules(scores)}
-    return _extended(type(limits), tuple(more)).model_construct(**dict(limits), **more) if more else limits
+    return (
+        _add_limit_fields(type(limits), tuple(more)).model_construct(**dict(limits), **more)
+        if more
+        else limits
+    )
 
 
 @cache
-def _extended(section: type[Section], settings: tuple[str, ...]) -> type[Section]:
+def _add_limit_fields(section: type[Section], settings: tuple[str, ...]) -> type[Section]:
     """Create a subclass of a settings section with an optional float field for each given name."""
     fields: dict[str, Any] = dict.fromkeys(settings, (float | None, None))
     return create_model(section.__name__, __base__=section, **fields)
@@ -137,7 +141,7 @@ def judge(
     return reasons, details
 
 
-def _number(value: float | None, digits: int = 6) -> str:
+def _format_number(value: float | None, digits: int = 6) -> str:
     """Format an integer in full, any other number with `digits` significant digits, and None as `null`."""
     if value is None:
         return "null"

@@ -42,12 +42,12 @@ from nextscale.jobs.curate.catalogue import (
     set_column,
     with_stage,
 )
-from nextscale.jobs.curate.faces.blur import FACES, blurred, earlier_blurred
+from nextscale.jobs.curate.faces.blur import FACES, blur_documents, index_blurred_documents
 from nextscale.jobs.curate.faces.settings import FaceBlur
 from nextscale.jobs.curate.forgotten import REASON, ForgottenImages, read_signatures
 from nextscale.jobs.curate.once import once
 from nextscale.jobs.curate.originals import ShardRows, list_unread, plan_units
-from nextscale.jobs.curate.redaction.apply import redacted
+from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.formats.curated_tars import Media, tar_bytes
 from nextscale.jobs.runtime.attempts import (
@@ -120,15 +120,15 @@ def measure(
     shards = read_shards(folder)
     if spec.forgotten:
         images = ForgottenImages(read_signatures(spec.forgotten))
-        measures = replace(measures, row=partial(_unless_forgotten, measures, images))
+        measures = replace(measures, row=partial(_measure_unless_forgotten, measures, images))
     units = [Unit(shard.name, shard, max(1, shard.records)) for shard in shards]
     work = once(spec, partial(measure_shard, output=output, measures=measures, session=new_session()))
     counted = noun if all(shard.records for shard in shards) else "shards"
     receipts = run_units(output, units, work, report, spec.resources, noun=counted, tries=TRIES_IF_COUNTED)
     close_attempts(output, report)
     files = [file for receipt in receipts for file in receipt.files]
-    scores = read_parts(spec.output, files, _without(measures.schema, measures.hidden))
-    catalogue = in_order(_decide(scores))
+    scores = read_parts(spec.output, files, _drop_fields(measures.schema, measures.hidden))
+    catalogue = in_order(_set_status(scores))
     _check_errors(output, receipts, catalogue, noun, report)
     published = [
         output.publish_table(CATALOGUE, catalogue),
@@ -143,7 +143,7 @@ def measure(
 def read_scores(folder: str, schema: pa.Schema, without: tuple[str, ...] = ()) -> pa.Table:
     """Read the stored measures of a drop's usable records (the rows without a reason), sorted by source."""
     files = [file for file in read_manifest(folder).files if file.path.endswith(SUFFIX)]
-    scores = read_parts(folder, files, _without(schema, without))
+    scores = read_parts(folder, files, _drop_fields(schema, without))
     return scores.filter(scores["reason"].is_null())
 
 
@@ -196,7 +196,7 @@ def write(
     output = Output(spec.output)
     units = plan_units(kept_rows(own).to_pylist(), read_shards(folder))
     blur = getattr(spec.settings, "blur_faces", None)
-    earlier = earlier_blurred(spec.earlier) if blur and spec.asset.startswith("t2i/") else None
+    earlier = index_blurred_documents(spec.earlier) if blur and spec.asset.startswith("t2i/") else None
     work = partial(_write_unit, output=output, documents=documents, redact=redact, blur=blur, earlier=earlier)
     receipts = run_units(output, units, work, report, spec.resources, noun=noun)
     changed = {source for receipt in receipts for source in receipt.metadata.get(SOURCE_CHANGED, ())}
@@ -245,15 +245,15 @@ def measure_shard(unit: Unit[Shard], output: Output, measures: Measures[Any], se
     """Measure the records of one shard and publish their table, holding one record in memory at a time."""
     attempts = Attempts(output, unit.name, session)
     if attempts.died_before:
-        table = pa.concat_tables(_with_care(unit, output, measures, attempts))
+        table = pa.concat_tables(_measure_isolating_crashes(unit, output, measures, attempts))
     else:
         attempts.begin("shard")
-        table = _table(measures, unit.payload)
+        table = _measure_span(measures, unit.payload)
     entry = output.publish_table(f"data/{unit.name}{SUFFIX}", table)
-    return Receipt(unit=unit.name, files=(entry,), counts=count_rows(_decide(table)))
+    return Receipt(unit=unit.name, files=(entry,), counts=count_rows(_set_status(table)))
 
 
-def _with_care(
+def _measure_isolating_crashes(
     unit: Unit[Shard], output: Output, measures: Measures[Any], attempts: Attempts
 ) -> list[pa.Table]:
     """Measure a shard on which a worker crashed earlier, isolating the records that cause crashes."""
@@ -262,25 +262,27 @@ def _with_care(
         # The name includes the shard, because one file can have several unreadable shards.
         place = f"{shard.files[0].uri}#{shard.name}-unread"
         lost = (f"{place}-{number:09d}" for number in range(max(1, shard.records)))
-        return [_lost(measures, shard, lost, "reading the shard")]
+        return [_make_crashed_rows(measures, shard, lost, "reading the shard")]
     attempts.begin("read")
     sources = [record.source for record in measures.read(shard)]
     return attempts.work(
         Span(0, len(sources)),
-        Parts(output, unit.name, _as_it_is, _as_it_is),
-        lambda span: _table(measures, shard, span.start, span.end),
-        lambda span: _lost(measures, shard, iter(sources[span.start : span.end]), "measuring it alone"),
+        Parts(output, unit.name, _identity, _identity),
+        lambda span: _measure_span(measures, shard, span.start, span.end),
+        lambda span: _make_crashed_rows(
+            measures, shard, iter(sources[span.start : span.end]), "measuring it alone"
+        ),
     )
 
 
-def _table(measures: Measures[Any], shard: Shard, start: int = 0, end: int | None = None) -> pa.Table:
+def _measure_span(measures: Measures[Any], shard: Shard, start: int = 0, end: int | None = None) -> pa.Table:
     """Measure a shard's records from index `start` to `end`, holding one record in memory at a time."""
     records = islice(measures.read(shard), start, end)
-    rows = [row for record in track(records) for row in _rows(measures, record, shard)]
+    rows = [row for record in track(records) for row in _measure_record(measures, record, shard)]
     return pa.Table.from_pylist(rows, schema=measures.schema)
 
 
-def _rows(measures: Measures[Any], record: AnyRecord, shard: Shard) -> Iterator[Row]:
+def _measure_record(measures: Measures[Any], record: AnyRecord, shard: Shard) -> Iterator[Row]:
     """Split a record into its parts, and yield each part's row. An error in one part spares the others."""
     parts = iter(measures.split(record))
     while True:
@@ -313,7 +315,7 @@ def _explain_failure(kind: type[R], record: AnyRecord, error: Exception) -> R:
     return kind(record.source, reason=UNEXPECTED, detail=detail)
 
 
-def _unless_forgotten(
+def _measure_unless_forgotten(
     measures: Measures[Any], images: ForgottenImages, record: AnyRecord, shard: Shard
 ) -> Row:
     """Measure a record, but return only its name, id and the reason `forgotten` if it was taken down."""
@@ -325,23 +327,23 @@ def _unless_forgotten(
     }
 
 
-def _lost(measures: Measures[Any], shard: Shard, sources: Iterator[str], doing: str) -> pa.Table:
+def _make_crashed_rows(measures: Measures[Any], shard: Shard, sources: Iterator[str], doing: str) -> pa.Table:
     """Build errored rows with the reason `worker_died` for records that repeatedly crashed workers."""
     detail = f"{DEATHS_OF_ONE} workers died while {doing}; a worker with more memory may succeed"
     lost = (measures.record(source, reason=WORKER_DIED, detail=detail) for source in sources)
     return pa.Table.from_pylist([measures.row(record, shard) for record in lost], schema=measures.schema)
 
 
-def _as_it_is(table: pa.Table) -> pa.Table:
+def _identity(table: pa.Table) -> pa.Table:
     return table
 
 
-def _decide(scores: pa.Table) -> pa.Table:
+def _set_status(scores: pa.Table) -> pa.Table:
     """Set each row's status from its reason, so that only rows without a reason are kept."""
     return reject(scores, scores["reason"].to_pylist(), scores["detail"].to_pylist())
 
 
-def _without(schema: pa.Schema, names: tuple[str, ...]) -> pa.Schema:
+def _drop_fields(schema: pa.Schema, names: tuple[str, ...]) -> pa.Schema:
     return pa.schema([field for field in schema if field.name not in names])
 
 
@@ -356,7 +358,7 @@ def _write_unit(
     """Build, redact and blur the documents of one unit, and publish them as a tar."""
     reading = documents(unit.payload)
     originals = list(reading if blur else track(reading))  # The progress follows the slower of the two loops.
-    written = list(track(blurred(redacted(originals, redact), blur, earlier)))
+    written = list(track(blur_documents(redact_documents(originals, redact), blur, earlier)))
     files = (output.publish(f"data/{unit.name}.tar", tar_bytes(written), len(written)),) if written else ()
     faces = [[format_id(one.sample_id), one.metadata[FACES]] for one, _ in written if FACES in one.metadata]
     metadata: dict[str, Any] = {FACES: faces} if blur else {}

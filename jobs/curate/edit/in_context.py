@@ -59,9 +59,9 @@ _CATALOGUE = pa.schema(
     ]
 )
 
-_SEARCHED = 64
+_MAX_EXAMPLES_TRIED = 64
 """The maximum number of edits that are tried as examples for a query."""
-_SHOWN = 8
+_SHEET_DOCUMENTS = 8
 
 Row = dict[str, Any]
 Pair = tuple[Document, Media]
@@ -127,26 +127,26 @@ def _plan(edits: Sequence[Row], settings: InContext, seed: int) -> Iterator[tupl
     by_task = settings.match == "task"
     for edit in sorted(edits, key=lambda edit: lot(seed, FAMILY, edit["sample_id"])):
         if edit["inputs"] > 1:
-            yield _rejected(edit, "several_inputs", f"{edit['inputs']} images are edited"), []
+            yield _make_rejected_row(edit, "several_inputs", f"{edit['inputs']} images are edited"), []
         elif by_task and edit["task"] == "other":
-            yield _rejected(edit, "few_examples", "its task is unknown"), []
+            yield _make_rejected_row(edit, "few_examples", "its task is unknown"), []
         else:
             groups[edit["task"], "" if by_task else fold(edit["instruction"]).rstrip(" .!")].append(edit)
     for group in groups.values():
         for number, query in enumerate(group):
             if fraction(seed, FAMILY, "query", query["sample_id"]) >= settings.share:
-                yield _rejected(query, "not_chosen"), []
+                yield _make_rejected_row(query, "not_chosen"), []
                 continue
-            following = (group[(number + step) % len(group)] for step in range(1, _SEARCHED + 1))
-            examples = list(islice(_unrelated(following, query), settings.examples))
+            following = (group[(number + step) % len(group)] for step in range(1, _MAX_EXAMPLES_TRIED + 1))
+            examples = list(islice(_skip_related(following, query), settings.examples))
             if len(examples) < settings.examples:
                 detail = f"{len(examples)} edits of other images have its {settings.match}"
-                yield _rejected(query, "few_examples", detail), []
+                yield _make_rejected_row(query, "few_examples", detail), []
             else:
                 yield _row([*examples, query], settings), [*examples, query]
 
 
-def _unrelated(edits: Iterator[Row], query: Row) -> Iterator[Row]:
+def _skip_related(edits: Iterator[Row], query: Row) -> Iterator[Row]:
     """Yield the edits that share no image with the query or each other, as that would leak the result."""
     seen = set(query["origins"])
     for edit in edits:
@@ -169,7 +169,7 @@ def _row(edits: Sequence[Row], settings: InContext) -> Row:
     }
 
 
-def _rejected(edit: Row, reason: str, detail: str | None = None) -> Row:
+def _make_rejected_row(edit: Row, reason: str, detail: str | None = None) -> Row:
     return _row([edit], InContext()) | {"status": "rejected", "reason": reason, "detail": detail}
 
 
@@ -225,7 +225,7 @@ def parts_of(document: Document, media: Media) -> list[str | Image.Image]:
 
 def _sheet(documents: Iterator[Pair]) -> bytes:
     rows = []
-    for document, media in islice(documents, _SHOWN):
+    for document, media in islice(documents, _SHEET_DOCUMENTS):
         images = [part for part in parts_of(document, media) if not isinstance(part, str)]
         for image in images:
             image.thumbnail((128, 128))

@@ -30,7 +30,7 @@ def measured_verdict(row: dict[str, Any], record: EditRecord) -> EditVerdict:
         row: the edit's row in the catalogue of edit/scored.
         record: the edit's record, with its images.
     """
-    expected = _expected(row["truth"])
+    expected = _parse_before_and_after(row["truth"])
     if expected is None:
         if row["changed"] == 0:
             return EditVerdict(reason="Nothing has changed.", score=0, follows=False)
@@ -56,7 +56,7 @@ def measured_verdict(row: dict[str, Any], record: EditRecord) -> EditVerdict:
 
 def judged_by(truth: str | None) -> str:
     """Return the method that judges an edit without a model: `truth` if that is usable, else `measured`."""
-    return MEASURED if _expected(truth) is None else TRUTH
+    return MEASURED if _parse_before_and_after(truth) is None else TRUTH
 
 
 def task_of_truth(truth: str | None) -> str | None:
@@ -65,7 +65,7 @@ def task_of_truth(truth: str | None) -> str | None:
     return task if task in TASKS else None
 
 
-def _expected(truth: str | None) -> tuple[Truth, Truth] | None:
+def _parse_before_and_after(truth: str | None) -> tuple[Truth, Truth] | None:
     """Return the ground truth before and after the edit of a synthetic scene, or None for other edits."""
     known = _object(truth)
     if "before" not in known or "after" not in known:

@@ -65,7 +65,7 @@ def run(spec: JobSpec[EditMixSettings], report: Reporter) -> Manifest:
     copied = [file for receipt in receipts for file in receipt.files]
     show_mixed(output, report, quotas, [file.path for file in copied])
     files = [output.publish_table(CATALOGUE, catalogue.drop_columns(["folder"])), *copied]
-    return commit(spec, files, count_rows(catalogue), _figures(kept, quotas))
+    return commit(spec, files, count_rows(catalogue), _summarise_tasks(kept, quotas))
 
 
 def copy_unit(unit: Unit[Copy], output: Output) -> Receipt:
@@ -126,7 +126,7 @@ def _plan(folders: list[tuple[str, str]], kept: pa.Table) -> list[Unit[Copy]]:
     return units
 
 
-def _figures(kept: pa.Table, quotas: Mapping[str, Quota]) -> dict[str, Any]:
+def _summarise_tasks(kept: pa.Table, quotas: Mapping[str, Quota]) -> dict[str, Any]:
     """Build the manifest's statistics: each task's quota and kept edits, and the tasks that fall short."""
     total = len(kept)
     return {

@@ -25,7 +25,7 @@ from nextscale.jobs.curate.edit.show import show_audit
 
 DROPPED = "data/dropped.parquet"
 
-_SHOWN = 200
+_MAX_REPORTED_SUBSETS = 200
 _NORMAL_95 = 1.959964
 
 
@@ -52,7 +52,7 @@ def run(spec: JobSpec[EditSubsetSettings], report: Reporter) -> Manifest:
     entry = output.publish_table(DROPPED, pa.table({"subset": pa.array(dropped, pa.string())}))
     show_audit(output, report, shares, settings.max_bad)
     audit = []
-    for subset, share in list(shares.items())[:_SHOWN]:
+    for subset, share in list(shares.items())[:_MAX_REPORTED_SUBSETS]:
         low, high = wilson(bad[subset], judged[subset])
         row = {
             "subset": subset,

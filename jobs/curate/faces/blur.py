@@ -34,7 +34,7 @@ _SAME_SHAPE = 0.05
 """The largest relative difference of aspect ratios at which the images of an edit share their face boxes."""
 
 
-def blurred(
+def blur_documents(
     documents: Iterable[tuple[Document, Media]],
     settings: FaceBlur | None,
     earlier: Earlier[tuple[Document, Media]] | None = None,
@@ -55,10 +55,10 @@ def blurred(
             update = {"segments": (*document.segments[:-1], image), "metadata": metadata}
             yield document.model_copy(update=update), found[1]
         else:
-            yield _blurred(document, media, detect) if detect else (document, media)
+            yield _blur_document(document, media, detect) if detect else (document, media)
 
 
-def earlier_blurred(folders: Sequence[str]) -> Earlier[tuple[Document, Media]]:
+def index_blurred_documents(folders: Sequence[str]) -> Earlier[tuple[Document, Media]]:
     """Index the documents in earlier outputs of `t2i/captioned` by sample id, to reuse their blurred images.
 
     Each document ends with its only image, and the sample id determines that image.
@@ -97,7 +97,7 @@ def blur(image: Image.Image, boxes: Sequence[Box]) -> Image.Image:
     return image
 
 
-def _blurred(document: Document, media: Media, detect: Detector) -> tuple[Document, Media]:
+def _blur_document(document: Document, media: Media, detect: Detector) -> tuple[Document, Media]:
     """Detect and blur the faces in one document's images, and record their number in its metadata."""
     images = {one.member: one for one in document.segments if isinstance(one, ImageSegment)}
     found = {member: detect(decode(media[member], sys.maxsize)) for member in images}
@@ -106,7 +106,7 @@ def _blurred(document: Document, media: Media, detect: Detector) -> tuple[Docume
     # Blur every face in all images of an edit. Otherwise a face detected in only one image would become part
     # of the edit that the model learns.
     if document.family == "edit":
-        found = {member: _of_all(image, images, found) for member, image in images.items()}
+        found = {member: _collect_edit_faces(image, images, found) for member, image in images.items()}
     written: Media = {}
     for member, image in images.items():
         data = media[member]
@@ -123,7 +123,9 @@ def _blurred(document: Document, media: Media, detect: Detector) -> tuple[Docume
     return document.model_copy(update={"segments": segments, "metadata": metadata}), written
 
 
-def _of_all(image: ImageSegment, images: dict[str, ImageSegment], found: dict[str, list[Box]]) -> list[Box]:
+def _collect_edit_faces(
+    image: ImageSegment, images: dict[str, ImageSegment], found: dict[str, list[Box]]
+) -> list[Box]:
     """Collect the face boxes from an edit's images with the aspect ratio of `image`, scaled to its size."""
     boxes = []
     for member, other in images.items():

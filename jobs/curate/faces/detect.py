@@ -53,38 +53,38 @@ def detector(settings: FaceBlur) -> Detector:
     if settings.model is None:
         files = (f"{haarcascades}haarcascade_{name}.xml" for name in ("frontalface_alt2", "profileface"))
         frontal, profile = map(cv2.CascadeClassifier, files)
-        return partial(_by_cascades, frontal, profile)
+        return partial(_detect_with_cascades, frontal, profile)
     where = "curation.blur_faces.model"
     try:
         network = cv2.FaceDetectorYN.create(
             str(local_file(settings.model)), "", (32, 32), settings.min_confidence
         )
-        _by_yunet(network, Image.new("RGB", (32, 32)))
+        _detect_with_yunet(network, Image.new("RGB", (32, 32)))
     except UnavailableError as error:
         raise UserError(error.what, where, error.fix) from error
     except cv2.error as error:
         raise UserError(
             "OpenCV cannot run it as YuNet", where, "Set it to a YuNet ONNX file, or to null"
         ) from error
-    return partial(_by_yunet, network)
+    return partial(_detect_with_yunet, network)
 
 
-def _by_yunet(network: Any, image: Image.Image) -> list[Box]:
+def _detect_with_yunet(network: Any, image: Image.Image) -> list[Box]:
     """Detect faces with YuNet, searching the image at several scales and in overlapping tiles."""
     found: list[Box] = []
     for side in dict.fromkeys(min(side, max(image.size)) for side in (max(image.size), *_SIDES)):
-        copy, scale = _within(image, side)
+        copy, scale = _downscale(image, side)
         for x, y in product(*(range(0, max(1, one - _OVERLAP), _TILE - _OVERLAP) for one in copy.size)):
             # Pad to at least 64 pixels, because a thin image would have no pixels left in the network's last
             # layers.
             width, height = (min(_TILE, max(64, left)) for left in (copy.width - x, copy.height - y))
             network.setInputSize((width, height))
             faces = network.detect(np.asarray(copy.crop((x, y, x + width, y + height)))[..., ::-1].copy())[1]
-            found += _scaled(() if faces is None else faces[:, :4] + (x, y, 0, 0), scale)
-    return _distinct(found)
+            found += _scale_boxes(() if faces is None else faces[:, :4] + (x, y, 0, 0), scale)
+    return _remove_covered_boxes(found)
 
 
-def _by_cascades(frontal: Any, profile: Any, image: Image.Image) -> list[Box]:
+def _detect_with_cascades(frontal: Any, profile: Any, image: Image.Image) -> list[Box]:
     """Detect frontal and profile faces with OpenCV's Haar cascades."""
 
     def search(copy: Image.Image, largest: int = 0) -> list[Any]:
@@ -98,26 +98,26 @@ def _by_cascades(frontal: Any, profile: Any, image: Image.Image) -> list[Box]:
         ]
 
     grey = image.convert("L")
-    copy, scale = _within(grey, _CASCADE_SIDE)
+    copy, scale = _downscale(grey, _CASCADE_SIDE)
     small = search(grey, round(_CASCADE_FACE * scale)) if scale > 1 else []
-    return _distinct([*_scaled(search(copy), scale), *_scaled(small, 1)])
+    return _remove_covered_boxes([*_scale_boxes(search(copy), scale), *_scale_boxes(small, 1)])
 
 
-def _within(image: Image.Image, side: int) -> tuple[Image.Image, float]:
+def _downscale(image: Image.Image, side: int) -> tuple[Image.Image, float]:
     """Return a copy downscaled to at most `side` pixels a side, and the factor by which it was reduced."""
     scale = max(1.0, max(image.size) / side)
     width, height = (max(1, round(one / scale)) for one in image.size)
     return image.resize((width, height), Image.Resampling.BILINEAR), scale
 
 
-def _scaled(boxes: Any, scale: float) -> Iterator[Box]:
+def _scale_boxes(boxes: Any, scale: float) -> Iterator[Box]:
     for box in boxes:
         x, y, width, height = (float(one) * scale for one in box)
         if width > 0 and height > 0:
             yield x, y, width, height
 
 
-def _distinct(boxes: list[Box]) -> list[Box]:
+def _remove_covered_boxes(boxes: list[Box]) -> list[Box]:
     """Remove the boxes that a larger box mostly covers, and return the rest, largest first."""
     kept: list[Box] = []
     for box in sorted(boxes, key=lambda box: (-box[2] * box[3], box)):

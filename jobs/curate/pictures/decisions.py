@@ -46,7 +46,7 @@ def decide(
         looks = Looks.of(scores.take(pa.array(rows, pa.int64())))
         return near_duplicates(looks, duplicates.max_distance, duplicates.max_colour_difference)
 
-    first_of = _sharing_a_caption(scores, reasons)
+    first_of = _find_shared_captions(scores, reasons)
     for row in first_of:
         reasons[row], details[row] = "duplicate_key", scores["detail"][row].as_py()
     for reason, find in (("exact_duplicate", same_file), ("near_duplicate", same_look)):
@@ -64,7 +64,7 @@ def decide(
     return set_column(reject(scores, reasons, details), "duplicate_of", duplicate_of, pa.uint64())
 
 
-def _sharing_a_caption(scores: pa.Table, reasons: list[str | None]) -> dict[int, int]:
+def _find_shared_captions(scores: pa.Table, reasons: list[str | None]) -> dict[int, int]:
     """Find images that share a caption file, such as `a.png` and `a.jpg`, and map each to the first's row.
 
     Only images that pass the filters count. The later image may be a copy, a mask or an unrelated image. The

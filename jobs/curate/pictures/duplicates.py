@@ -57,7 +57,7 @@ def near_duplicates(looks: Looks, max_distance: int, max_colour_difference: floa
         max_distance: the maximum Hamming distance between perceptual hashes.
         max_colour_difference: the maximum `colour_difference`, on a scale of 0..255.
     """
-    flips = _flips(max_distance // BANDS)
+    flips = _flip_masks(max_distance // BANDS)
     buckets: list[defaultdict[int, list[int]]] = [defaultdict(list) for _ in range(BANDS)]
     found: list[int | None] = []
     hashes = looks.hashes_N.tolist()
@@ -108,7 +108,7 @@ class HashIndex:
             last = max(first + 1, int(np.searchsorted(ends, held + PAIRS, side="right")))
             part_M = others_M[first:last]
             found = [
-                self._agreeing(band, key_M[first:last], part_M, max_distance)
+                self._match_band(band, key_M[first:last], part_M, max_distance)
                 for band, key_M in enumerate(keys)
             ]
             rows, others = np.divmod(np.unique(np.concatenate(found)), len(part_M))
@@ -116,7 +116,7 @@ class HashIndex:
                 yield rows, first + others
             first = last
 
-    def _agreeing(self, band: int, key_M: Ints, others_M: Hashes, max_distance: int) -> Ints:
+    def _match_band(self, band: int, key_M: Ints, others_M: Hashes, max_distance: int) -> Ints:
         """Return the pairs of hashes that are equal in one band and within `max_distance` bits overall.
 
         Each pair is encoded as one integer: its position in the index * M + its position in `others_M`.
@@ -195,7 +195,7 @@ def _bands(hashes_N: Hashes) -> list[Ints]:
 
 
 @cache
-def _flips(reach: int) -> list[int]:
+def _flip_masks(reach: int) -> list[int]:
     """Return all XOR masks that flip at most `reach` bits of a band."""
     bits = [1 << bit for bit in range(BAND_BITS)]
     return [sum(chosen) for count in range(reach + 1) for chosen in combinations(bits, count)]

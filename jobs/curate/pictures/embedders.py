@@ -148,17 +148,17 @@ class OpenClip:
     @property
     def scale(self) -> float:
         """The model's logit scale: the factor that turns a cosine similarity into a logit."""
-        return float(self._with("text").logit_scale.detach().exp())
+        return float(self._load_tower("text").logit_scale.detach().exp())
 
     def _embed_images(self, batch: list[Tensor]) -> Any:
-        return self._with("vision").encode_image(
+        return self._load_tower("vision").encode_image(
             torch.stack(batch).to(self._runner.device, non_blocking=True)
         )
 
     def _embed_texts(self, batch: list[str]) -> Any:
-        return self._with("text").encode_text(self._towers.tokenize(batch).to(self._runner.device))
+        return self._load_tower("text").encode_text(self._towers.tokenize(batch).to(self._runner.device))
 
-    def _with(self, tower: Tower) -> Any:
+    def _load_tower(self, tower: Tower) -> Any:
         with self._loading():
             return self._towers.with_tower(tower)
 

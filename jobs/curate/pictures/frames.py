@@ -55,11 +55,11 @@ _RIPPLES = 0.1
 _OUTLINE = 0.2
 """The maximum fraction of background-coloured pixels along the sides of a framed rectangle."""
 
-_SPECK, _FEWEST = 0.06, 0.047
+_SPECK, _MIN_SUBJECT_PIXELS = 0.06, 0.047
 """The area fractions below which the content is a mere speck, so that the image is nearly empty.
 
-`_SPECK` applies to the content's bounding box, and `_FEWEST` to its pixels. They match what the recipes for
-the shapes dataset reject, with `max_border: 0.94` and `min_entropy: 0.27`.
+`_SPECK` applies to the content's bounding box, and `_MIN_SUBJECT_PIXELS` to its pixels. They match what the
+recipes for the shapes dataset reject, with `max_border: 0.94` and `min_entropy: 0.27`.
 """
 
 _UNEVEN, _LARGE = 1.3, 0.55
@@ -83,9 +83,9 @@ def frame_share(pixels_hwc: Pixels) -> float:
     if not (top or bottom or left or right):
         return 0.0
     outermost = {top: pixels_hwc[0], bottom: pixels_hwc[-1], left: pixels_hwc[:, 0], right: pixels_hwc[:, -1]}
-    plain_hw = _plain(pixels_hwc, np.median(outermost[max(outermost)], axis=0))
+    plain_hw = _background_mask(pixels_hwc, np.median(outermost[max(outermost)], axis=0))
     # Where the content is nearly as dark as its frame, only some sides have an edge.
-    box = _content(plain_hw, top, height - bottom, left, width - right)
+    box = _content_box(plain_hw, top, height - bottom, left, width - right)
     inside = (height - top - bottom) * (width - left - right)
     is_bar = plain_hw[box].size == inside and sum(map(bool, (top, bottom, left, right))) == 1
     return 1 - inside / (height * width) if is_bar or _is_framed(plain_hw, box) else 0.0
@@ -93,11 +93,11 @@ def frame_share(pixels_hwc: Pixels) -> float:
 
 def border_share(pixels_hwc: Pixels) -> float:
     """Return the fraction of an RGB image's area covered by a border in the colour of its top left corner."""
-    plain_hw = _plain(pixels_hwc, pixels_hwc[0, 0].astype(np.float64))
+    plain_hw = _background_mask(pixels_hwc, pixels_hwc[0, 0].astype(np.float64))
     whole = 0, plain_hw.shape[0], 0, plain_hw.shape[1]
-    if (used := plain_hw[_content(plain_hw, *whole, least=0)].size / plain_hw.size) < _SPECK:
+    if (used := plain_hw[_content_box(plain_hw, *whole, least=0)].size / plain_hw.size) < _SPECK:
         return 1 - used
-    box = _content(plain_hw, *whole)
+    box = _content_box(plain_hw, *whole)
     return 1 - plain_hw[box].size / plain_hw.size if _is_framed(plain_hw, box) else 0.0
 
 
@@ -106,19 +106,21 @@ def subject_box(pixels_hwc: Pixels) -> Box:
 
     If the content is only a speck, the box is the whole image.
     """
-    plain_hw = _plain(pixels_hwc, pixels_hwc[0, 0].astype(np.float64))
-    if plain_hw.mean() > 1 - _FEWEST:
+    plain_hw = _background_mask(pixels_hwc, pixels_hwc[0, 0].astype(np.float64))
+    if plain_hw.mean() > 1 - _MIN_SUBJECT_PIXELS:
         return slice(None), slice(None)
-    return _content(plain_hw, 0, plain_hw.shape[0], 0, plain_hw.shape[1], least=0)
+    return _content_box(plain_hw, 0, plain_hw.shape[0], 0, plain_hw.shape[1], least=0)
 
 
-def _plain(pixels_hwc: Pixels, colour: Floats) -> Mask:
+def _background_mask(pixels_hwc: Pixels, colour: Floats) -> Mask:
     """Return a mask of the pixels that are within `BORDER_TOLERANCE` of the background colour."""
     near_hw = cv2.inRange(pixels_hwc, tuple(colour - BORDER_TOLERANCE), tuple(colour + BORDER_TOLERANCE))
     return np.asarray(near_hw > 0)
 
 
-def _content(plain_hw: Mask, top: int, bottom: int, left: int, right: int, least: float = _RIPPLES) -> Box:
+def _content_box(
+    plain_hw: Mask, top: int, bottom: int, left: int, right: int, least: float = _RIPPLES
+) -> Box:
     """Shrink a box to the rows and columns in which more than the fraction `least` of pixels is not plain."""
     within_hw = plain_hw[top:bottom, left:right]
     rows, columns = (np.flatnonzero(within_hw.mean(axis=axis) < 1 - least) for axis in (1, 0))

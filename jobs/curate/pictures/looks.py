@@ -44,13 +44,13 @@ compressed copies leave at most 0.04.
 NOISE = 4.0
 """The variance of a cell's luminance that compression alone causes."""
 
-_PALER = 0.15
+_SATURATION_TOLERANCE = 0.15
 """The fraction by which a copy's saturation may differ without counting as a change of tint."""
 
 _EDGE = 2
 _SIDE = LUMINANCE_SIDE - 2 * _EDGE
 _BLOCK = 1024
-_FEW = 8
+_FIRST_BATCH = 8
 _Y, _X = (axis.ravel() for axis in np.mgrid[-1 : 1 : _SIDE * 1j, -1 : 1 : _SIDE * 1j])
 
 
@@ -94,12 +94,12 @@ class Looks:
         """
         one_C, one_L = others.colours_NC[one], others.luminance_NL[one]
         # Start with a small batch, because a copy is usually among the first candidates.
-        start, size = 0, _FEW
+        start, size = 0, _FIRST_BATCH
         while start < len(near):
             rows = np.asarray(near[start : start + size])
             start, size = start + size, _BLOCK
             # Flat images all share a hash, so prune cheaply: if all cells are alike, so are their sums.
-            if len(rows) > _FEW:
+            if len(rows) > _FIRST_BATCH:
                 tones_31 = one_C.reshape(-1, 3).sum(0, dtype=np.int32)[:, None]
                 apart = np.abs(self._tones.take(rows, axis=1) - tones_31).sum(0)
                 rows = rows[apart <= len(one_C) * max_colour_difference + 1]
@@ -113,8 +113,8 @@ class Looks:
 
     def _other_detail(self, one_L: Bytes, rows: Ints) -> Floats:
         """Return the fraction of each candidate's detail that no small change of image `one_L` reproduces."""
-        cells_MP = _inner(self.luminance_NL[rows])
-        changed_PK = _changes(one_L)
+        cells_MP = _inner_cells(self.luminance_NL[rows])
+        changed_PK = _change_basis(one_L)
         left = np.einsum("mp,mp->m", cells_MP, cells_MP) - ((cells_MP @ changed_PK) ** 2).sum(1)
         return np.asarray(left / cells_MP.shape[1] / (self.details[rows] + NOISE))
 
@@ -140,14 +140,15 @@ def colour_difference(one_C: Bytes, others_MC: Bytes) -> Floats:
     one_31G = one_C.reshape(-1, 3).T[:, None].astype(np.int16)
     steps_3MG = others_3MG - one_31G
     chroma_MG = np.maximum(np.ptp(others_3MG, axis=0), np.ptp(one_31G, axis=0))
-    tint_MG = np.ptp(steps_3MG, axis=0) - _PALER * chroma_MG
+    tint_MG = np.ptp(steps_3MG, axis=0) - _SATURATION_TOLERANCE * chroma_MG
     return np.asarray(np.maximum(np.abs(steps_3MG).sum(axis=0) / 3, tint_MG).max(axis=1), np.float64)
 
 
-def _changes(one_L: Bytes) -> Floats:
+def _change_basis(one_L: Bytes) -> Floats:
     """Return an orthonormal basis [P, K] of the images that small changes of the given image can produce."""
     middle, left, right, above, below = (
-        _inner(one_L[None], down, across)[0] for down, across in ((0, 0), (0, -1), (0, 1), (-1, 0), (1, 0))
+        _inner_cells(one_L[None], down, across)[0]
+        for down, across in ((0, 0), (0, -1), (0, 1), (-1, 0), (1, 0))
     )
     moved_x, moved_y = right - left, below - above
     softened_x, softened_y = left + right - 2 * middle, above + below - 2 * middle
@@ -160,11 +161,11 @@ def _changes(one_L: Bytes) -> Floats:
 
 
 def _details(luminance_NL: Bytes) -> Floats:
-    around_NP = sum(_inner(luminance_NL, y, x) for y in (-1, 0, 1) for x in (-1, 0, 1)) / 9
-    return np.asarray(((_inner(luminance_NL) - around_NP) ** 2).mean(1))
+    around_NP = sum(_inner_cells(luminance_NL, y, x) for y in (-1, 0, 1) for x in (-1, 0, 1)) / 9
+    return np.asarray(((_inner_cells(luminance_NL) - around_NP) ** 2).mean(1))
 
 
-def _inner(luminance_NL: Bytes, down: int = 0, across: int = 0) -> Floats:
+def _inner_cells(luminance_NL: Bytes, down: int = 0, across: int = 0) -> Floats:
     """Return the luminance cells [N, P] away from the sides, optionally shifted by `down` and `across`.
 
     The cells at the sides are left out because a crop may remove them.

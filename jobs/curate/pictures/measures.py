@@ -95,8 +95,8 @@ def measure(picture: Image.Image) -> dict[str, Any]:
     thumbnail = encoded(Image.fromarray(_fit(pixels_hwc, THUMBNAIL_SIDE)), "JPEG", quality=80)
     return {
         "entropy": float(-(present_n * np.log2(present_n)).sum()),
-        "sharpness": _spread(cv2.Laplacian(grey_hw, cv2.CV_16S)) ** 2,
-        "contrast": _spread(grey_hw),
+        "sharpness": _standard_deviation(cv2.Laplacian(grey_hw, cv2.CV_16S)) ** 2,
+        "contrast": _standard_deviation(grey_hw),
         "colourfulness": _colourfulness(pixels_hwc),
         "border": border_share(pixels_hwc),
         "frame": frame_share(pixels_hwc),
@@ -124,7 +124,7 @@ def _cells(pixels: Pixels, side: int) -> bytes:
     return bytes(cv2.resize(pixels, (side, side), interpolation=cv2.INTER_AREA))
 
 
-def _spread(values_hw: npt.NDArray[Any]) -> float:
+def _standard_deviation(values_hw: npt.NDArray[Any]) -> float:
     """Return the standard deviation of a 2D array."""
     return float(cv2.meanStdDev(values_hw)[1][0, 0])
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from nextscale.infra.document import Document, TextSegment
-from nextscale.jobs.curate.redaction.find import Span, emails, phones
+from nextscale.jobs.curate.redaction.find import Span, find_emails, find_phones
 from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.formats.curated_tars import Media
 
@@ -13,13 +13,13 @@ from nextscale.jobs.formats.curated_tars import Media
 def redact(text: str, settings: Redaction | None) -> str:
     """Replace the e-mail addresses and phone numbers in a text with the configured placeholders."""
     if settings and settings.email:
-        text = _replaced(text, emails(text), settings.email)
+        text = _replace_spans(text, find_emails(text), settings.email)
     if settings and settings.phone:
-        text = _replaced(text, phones(text, settings.regions), settings.phone)
+        text = _replace_spans(text, find_phones(text, settings.regions), settings.phone)
     return text
 
 
-def redacted(
+def redact_documents(
     documents: Iterable[tuple[Document, Media]], settings: Redaction | None
 ) -> Iterator[tuple[Document, Media]]:
     """Yield the documents with their texts redacted. Sample ids do not change, so takedowns still apply."""
@@ -39,12 +39,14 @@ def count_personal(texts: Sequence[str], regions: Sequence[str]) -> list[int]:
     """Count the e-mail addresses and phone numbers in each text."""
     counts = []
     for text in texts:
-        addresses = list(emails(text))
-        counts.append(len(addresses) + sum(1 for _ in phones(_replaced(text, addresses, "\n"), regions)))
+        addresses = list(find_emails(text))
+        counts.append(
+            len(addresses) + sum(1 for _ in find_phones(_replace_spans(text, addresses, "\n"), regions))
+        )
     return counts
 
 
-def _replaced(text: str, spans: Iterable[Span], placeholder: str) -> str:
+def _replace_spans(text: str, spans: Iterable[Span], placeholder: str) -> str:
     kept, position = [], 0
     for start, end in spans:
         kept.append(text[position:start])

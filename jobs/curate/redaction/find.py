@@ -61,9 +61,9 @@ _DATE = regex.compile(
 
 _IS_POSSIBLE = phonenumbers.ValidationResult.IS_POSSIBLE
 
-_FEWEST, _MOST = 7, 17
+_MIN_DIGITS, _MAX_DIGITS = 7, 17
 """The minimum and maximum number of digits in a phone number. E.164 allows 15, and prefixes add more."""
-_FEWEST_NATIONAL = 9
+_MIN_NATIONAL_DIGITS = 9
 _LONGEST_NATIONAL = 64
 """The maximum length in characters of a run that is searched for national numbers.
 
@@ -71,13 +71,13 @@ It is enough for a few numbers in a row. A longer run is probably a table of num
 """
 
 
-def emails(text: str) -> Iterator[Span]:
+def find_emails(text: str) -> Iterator[Span]:
     """Yield the spans of the e-mail addresses in a text, in order, including `name [at] host [dot] org`."""
     if _HAS_AT.search(text):
         yield from (found.span("address") for found in _EMAIL.finditer(text))
 
 
-def phones(text: str, regions: Sequence[str]) -> Iterator[Span]:
+def find_phones(text: str, regions: Sequence[str]) -> Iterator[Span]:
     """Yield the spans of the phone numbers in a text, in order and without overlaps.
 
     Ungrouped digits count only after `+` or a word such as "phone", because most are ids, times or amounts.
@@ -87,38 +87,40 @@ def phones(text: str, regions: Sequence[str]) -> Iterator[Span]:
     """
     for run in _RUN.finditer(text):
         start, digits = run.start(), run[0]
-        if len(digits) < _FEWEST:
+        if len(digits) < _MIN_DIGITS:
             continue
         is_cued, is_joined = _CUE.match(text, start), _JOINED.match(text, start)
-        end = _international(digits) if is_cued or not is_joined else 0
+        end = _match_international(digits) if is_cued or not is_joined else 0
         if is_cued and not end:
-            end = _any_number(digits)
+            end = _match_any_number(digits)
         if end:
             yield start, start + end
         start, rest = start + end, digits[end:]
         found = [one.span() for one in _AMERICAN.finditer(rest)]
-        for first, last in _merged([*found, *_national(rest, regions)] if end or not is_joined else found):
+        for first, last in _merge_spans(
+            [*found, *_find_national(rest, regions)] if end or not is_joined else found
+        ):
             yield start + first, start + last
 
 
-def _ends(run: str) -> list[int]:
+def _possible_ends(run: str) -> list[int]:
     """Return the offsets at which a phone number at the start of a run could end, longest first."""
     ends, digits = [], 0
     for group in _GROUP.finditer(run):
         digits += len(group[0])
-        if digits > _MOST:
+        if digits > _MAX_DIGITS:
             break
-        if digits >= _FEWEST:
+        if digits >= _MIN_DIGITS:
             ends.append(group.end())
     return ends[::-1]
 
 
-def _international(run: str) -> int:
+def _match_international(run: str) -> int:
     """Return the length of the international phone number at the start of a run, or 0 if there is none."""
     if not run.lstrip("(").startswith(("+", "＋", "00")) or _DECIMAL.fullmatch(run):
         return 0
     possible = 0
-    for end in _ends(run):
+    for end in _possible_ends(run):
         try:
             number = phonenumbers.parse(run[:end], "GB")  # In GB, 00 is the international prefix.
         except phonenumbers.NumberParseException:
@@ -130,7 +132,7 @@ def _international(run: str) -> int:
     return possible
 
 
-def _any_number(run: str) -> int:
+def _match_any_number(run: str) -> int:
     """Return the length of the run's leading digits that could be a phone number, or 0.
 
     Any digits of the right length count, unless they form a date or a decimal number.
@@ -138,15 +140,15 @@ def _any_number(run: str) -> int:
     if _DATE.match(run) or _DECIMAL.fullmatch(run):
         return 0
     american = _AMERICAN.match(run)
-    return american.end() if american else next(iter(_ends(run)), 0)
+    return american.end() if american else next(iter(_possible_ends(run)), 0)
 
 
-def _national(run: str, regions: Sequence[str]) -> Iterator[Span]:
+def _find_national(run: str, regions: Sequence[str]) -> Iterator[Span]:
     """Yield the spans of numbers that are valid in one of the regions and grouped as is usual there."""
     groups = _GROUP.findall(run) if len(run) <= _LONGEST_NATIONAL else []
     digits = "".join(groups)
     # `regex` may know digits of a later Unicode version than `int` does.
-    if len(groups) < 2 or len(digits) < _FEWEST_NATIONAL or not digits.isdecimal():
+    if len(groups) < 2 or len(digits) < _MIN_NATIONAL_DIGITS or not digits.isdecimal():
         return
     # The matcher is slow, so it searches within a run only if there is a trunk prefix.
     has_prefix = any(group[0] == "0" and group.strip("0") for group in groups)
@@ -156,16 +158,16 @@ def _national(run: str, regions: Sequence[str]) -> Iterator[Span]:
         for found in phonenumbers.PhoneNumberMatcher(run, region, phonenumbers.Leniency.STRICT_GROUPING):
             own = _GROUP.findall(found.raw_string)
             is_grouped = len(own) > 1 and not _DECIMAL.fullmatch(found.raw_string)
-            if is_grouped and sum(map(len, own)) >= _FEWEST_NATIONAL:
+            if is_grouped and sum(map(len, own)) >= _MIN_NATIONAL_DIGITS:
                 yield found.start, found.end
 
 
 def _is_assigned(digits: str, region: str) -> bool:
     number = phonenumbers.PhoneNumber(phonenumbers.country_code_for_region(region), int(digits))
-    return len(digits) <= _MOST and phonenumbers.is_valid_number_for_region(number, region)
+    return len(digits) <= _MAX_DIGITS and phonenumbers.is_valid_number_for_region(number, region)
 
 
-def _merged(spans: list[Span]) -> list[Span]:
+def _merge_spans(spans: list[Span]) -> list[Span]:
     merged: list[Span] = []
     for start, end in sorted(spans):
         if merged and start < merged[-1][1]:

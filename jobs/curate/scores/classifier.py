@@ -39,10 +39,12 @@ class Classifier:
             folder, dtype=torch.float32, use_safetensors=True, output_loading_info=True
         )
         if info["missing_keys"]:  # Missing weights would be random, and so would the scores.
-            raise _refused(model, f"its weights lack {min(info['missing_keys'])}", "Use a trained model")
+            raise _make_model_error(
+                model, f"its weights lack {min(info['missing_keys'])}", "Use a trained model"
+            )
         self._model.to(device).eval()
         self._processor = transformers.AutoImageProcessor.from_pretrained(folder)
-        self._texts_LD = self._embedded(folder, [*forbidden, *allowed]) if allowed else None
+        self._texts_LD = self._embed_texts(folder, [*forbidden, *allowed]) if allowed else None
 
     def __call__(self, images: list[Image.Image], others: list[list[Image.Image]]) -> list[float]:
         """Return, for each record, the highest probability of a forbidden label among its images."""
@@ -54,7 +56,7 @@ class Classifier:
 
     @torch.inference_mode()
     def _probabilities(self, images: Sequence[Image.Image]) -> torch.Tensor:
-        inputs = self._processor(images=list(map(self._uncropped, images)), return_tensors="pt")
+        inputs = self._processor(images=list(map(self._avoid_centre_crop, images)), return_tensors="pt")
         inputs = inputs.to(self._device)
         if self._texts_LD is None:
             logits_BL: torch.Tensor = self._model(**inputs).logits
@@ -65,7 +67,7 @@ class Classifier:
             logits_BL = self._model.logit_scale.exp() * images_BD @ self._texts_LD.T
         return logits_BL.softmax(1)[:, self._forbidden].sum(1).clamp(max=1)
 
-    def _uncropped(self, image: Image.Image) -> Image.Image:
+    def _avoid_centre_crop(self, image: Image.Image) -> Image.Image:
         """Resize an image to a square if the processor would otherwise keep only its centre.
 
         Watermarks are mostly at the edges, so a centre crop would remove them.
@@ -77,7 +79,7 @@ class Classifier:
         return image.resize((side, side), Image.Resampling.BICUBIC)
 
     @torch.inference_mode()
-    def _embedded(self, folder: str, texts: list[str]) -> torch.Tensor:
+    def _embed_texts(self, folder: str, texts: list[str]) -> torch.Tensor:
         # SigLIP was trained with padding to the full length.
         length = self._model.config.text_config.max_position_embeddings
         tokens = transformers.AutoTokenizer.from_pretrained(folder)(
@@ -97,21 +99,25 @@ def forbidden_positions(model: str, forbidden: Sequence[str], allowed: Sequence[
     try:
         config = transformers.AutoConfig.from_pretrained(_folder(model, False), trust_remote_code=False)
     except (OSError, ValueError) as error:
-        raise _refused(model, "transformers cannot read its config.json", "Use another model") from error
+        raise _make_model_error(
+            model, "transformers cannot read its config.json", "Use another model"
+        ) from error
     is_classifier = config.model_type == "timm_wrapper" or any(
         "ForImageClassification" in name for name in config.architectures or ()
     )
     is_zero_shot = config.model_type in modeling_auto.MODEL_FOR_ZERO_SHOT_IMAGE_CLASSIFICATION_MAPPING_NAMES
     if is_classifier:
         if allowed:
-            raise _refused(model, "it is a classifier with labels of its own", "Remove `allowed`")
+            raise _make_model_error(model, "it is a classifier with labels of its own", "Remove `allowed`")
         return sorted({at for label in forbidden for at in _positions(model, label, config.id2label)})
     if not is_zero_shot:
-        raise _refused(
+        raise _make_model_error(
             model, "it is neither an image classifier nor an image-text model", "Use another model"
         )
     if not allowed:
-        raise _refused(model, "it has no labels", "Describe images in both `forbidden` and `allowed`")
+        raise _make_model_error(
+            model, "it has no labels", "Describe images in both `forbidden` and `allowed`"
+        )
     return list(range(len(forbidden)))
 
 
@@ -120,7 +126,9 @@ def _positions(model: str, label: str, labels: dict[int, str]) -> list[int]:
     if found := [at for at, one in labels.items() if wanted in (one.lower(), *one.lower().split(", "))]:
         return found
     close = difflib.get_close_matches(label, labels.values()) or islice(labels.values(), 10)
-    raise _refused(model, f"it has no label {label!r}", f"Set `forbidden` to labels such as {list(close)}")
+    raise _make_model_error(
+        model, f"it has no label {label!r}", f"Set `forbidden` to labels such as {list(close)}"
+    )
 
 
 def _folder(model: str, weights: bool) -> str:
@@ -130,7 +138,7 @@ def _folder(model: str, weights: bool) -> str:
         raise UserError(error.what, "options.model", error.fix) from error
 
 
-def _refused(model: str, what: str, fix: str) -> UserError:
+def _make_model_error(model: str, what: str, fix: str) -> UserError:
     return UserError(what, model.partition(PIN)[0], fix)
 
 

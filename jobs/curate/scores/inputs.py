@@ -64,15 +64,18 @@ def _text_of(row: Row) -> str:
     return "\n".join(filter(None, map(row.get, ("caption", "instruction", "reasoning"))))
 
 
-def _later(data: bytes) -> Callable[[], Image.Image]:
+def _make_decoder(data: bytes) -> Callable[[], Image.Image]:
     return partial(decode, data, _ANY_SIZE)
 
 
 def _item(row: Row, text: str, files: Sequence[bytes], **named: bytes) -> Item:
     """Build the `Item` for a record made of image files. The first becomes `image`, the rest `others`."""
-    images: dict[str, Callable[[], Any]] = {name: _later(data) for name, data in named.items()}
+    images: dict[str, Callable[[], Any]] = {name: _make_decoder(data) for name, data in named.items()}
     if files:
-        images |= {"image": _later(files[0]), "others": lambda: [_later(one)() for one in files[1:]]}
+        images |= {
+            "image": _make_decoder(files[0]),
+            "others": lambda: [_make_decoder(one)() for one in files[1:]],
+        }
     return Item(row, text, images, lambda: files)
 
 

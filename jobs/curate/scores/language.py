@@ -25,7 +25,7 @@ _SHORT = 20
 """The number of letters below which a text's log-odds are halved, as one name or loanword sways the model."""
 
 _NAME = regex.compile(r"\b\p{Lu}\w+(?: (?:(?:d[aeiou]|del|l[ae]|v[ao]n) )?\p{Lu}\w+)+")
-_REST = 6
+_MIN_LETTERS_WITHOUT_NAMES = 6
 """The minimum number of letters that must remain for a caption to be scored without its proper names."""
 
 _EXCERPT, _EXCERPTS = 500, 5
@@ -47,9 +47,9 @@ class Identifier:
         The confidence is a / (a + b), where a and b are the probabilities of the best allowed language and
         the best other language. The code is `und` unless one language has more than half of the probability.
         """
-        return [self._without_names(text) for text in texts]
+        return [self._identify_ignoring_names(text) for text in texts]
 
-    def _without_names(self, text: str) -> tuple[float, str]:
+    def _identify_ignoring_names(self, text: str) -> tuple[float, str]:
         """Score a text with and without its multi-word proper names, and return the higher result.
 
         This makes `Rio de Janeiro at night` English. Long texts are scored only once, because names have
@@ -58,7 +58,7 @@ class Identifier:
         rest, names = _NAME.subn(" ", text) if len(text) <= _EXCERPT else (text, 0)
         found = [
             self._identify(text),
-            *[self._identify(rest)] * bool(names and letters(rest.strip()) >= _REST),
+            *[self._identify(rest)] * bool(names and letters(rest.strip()) >= _MIN_LETTERS_WITHOUT_NAMES),
         ]
         return max(found, key=lambda pair: pair[0])
 

@@ -43,14 +43,14 @@ _MARK = re.compile(r"(?:cc-)?(?:pdm|mark|public-domain-mark)(?:-1\.0)?")
 
 
 @lru_cache(maxsize=4096)
-def normalised(text: str) -> str:
+def normalise_licence(text: str) -> str:
     """Return a licence's canonical name, such as `cc-by-nc-2.0` for `CC BY-NC 2.0`, its title or its URL."""
     text = text.strip().lower()
-    if known := _recognised(text):
+    if known := _find_spdx_id(text):
         return known
     # Issuers often give a title together with its short form or URL. All parts must name the same licence.
     parts = {
-        _recognised(part.strip(" .")) for part in re.split(r"[()<>,|]| - |\s(?=http)", text) if _name(part)
+        _find_spdx_id(part.strip(" .")) for part in re.split(r"[()<>,|]| - |\s(?=http)", text) if _name(part)
     }
     longest = max(parts, key=len, default="")
     if longest and all(one in (longest, re.sub(r"-\d\.\d$", "", longest)) for one in parts):
@@ -62,7 +62,7 @@ def _name(text: str) -> str:
     return "-".join(re.findall(r"[\w.+]+", text.replace("_", " ")))
 
 
-def _recognised(text: str) -> str:
+def _find_spdx_id(text: str) -> str:
     """Return the SPDX identifier for a licence's title, short form or URL, or "" if it is not recognised."""
     if found := _ADDRESS.fullmatch(text):
         text = f"cc-{found[1]}-{found[2] or ''}"
@@ -81,4 +81,4 @@ def _recognised(text: str) -> str:
     return short if _OTHERS.fullmatch(short) else ""
 
 
-Licence = Annotated[str, Field(min_length=1), AfterValidator(normalised)]
+Licence = Annotated[str, Field(min_length=1), AfterValidator(normalise_licence)]

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from nextscale.jobs.curate.scores.licence_settings import UNKNOWN, normalised
+from nextscale.jobs.curate.scores.licence_settings import UNKNOWN, normalise_licence
 
 _AND = "+and+"
 
@@ -51,7 +51,9 @@ def joined(licences: Iterable[str]) -> str:
 def is_among(licence: str, wanted: Iterable[str]) -> bool:
     """Return whether a licence is in `wanted`. `cc-by` covers `cc-by-4.0`, but not `cc-by-nc-4.0`."""
     names = set(wanted)
-    parts = map(normalised, licence.split(_AND))  # An older catalogue may spell the licences differently.
+    parts = map(
+        normalise_licence, licence.split(_AND)
+    )  # An older catalogue may spell the licences differently.
     return licence in names or all({one, _VERSION.sub("", one)} & names for one in parts)
 
 
@@ -93,4 +95,4 @@ def _name_of(value: Any) -> str:
         # A mapping of an unknown form still states a licence, so the record must not get the default.
         named = value.get("spdx_id") or value.get("url") or value.get("name") or value.get("value")
         return _name_of(named or " ".join(str(one) for one in value.values() if one is not None))
-    return normalised(str(value))
+    return normalise_licence(str(value))

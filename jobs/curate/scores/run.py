@@ -36,7 +36,7 @@ from nextscale.jobs.curate.catalogue import (
     read_parts,
     reject,
 )
-from nextscale.jobs.curate.once import _once_at
+from nextscale.jobs.curate.once import _run_cached
 from nextscale.jobs.curate.originals import Row, ShardRows, cut, plan_units
 from nextscale.jobs.curate.scores.inputs import OTHER_FRAMES, Item, read_items
 from nextscale.jobs.curate.scores.settings import PerRecordSettings, score_name
@@ -57,11 +57,11 @@ BATCH_PIXELS = 100_000_000
 _TEXTS = ("captions", "texts")
 """The parameter names through which a plug-in can request the text of each image."""
 
-_LABELS = 100
+_MAX_LABELS = 100
 """The number of most frequent labels (texts that come with a score) that the manifest counts."""
 
 _SUFFIX = ".values.parquet"
-_READ = "metadata_checksum"
+_METADATA_CHECKSUM = "metadata_checksum"
 """The column with a checksum of a record's metadata, stored in the units' tables for scores of metadata.
 
 It is needed because the sample id does not depend on the metadata.
@@ -97,14 +97,14 @@ def _score(spec: JobSpec[PerRecordSettings], report: Reporter, folder: str, work
     files, schema = [file for receipt in receipts for file in receipt.files], _schema(spec)
     values = read_parts(spec.output, files, schema)
     catalogue = in_order(reject(values, values["reason"].to_pylist(), values["detail"].to_pylist()))
-    _require_most(spec, catalogue, receipts)
+    _raise_if_most_failed(spec, catalogue, receipts)
     figures: dict[str, Any] = {}
     if (name := score_name(spec.asset)) and len(found := catalogue[name].drop_null()):
         show(output, report, "scores", histogram(found.to_numpy(), f"Score: {name}", name))
         figures = {"quantiles": {name: quantiles(found)}}
     if label := plugin._label:
         figures["labels"] = {
-            label: dict(Counter(catalogue[label].drop_null().to_pylist()).most_common(_LABELS))
+            label: dict(Counter(catalogue[label].drop_null().to_pylist()).most_common(_MAX_LABELS))
         }
     return commit(spec, [output.publish_table(CATALOGUE, catalogue), *files], count_rows(catalogue), figures)
 
@@ -120,7 +120,9 @@ def _schema(spec: JobSpec[PerRecordSettings]) -> pa.Schema:
     )
 
 
-def _require_most(spec: JobSpec[PerRecordSettings], catalogue: pa.Table, receipts: list[Receipt]) -> None:
+def _raise_if_most_failed(
+    spec: JobSpec[PerRecordSettings], catalogue: pa.Table, receipts: list[Receipt]
+) -> None:
     """Raise a `UserError` if the plug-in failed for most records, and let the next run retry their units."""
     failed = catalogue.filter(pc.equal(catalogue["reason"], PLUGIN_FAILED))
     if len(failed) <= max(1, len(catalogue) // 2):
@@ -154,32 +156,34 @@ class Caller:
         made_by = digest([spec.asset, spec.version, as_compared(self._plugin)])[:16]
         content = digest([unit.name, [[row.get(name) for name in _IDENTIFY] for row in unit.payload.rows]])
         place = storage.join(spec.cache, "plugins", made_by, f"{content[:32]}.json")
-        return _once_at(place, output, lambda: self._publish(unit))
+        return _run_cached(place, output, lambda: self._publish(unit))
 
     def _publish(self, unit: Unit[ShardRows]) -> Receipt:
         schema = _schema(self._spec)
         columns = schema.names[schema.names.index("shard") + 1 :]
-        found = {row["source"]: self._known(row) for row in unit.payload.rows}
+        found = {row["source"]: self._find_earlier_row(row) for row in unit.payload.rows}
         if left := tuple(row for row in unit.payload.rows if not found[row["source"]]):
             values = track(self._values(replace(unit.payload, rows=left)), len(left))
             found |= {row["source"]: _outcome(columns, value) for row, value in values}
         rows = [(found[row["source"]] or CHANGED_OUTCOME) | self._identity(row) for row in unit.payload.rows]
-        schema = schema.append(pa.field(_READ, pa.string())) if self._first == "metadata" else schema
+        schema = (
+            schema.append(pa.field(_METADATA_CHECKSUM, pa.string())) if self._first == "metadata" else schema
+        )
         table = pa.Table.from_pylist(rows, schema=schema)
         entry = Output(self._spec.output).publish_table(f"data/{unit.name}{_SUFFIX}", table)
         counts = count_rows(reject(table, table["reason"].to_pylist(), table["detail"].to_pylist()))
         return Receipt(unit=unit.name, files=(entry,), counts=counts)
 
     def _identity(self, row: Row) -> Row:
-        read = {_READ: digest(row.get("metadata"))[:16]} if self._first == "metadata" else {}
+        read = {_METADATA_CHECKSUM: digest(row.get("metadata"))[:16]} if self._first == "metadata" else {}
         return {name: row[name] for name in ("sample_id", "source", "shard")} | read
 
-    def _known(self, row: Row) -> Row | None:
+    def _find_earlier_row(self, row: Row) -> Row | None:
         """Return the record's row from an earlier output if the plug-in's input was the same, else None."""
         found = self._earlier.get(row["sample_id"]) if self._earlier else None
-        if found is None or found.get(_READ) != self._identity(row).get(_READ):
+        if found is None or found.get(_METADATA_CHECKSUM) != self._identity(row).get(_METADATA_CHECKSUM):
             return None
-        return found if found["source"] == row["source"] or "names" not in self._asked else None
+        return found if found["source"] == row["source"] or "names" not in self._extra_parameters else None
 
     def _values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:
         """Run the plug-in in batches, and yield each row with its value or its error.
@@ -193,7 +197,7 @@ class Caller:
             for batch in cut(some, self._pixels, BATCH_PIXELS)
         )
         # Read this before the threads start, because only one thread may talk to the plug-in's host.
-        asked = self._asked
+        asked = self._extra_parameters
 
         def decode(batch: list[Item]) -> list[tuple[Row, Any]]:
             return [(item.row, self._inputs(item, asked)) for item in batch]
@@ -241,7 +245,7 @@ class Caller:
         sides = [item.row.get(name) or 0 for name in ("width", "height")] if item.images else [0, 0]
         width, height = (sum(side) if isinstance(side, list) else side for side in sides)
         is_video = self._family in families_with_records("video")
-        frames = 1 + OTHER_FRAMES if is_video and "others" in self._asked else 1
+        frames = 1 + OTHER_FRAMES if is_video and "others" in self._extra_parameters else 1
         return int(width * height) * frames
 
     @cached_property
@@ -249,7 +253,7 @@ class Caller:
         return Host(self._plugin._runnable())
 
     @cached_property
-    def _asked(self) -> list[str]:
+    def _extra_parameters(self) -> list[str]:
         """The names of the plug-in's parameters after the first, through which it requests more inputs."""
         return self._host.parameters()[1:]
 

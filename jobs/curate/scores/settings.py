@@ -57,7 +57,7 @@ _TAKEN = {
 A score may not have such a name, because a score's name becomes both a column and a reason.
 """
 
-_NO_REASONS = ("duplicate", "_failed", "_died", "_error", "_fetched", "_unreachable")
+_RESERVED_SUFFIXES = ("duplicate", "_failed", "_died", "_error", "_fetched", "_unreachable")
 """The suffixes that a score's name may not have, because reasons with them mean a duplicate or an error."""
 
 
@@ -164,7 +164,7 @@ def _check_scores(family: str, scores: dict[str, Score]) -> dict[str, Score]:
     for name, score in scores.items():
         if labels.count(score._label or "") > 1:
             raise ValueError(f"{name}: another score already gives the column {score._label!r}. Remove one")
-        if name in (*f"{_COMMON} {_TAKEN[family]}".split(), *labels) or name.endswith(_NO_REASONS):
+        if name in (*f"{_COMMON} {_TAKEN[family]}".split(), *labels) or name.endswith(_RESERVED_SUFFIXES):
             raise ValueError(f"{name!r} is taken by a column or a reason of {family}. Choose another name")
         if family in TEXT_ONLY and score.of == "image":
             raise ValueError(f"{name}: texts have no images. Remove `of`")

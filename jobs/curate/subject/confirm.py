@@ -35,11 +35,11 @@ from nextscale.jobs.curate.catalogue import (
     unanswered,
     with_stage,
 )
-from nextscale.jobs.curate.faces.blur import blurred
+from nextscale.jobs.curate.faces.blur import blur_documents
 from nextscale.jobs.curate.originals import UNIT_BYTES, ShardRows, read_originals
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN, thresholds_of
-from nextscale.jobs.curate.redaction.apply import redacted
+from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.subject.documents import SIDES, Likeness, instruction, pair_document
 from nextscale.jobs.curate.subject.own import Own, SubjectWords, Told, own_verdict
 from nextscale.jobs.curate.subject.settings import ConfirmSettings
@@ -200,7 +200,9 @@ class ConfirmWorker:
         table = pa.Table.from_pylist(verdicts, schema=VERDICTS)
         files = [self._output.publish_table(f"data/{unit.name}.verdicts.parquet", table)]
         if documents:
-            data = tar_bytes(blurred(redacted(documents, self._settings.redact), self._settings.blur_faces))
+            data = tar_bytes(
+                blur_documents(redact_documents(documents, self._settings.redact), self._settings.blur_faces)
+            )
             files.append(self._output.publish(f"data/{unit.name}.tar", data, len(documents)))
         files += transcript.publish()
         spent = transcript.usage

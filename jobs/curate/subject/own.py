@@ -57,26 +57,26 @@ def own_verdict(reference: Told, target: Told, words: SubjectWords, look_alike: 
     """
     told = (reference, target)
     if reference.truth and target.truth and (known := oracle().subject(reference.truth, target.truth)):
-        return _by_scene(told, *known)
+        return _judge_scenes(told, *known)
     # Without a caption, use the last part of the folder's or page's name. This is empty for the source's root
     # folder.
     texts = [one.caption or PurePosixPath(one.group).name.replace("_", " ") for one in told]
     if shared := words(*texts):
         return Own(shared)
     if all(one.caption for one in told):
-        return _nothing("dissimilar_captions", "no word of the taxonomy is in both")
+        return _reject("dissimilar_captions", "no word of the taxonomy is in both")
     if not look_alike:
-        return _nothing("no_caption", "and no word of the taxonomy in the name of its folder")
+        return _reject("no_caption", "and no word of the taxonomy in the name of its folder")
     either = " ".join(texts)
     return Own(words(either, either) or SubjectVerdict(shared=True, kind="object", subject="subject"))
 
 
-def _by_scene(told: Sequence[Told], subject: object, words: str, is_in_both: bool) -> Own:
+def _judge_scenes(told: Sequence[Told], subject: object, words: str, is_in_both: bool) -> Own:
     """Judge a pair of synthetic scenes by their ground truth, and check the subject in their pixels."""
     if not is_in_both:
-        return _nothing("no_shared_subject", f"not in both: {words}")
+        return _reject("no_shared_subject", f"not in both: {words}")
     if not all(sees(decode(one.image, one.pixels), subject) for one in told):
-        return _nothing("subject_not_seen", f"the pixels of one show no {words.partition(' ')[2]}")
+        return _reject("subject_not_seen", f"the pixels of one show no {words.partition(' ')[2]}")
     return Own(SubjectVerdict(shared=True, kind="object", subject=words), same=True)
 
 
@@ -85,7 +85,7 @@ def sees(picture: Image.Image, subject: object) -> bool:
     return oracle().sees(picture, subject)
 
 
-def _nothing(reason: str, detail: str) -> Own:
+def _reject(reason: str, detail: str) -> Own:
     return Own(SubjectVerdict(shared=False, kind="none", subject=""), reason=reason, detail=detail)
 
 
@@ -109,14 +109,14 @@ class SubjectWords:
         Among several shared keywords, the highest-ranking subject type wins, and then the first keyword in
         `other`.
         """
-        elsewhere = set(self._known(one))
-        shared = [word for word in self._known(other) if word in elsewhere]
+        elsewhere = set(self._find_keywords(one))
+        shared = [word for word in self._find_keywords(other) if word in elsewhere]
         if not shared:
             return None
         subject = min(shared, key=lambda word: _KINDS.index(self._kinds[word]))
         return SubjectVerdict(shared=True, kind=self._kinds[subject], subject=subject)
 
-    def _known(self, text: str) -> list[str]:
+    def _find_keywords(self, text: str) -> list[str]:
         """Return the taxonomy's keywords that occur in a text, in the order of their occurrence."""
         text = fold(text)
         found = [(match.start(), match[0]) for match in self._others.finditer(text)]

@@ -46,7 +46,7 @@ def show_grouped(output: Output, report: Reporter, catalogue: pa.Table, scored: 
     sheets = by_reason(catalogue, SHEET_PICTURES)
     thumbnails = thumbnails_of(scored, (row for rows in sheets.values() for row in rows))
     for name, rows in sheets.items():
-        labels = [row["detail"] or _last(row["group"]) for row in rows]
+        labels = [row["detail"] or _short_group_name(row["group"]) for row in rows]
         images = [thumbnails[row["source"]] for row in rows]
         show(output, report, name, contact_sheet(images, labels, cell=_CELL))
     sizes = Counter(Counter(kept_rows(catalogue)["group"].to_pylist()).values())
@@ -67,7 +67,7 @@ def show_candidates(
         pictures: the catalogue rows of the images, including all images of the pairs.
     """
     sheets = by_reason(catalogue, SHEET_PAIRS)
-    _show_pairs(output, report, sheets, scored, pictures, lambda row: _last(row["group"]))
+    _show_pairs(output, report, sheets, scored, pictures, lambda row: _short_group_name(row["group"]))
     cosines = catalogue["similarity"].to_numpy()
     kept = catalogue["status"].to_numpy(zero_copy_only=False) == "kept"
     edges = np.histogram_bin_edges(cosines, BINS) if len(cosines) else np.array([0.0, 1.0])
@@ -146,6 +146,6 @@ def _sheet(
     return encode_picture(sheet)
 
 
-def _last(group: str) -> str:
+def _short_group_name(group: str) -> str:
     """Return the last path component of a group's name."""
     return group.rstrip("/").rpartition("/")[2]

@@ -24,7 +24,7 @@ from nextscale.infra.document import Document, ImageSegment, format_id
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.captions import Verdict, fallback_caption, judge_caption, templated
+from nextscale.jobs.curate.captions import Verdict, apply_template, fallback_caption, judge_caption
 from nextscale.jobs.curate.catalogue import (
     CHANGED_OUTCOME,
     kept_rows,
@@ -60,7 +60,7 @@ from nextscale.jobs.vlm.transcript import Transcript
 from nextscale.jobs.vlm.usage import merge_usage
 from nextscale.jobs.vlm.worker_count import within_memory
 
-_UNITS, _FEWEST = 64, 16
+_TARGET_UNITS, _UNIT_SIZE_STEP = 64, 16
 """The target number of units per drop for a local VLM, and the number that a unit's size is a multiple of."""
 
 _ANSWERS = pa.schema(
@@ -97,7 +97,7 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         wanted = [row for row, (text, *_) in zip(rows, verdicts, strict=True) if not (only_fills and text)]
         units = plan_units(wanted, read_shards(folder))
         if isinstance(settings.vlm, TransformersModel):
-            units = _smaller(units)
+            units = _split_units(units)
         units = [Unit(f"asked-{unit.name}", unit.payload, unit.size) for unit in units]
         arguments = (output, settings, settings.vlm, spec.cache)
         resources = within_memory(spec.resources, settings.vlm) if units else spec.resources
@@ -112,7 +112,7 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         }
         verdicts = [answers.get(row["source"], own) for row, own in zip(rows, verdicts, strict=True)]
     verdicts = [
-        templated(
+        apply_template(
             fallback_caption(row["source"], settings.captions) if own[1] == "no_caption" else own,
             settings.captions,
         )
@@ -142,9 +142,9 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
     return commit(spec, [entry, *asked, *tars], count_rows(own), figures)
 
 
-def _smaller(units: list[Unit[ShardRows]]) -> list[Unit[ShardRows]]:
+def _split_units(units: list[Unit[ShardRows]]) -> list[Unit[ShardRows]]:
     """Split the units of a small drop into smaller units, so that a slow local VLM can use all cores."""
-    size = _FEWEST * math.ceil(sum(unit.size for unit in units) / (_FEWEST * _UNITS))
+    size = _UNIT_SIZE_STEP * math.ceil(sum(unit.size for unit in units) / (_UNIT_SIZE_STEP * _TARGET_UNITS))
     return [
         Unit(f"{unit.name}.{number}", ShardRows(unit.payload.shard, tuple(rows)), len(rows))
         for unit in units

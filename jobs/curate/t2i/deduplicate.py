@@ -71,7 +71,7 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
             found[row], cosines[row] = copy, cosine
         looks, more = embedded.added_to(looks), (embedded.publish_centre(output),)
         catalogue = set_column(catalogue, "similarity", [*map(cosines.get, range(len(looks)))], pa.float64())
-    catalogue = _without_copies(catalogue, found, cosines)
+    catalogue = _reject_copies(catalogue, found, cosines)
     if found:
         show_decided(output, report, catalogue, scored)
     # An image that will be rejected for its caption must not displace a copy in a later drop.
@@ -81,7 +81,7 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
     return publish_decided(spec, report, catalogue, folder, figures, "images", files)
 
 
-def _without_copies(catalogue: pa.Table, found: Found, cosines: dict[int, float]) -> pa.Table:
+def _reject_copies(catalogue: pa.Table, found: Found, cosines: dict[int, float]) -> pa.Table:
     ids: list[int | None] = [None] * len(catalogue)
     details: list[str | None] = [None] * len(catalogue)
     for row, (id_, drop) in found.items():

@@ -105,13 +105,13 @@ def show_decided(
         shown, title = [images[row["source"]] for row in rows], title_of(name)
         if name.endswith("duplicate"):
             firsts = (images[originals[row["duplicate_of"]]["source"]] for row in rows)
-            shown = [_beside(first, image) for first, image in zip(firsts, shown, strict=True)]
+            shown = [_join_side_by_side(first, image) for first, image in zip(firsts, shown, strict=True)]
             title += " (left: the image that was kept)"
         labels = [row["detail"] or label(row) for row in rows]
         show(output, report, name, contact_sheet(shown, labels, title=title))
 
 
-def _beside(first: Image.Image, second: Image.Image) -> Image.Image:
+def _join_side_by_side(first: Image.Image, second: Image.Image) -> Image.Image:
     """Put two images side by side, scaled to the same height."""
     height = max(first.height, second.height)
     pair = [image.resize((max(1, image.width * height // image.height), height)) for image in (first, second)]

@@ -70,13 +70,13 @@ def with_offsets(catalogue: pa.Table) -> pa.Table:
     """
     if _has_edited_images(catalogue.column_names):
         return catalogue
-    rows = catalogue.select(_readable(catalogue.column_names)).to_pylist()
+    rows = catalogue.select(_document_columns(catalogue.column_names)).to_pylist()
     ends: defaultdict[str, int] = defaultdict(int)
     offsets: dict[int, int] = {}
     # This mirrors the layout of `tar_bytes`: sorted by sample id, each image before its document.
     for row in sorted((row for row in rows if row["unit"]), key=lambda row: row["sample_id"]):
         offsets[row["sample_id"]] = ends[row["unit"]] + tarfile.BLOCKSIZE
-        ends[row["unit"]] += _in_tar(row["bytes"]) + _in_tar(len(_json(row)))
+        ends[row["unit"]] += _size_in_tar(row["bytes"]) + _size_in_tar(len(_json(row)))
     column = [offsets[row["sample_id"]] if row["unit"] else None for row in rows]
     return catalogue.append_column("offset", pa.array(column, pa.int64()))
 
@@ -87,8 +87,8 @@ def images_in(folder: str) -> list[PictureRef]:
     Raises:
         UserError: the catalogue, or a tar that had to be scanned, is damaged.
     """
-    rows = _kept(folder, documents=False)
-    return _refs(folder, rows) if rows is not None else [ref for ref, _ in _walked(folder)]
+    rows = _read_kept_rows(folder, documents=False)
+    return _refs(folder, rows) if rows is not None else [ref for ref, _ in _walk_tars(folder)]
 
 
 def documents_in(
@@ -99,9 +99,9 @@ def documents_in(
     If `ids` is given, only those samples are yielded. `tars` may list the tars that contain them, to limit a
     scan.
     """
-    rows = _kept(folder, documents=True)
+    rows = _read_kept_rows(folder, documents=True)
     if rows is None:
-        yield from (pair for pair in _walked(folder, tars) if ids is None or pair[0].sample_id in ids)
+        yield from (pair for pair in _walk_tars(folder, tars) if ids is None or pair[0].sample_id in ids)
         return
     if ids is not None:
         rows = rows.filter(pc.is_in(rows["sample_id"], pa.array(ids, pa.uint64())))
@@ -112,7 +112,7 @@ def _has_edited_images(columns: Collection[str]) -> bool:
     return FACES in columns or CROP[-1] in columns
 
 
-def _kept(folder: str, documents: bool) -> pa.Table | None:
+def _read_kept_rows(folder: str, documents: bool) -> pa.Table | None:
     """Read the catalogue's kept rows with their tar offsets, or return None if it cannot give the offsets."""
     if CATALOGUE not in read_manifest(folder).paths(".parquet"):
         return None
@@ -123,7 +123,9 @@ def _kept(folder: str, documents: bool) -> pa.Table | None:
         if _has_edited_images(names) or not {*_IMAGE, *_DOCUMENT} <= {*names, "offset"}:
             return None
         is_stored = "offset" in names
-        rows = file.read(_IMAGE if is_stored and not documents else _readable(names), use_threads=False)
+        rows = file.read(
+            _IMAGE if is_stored and not documents else _document_columns(names), use_threads=False
+        )
     rows = rows.filter(rows["unit"].is_valid())
     if is_stored:
         return rows
@@ -139,7 +141,7 @@ def _match_tars(folder: str, rows: pa.Table) -> bool:
     last = {row["unit"]: row for row in rows.sort_by("offset").to_pylist()}
 
     def matches(row: Row) -> bool:
-        start, expected = row["offset"] + _in_tar(row["bytes"]), _json(row)
+        start, expected = row["offset"] + _size_in_tar(row["bytes"]), _json(row)
         return storage.read_range(_tar(folder, row["unit"]), start, len(expected)) == expected
 
     return all(storage._concurrently(matches, last.values(), folder))
@@ -153,7 +155,7 @@ def _refs(folder: str, rows: pa.Table) -> list[PictureRef]:
     ]
 
 
-def _walked(folder: str, tars: Sequence[str] | None = None) -> Iterator[tuple[PictureRef, Document]]:
+def _walk_tars(folder: str, tars: Sequence[str] | None = None) -> Iterator[tuple[PictureRef, Document]]:
     uris = [storage.join(folder, path) for path in tars or read_manifest(folder).paths(".tar")]
     for found in storage._concurrently(_walk, uris, folder):
         yield from found
@@ -182,7 +184,7 @@ def _walk(uri: str) -> list[tuple[PictureRef, Document]]:
     return found
 
 
-def _readable(names: Collection[str]) -> list[str]:
+def _document_columns(names: Collection[str]) -> list[str]:
     return [name for name in (*_IMAGE, *_DOCUMENT, "aesthetic") if name in names]
 
 
@@ -194,6 +196,6 @@ def _json(row: Row) -> bytes:
     return document_of(row).model_dump_json().encode()
 
 
-def _in_tar(size: int) -> int:
+def _size_in_tar(size: int) -> int:
     """Return the number of bytes that a tar member occupies: a header, and its content in whole blocks."""
     return tarfile.BLOCKSIZE + size + -size % tarfile.BLOCKSIZE

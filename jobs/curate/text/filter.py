@@ -31,7 +31,7 @@ from nextscale.jobs.curate.text.settings import TextDuplicates, TextFilters, Tex
 SHEET_TEXTS = 4
 """The number of text excerpts that the preview shows for each rejection reason."""
 
-_PROPOSED = 0.99
+_LSH_RECALL = 0.99
 """The target recall of MinHash LSH: the fraction of pairs at the similarity threshold that it proposes."""
 
 
@@ -88,7 +88,7 @@ def _near_duplicates(stored: list[bytes], min_similarity: float) -> list[int | N
     # With b bands of r hashes, texts of similarity s share a band with probability 1 - (1 - s**r)**b. Use the
     # longest bands for which nearly all pairs at the threshold still share a band.
     lengths = range(1, PERMUTATIONS // 2 + 1)
-    enough = (r for r in lengths if 1 - (1 - min_similarity**r) ** (PERMUTATIONS // r) >= _PROPOSED)
+    enough = (r for r in lengths if 1 - (1 - min_similarity**r) ** (PERMUTATIONS // r) >= _LSH_RECALL)
     longest = max(enough, default=1)
     index = MinHashLSH(num_perm=PERMUTATIONS, params=(PERMUTATIONS // longest, longest))
     signatures = [read_signature(data) for data in stored]

@@ -34,7 +34,7 @@ from nextscale.jobs.curate.catalogue import (
 )
 from nextscale.jobs.curate.originals import UNIT_BYTES, Row, ShardRows, cut, list_unread, match
 from nextscale.jobs.curate.quotas import choose
-from nextscale.jobs.curate.redaction.apply import redacted
+from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.show import show, show_stages
 from nextscale.jobs.curate.text.score import FAMILY, _is_same
 from nextscale.jobs.curate.text.settings import TextMixSettings
@@ -178,7 +178,7 @@ def write_unit(unit: Unit[ShardRows], output: Output, settings: TextMixSettings)
     written: list[str] = []
     for part in cut(_documents(unit.payload, settings), lambda one: one[1], UNIT_BYTES):
         name = f"data/{unit.name}-{len(entries):03d}.tar"
-        documents = redacted(((document, {}) for document, _ in part), settings.redact)
+        documents = redact_documents(((document, {}) for document, _ in part), settings.redact)
         entries.append(output.publish(name, tar_bytes(documents), len(part)))
         written += [document.metadata["source"] for document, _ in part]
         part.clear()  # Keep only one tar's texts in memory.

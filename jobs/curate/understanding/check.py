@@ -63,7 +63,7 @@ def _row(record: DialogueRecord, shard: Shard, max_pixels: int) -> dict[str, Any
     row["sample_id"] = record_id(record)
     reason, detail = record.reason, record.detail
     if reason is None:
-        reason, detail = _problem(record.turns, len(record.images))
+        reason, detail = _validate_turns(record.turns, len(record.images))
     if reason is None:
         try:
             row["pictures"] = [_picture(image, max_pixels) for image in record.images]
@@ -87,7 +87,7 @@ def record_id(record: DialogueRecord) -> int:
     return sample_id(FAMILY, [*turns, *record.images])
 
 
-def _problem(turns: Sequence[Turn], pictures: int) -> tuple[str | None, str | None]:
+def _validate_turns(turns: Sequence[Turn], pictures: int) -> tuple[str | None, str | None]:
     """Validate a dialogue's turns and image placeholders. Return (reason, detail), or (None, None)."""
     roles = [turn.role for turn in turns]
     marks = sum(turn.text.count(IMAGE_MARK) for turn in turns)

@@ -173,12 +173,12 @@ class Recogniser:
     def __call__(self, picture: Image.Image) -> FoundText:
         """Recognise the text in an RGB image. The result is empty if the image has no text."""
         with self._memory():
-            return self._text_in(_scaled_down(picture))
+            return self._text_in(_downscale(picture))
 
     def read(self, images: Iterable[AnyImage]) -> Iterator[FoundText]:
         """Yield the recognised text of each image, while the next images are decoded in the background."""
         with self._memory():
-            yield from map(self._text_in, prepared_ahead(images, _scaled_down, _AHEAD, self._on_gpu))
+            yield from map(self._text_in, prepared_ahead(images, _downscale, _AHEAD, self._on_gpu))
 
     def _memory(self) -> AbstractContextManager[None]:
         where, fix = ("gpus_per_worker", "Raise it") if self._on_gpu else ("workers", "Lower it")
@@ -196,7 +196,7 @@ class Recogniser:
         return FoundText(lines, float(np.mean(result.scores)), min(1.0, float(area)), boxes)
 
 
-def _scaled_down(image: Image.Image) -> Image.Image:
+def _downscale(image: Image.Image) -> Image.Image:
     small = image.copy()
     small.thumbnail((MAX_SIDE, MAX_SIDE))
     return small

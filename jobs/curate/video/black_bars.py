@@ -52,18 +52,18 @@ def find_content(video: Video, start: float, end: float, usual: Box | None = Non
     """
     width, height = video.width, video.height
     brightest_hw = np.zeros((height, width), np.uint8)
-    for frame in _spread(video, start, end):
+    for frame in _sample_frames(video, start, end):
         for channel_hw in np.moveaxis(frame.pixels_hw3, 2, 0):
             np.maximum(brightest_hw, channel_hw, out=brightest_hw)
     usual = usual or (0, 0, width, height)
     left, right = 0, width
     for _ in range(2):  # Repeat, because bars on all four sides hide a part of each other's edges.
-        top, bottom = _inside(brightest_hw[:, left:right], usual[1], usual[3])
-        left, right = _inside(brightest_hw[top:bottom].T, usual[0], usual[2])
+        top, bottom = _find_content_lines(brightest_hw[:, left:right], usual[1], usual[3])
+        left, right = _find_content_lines(brightest_hw[top:bottom].T, usual[0], usual[2])
     return left, top, right, bottom
 
 
-def _spread(video: Video, start: float, end: float) -> Iterator[Frame]:
+def _sample_frames(video: Video, start: float, end: float) -> Iterator[Frame]:
     """Yield `_FRAMES` evenly spaced frames between two times."""
     step = (end - start) / _FRAMES
     if end - start >= _SEEK_FROM:
@@ -73,25 +73,27 @@ def _spread(video: Video, start: float, end: float) -> Iterator[Frame]:
         yield from video.frames(start, end, 1 / step)
 
 
-def _inside(lines_nl: npt.NDArray[np.uint8], usual_start: int, usual_end: int) -> tuple[int, int]:
+def _find_content_lines(lines_nl: npt.NDArray[np.uint8], usual_start: int, usual_end: int) -> tuple[int, int]:
     """Return the start and the exclusive end of the lines that lie between two opposite black bars."""
     lit_n, mean_n = (lines_nl > _BLACK).mean(axis=1), lines_nl.mean(axis=1)
     length, back_n = len(lit_n), lit_n[::-1]
-    first, last = _bar(lit_n), _bar(back_n)
+    first, last = _find_bar_thickness(lit_n), _find_bar_thickness(back_n)
     # A scene can be dark along one edge. Both bars are then assumed to be equally thick.
     for one, other in ((usual_start, length - usual_end), (first, last), (first, first), (last, last)):
         is_outdone = min(first, last) > max(one, other) + _BLUR
         if not is_outdone and _is_bar(lit_n, one) and _is_bar(back_n, other):
-            return one + _smear(mean_n[one:]), length - other - _smear(mean_n[::-1][other:])
+            return one + _count_smeared_lines(mean_n[one:]), length - other - _count_smeared_lines(
+                mean_n[::-1][other:]
+            )
     return 0, length
 
 
-def _smear(mean_n: npt.NDArray[np.float64]) -> int:
+def _count_smeared_lines(mean_n: npt.NDArray[np.float64]) -> int:
     """Count the content's first lines that are still closer to the bar than to the content in brightness."""
     return int(np.argmax(mean_n[: _BLUR + 1] >= mean_n[: _BLUR + 1].max() / 2))
 
 
-def _bar(lit_n: npt.NDArray[np.float64]) -> int:
+def _find_bar_thickness(lit_n: npt.NDArray[np.float64]) -> int:
     """Return the thickness of the straight-edged black bar at the start of the lines, or 0 if none."""
     for end in np.flatnonzero((lit_n[_BLUR:] >= _EDGE) & (lit_n[:-_BLUR] <= _CLEAR))[::-1] + _BLUR:
         # Subtitles have edges too, so the innermost edge is tried first.

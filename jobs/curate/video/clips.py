@@ -78,7 +78,7 @@ def split(video: VideoRecord, crop_bars: bool = False) -> Iterator[VideoRecord]:
     limit = math.inf if video.end is None else video.end
     try:
         # Crop the bars first: they never change, so they would make a cut look like a small change.
-        usual = _content(video) if crop_bars else None
+        usual = _find_content_box(video) if crop_bars else None
         with open_video(cropped(video, usual)) as opened:
             scenes = find_scenes(opened.frames(video.start, limit, short_side=SHORT_SIDE))
             damage = opened.damage
@@ -90,7 +90,7 @@ def split(video: VideoRecord, crop_bars: bool = False) -> Iterator[VideoRecord]:
         parts = math.ceil(round(seconds / MAX_SECONDS, 6))
         times = [round(start + part * seconds / parts, 3) for part in range(parts + 1)]
         for clip in (_clip(video, *pair) for pair in pairwise(times)):
-            yield cropped(clip, _content(clip, usual)) if crop_bars else clip
+            yield cropped(clip, _find_content_box(clip, usual)) if crop_bars else clip
     if not scenes:
         yield replace(
             video, video=None, reason="no_frames", detail=damage or "the video ends before the clip starts"
@@ -125,7 +125,7 @@ def open_video(record: VideoRecord) -> Video:
     return video
 
 
-def _content(clip: VideoRecord, usual: Box | None = None) -> Box | None:
+def _find_content_box(clip: VideoRecord, usual: Box | None = None) -> Box | None:
     """Return the box inside the black bars of a clip or video, or None if it has no bars."""
     with open_video(clip) as video:
         # A recording that was never closed states no duration.

@@ -79,9 +79,9 @@ def find_scenes(frames: Iterable[Frame]) -> list[tuple[float, float]]:
             breaks.append((recent[0][0], frame.time))
     if start is None:
         return []
-    breaks += ((cut.time, cut.time) for cut in _without_flashes(cuts))
+    breaks += ((cut.time, cut.time) for cut in _remove_flashes(cuts))
     step = recent[-1][0] - recent[-2][0] if len(recent) > 1 else 1 / _ANY_FPS
-    return list(_between(sorted(breaks), start, round(recent[-1][0] + step, 3)))
+    return list(_subtract_breaks(sorted(breaks), start, round(recent[-1][0] + step, 3)))
 
 
 def _thumbnail(frame: Frame) -> _Thumbnail:
@@ -98,7 +98,7 @@ def _cut(time: float, recent: Iterable[tuple[float, _Thumbnail]]) -> _Cut:
     return _Cut(time, sides[max(0, after - 1)][1], sides[after][1])
 
 
-def _without_flashes(cuts: Iterable[_Cut]) -> list[_Cut]:
+def _remove_flashes(cuts: Iterable[_Cut]) -> list[_Cut]:
     """Remove flashes, which are pairs of cuts in quick succession with the same image before and after."""
     kept: list[_Cut] = []
     for cut in cuts:
@@ -126,7 +126,7 @@ def _change(before_hw: _Thumbnail, after_hw: _Thumbnail) -> float:
     return float(np.abs(after_hw.ravel() - causes_p5 @ shares_5).mean())
 
 
-def _between(
+def _subtract_breaks(
     breaks: Iterable[tuple[float, float]], start: float, end: float
 ) -> Iterator[tuple[float, float]]:
     """Yield the parts of the span from `start` to `end` outside the sorted breaks, which may overlap."""

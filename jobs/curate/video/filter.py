@@ -65,11 +65,11 @@ def decide(scores: pa.Table, settings: VideoFilterSettings, seed: int) -> tuple[
         if isinstance(rule.measure, str) and rule.measure in _RANKED_BY:
             earlier, _ = judge(scores, RULES[:number], settings.filters)
             scores = scores.append_column(
-                rule.measure, pa.array(_places(scores, _RANKED_BY[rule.measure], earlier))
+                rule.measure, pa.array(_rank_clips(scores, _RANKED_BY[rule.measure], earlier))
             )
     reasons, details = judge(scores, RULES, settings.filters, settings.scores)
     ids = scores["sample_id"].to_pylist()
-    for row, first in _copies(scores, reasons, settings.duplicates).items():
+    for row, first in _find_duplicates(scores, reasons, settings.duplicates).items():
         reasons[row], details[row] = "near_duplicate", f"like {format_id(ids[first])}"
     classes = classify(scores["caption"].to_pylist(), settings.classes)
     left = [row for row, reason in enumerate(reasons) if reason is None]
@@ -100,7 +100,7 @@ def classify(captions: list[str | None], classes: dict[str, VideoClass]) -> list
     return [next((name for name, pattern in patterns if pattern.search(text)), "") for text in texts]
 
 
-def _places(scores: pa.Table, measure: str, reasons: list[str | None]) -> npt.NDArray[np.float64]:
+def _rank_clips(scores: pa.Table, measure: str, reasons: list[str | None]) -> npt.NDArray[np.float64]:
     """Return each clip's rank by a measure among the clips not yet rejected, as a fraction, best first.
 
     Clips that the source has rated get 0, so they always pass.
@@ -111,7 +111,7 @@ def _places(scores: pa.Table, measure: str, reasons: list[str | None]) -> npt.ND
     return np.where(rated, 0.0, np.minimum(1.0, (better + 1) / max(len(ours), FEW)))
 
 
-def _copies(scores: pa.Table, reasons: list[str | None], limits: Duplicates) -> dict[int, int]:
+def _find_duplicates(scores: pa.Table, reasons: list[str | None], limits: Duplicates) -> dict[int, int]:
     """Map the row of each duplicate clip to the row of the clip that it duplicates.
 
     A duplicate is the same stretch of the same video, or a clip that looks like a clip of another video.

@@ -105,7 +105,7 @@ class Raft:
 
         height, width = size = before_NHW3.shape[1:3]
         if size not in self._networks:
-            cells = _padded(height) * _padded(width) // _RAFT_STEP**2
+            cells = _pad_side(height) * _pad_side(width) // _RAFT_STEP**2
             at_once = max(1, _MOST_CORRELATIONS // cells**2)
             self._networks[size] = Network(self._forward, cpu_batch=at_once, gpu_batch=at_once)
         pairs = list(zip(before_NHW3, after_NHW3, strict=True))
@@ -121,13 +121,13 @@ class Raft:
         import torch
         from torch.nn.functional import pad
 
-        height, width = map(_padded, frames_NHW3.shape[1:3])
+        height, width = map(_pad_side, frames_NHW3.shape[1:3])
         frames_N3HW = torch.from_numpy(frames_NHW3).to(self._device).permute(0, 3, 1, 2).float() / 127.5 - 1
         missing = (0, width - frames_N3HW.shape[3], 0, height - frames_N3HW.shape[2])
         return pad(frames_N3HW, missing, "replicate")
 
 
-def _padded(side: int) -> int:
+def _pad_side(side: int) -> int:
     return max(_RAFT_SIDE, -(-side // _RAFT_STEP) * _RAFT_STEP)
 
 

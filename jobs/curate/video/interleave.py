@@ -28,9 +28,9 @@ from nextscale.jobs.curate.catalogue import (
     unanswered,
     with_stage,
 )
-from nextscale.jobs.curate.faces.blur import blurred
+from nextscale.jobs.curate.faces.blur import blur_documents
 from nextscale.jobs.curate.originals import Row, ShardRows, list_unread, plan_units
-from nextscale.jobs.curate.redaction.apply import redacted
+from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.video.clips import open_video
 from nextscale.jobs.curate.video.documents import Still, interleave, questions
 from nextscale.jobs.curate.video.originals import UNAVAILABLE, read_again, rows_of
@@ -61,7 +61,7 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     """
     output, folder = Output(spec.output), only_input(spec, "video/selected")
     clips = kept_rows(read_catalogue(folder))
-    units = plan_units([_weighed(row) for row in rows_of(clips, _CLIP)], read_shards(folder))
+    units = plan_units([_with_frame_bytes(row) for row in rows_of(clips, _CLIP)], read_shards(folder))
     arguments = (output, spec.settings, spec.cache)
     resources = within_memory(spec.resources, spec.settings.vlm)
     receipts = run_units(output, units, Interleaver, report, resources, arguments=arguments, noun="clips")
@@ -85,7 +85,7 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     return commit(spec, files, count_rows(own), {"vlm": replies})
 
 
-def _weighed(clip: Row) -> Row:
+def _with_frame_bytes(clip: Row) -> Row:
     """Return a clip's row with `bytes` set to an upper estimate of its frames' size, not its video's."""
     return clip | {"bytes": clip["width"] * clip["height"] * len(clip["frames"])}
 
@@ -115,7 +115,7 @@ class Interleaver:
         for (row, stills), some in zip(shown, asked, strict=True):
             answers = [next(left) for _ in some]
             outcome = {"source": row["source"], "status": "kept"}
-            outcome |= _problem(answers) if stills else {"status": "rejected", "reason": UNAVAILABLE}
+            outcome |= _find_failure(answers) if stills else {"status": "rejected", "reason": UNAVAILABLE}
             if outcome["status"] == "kept":
                 outcome["unit"] = unit.name
                 documents.append(interleave(row, stills, [_text(reply) for reply in answers]))
@@ -125,7 +125,9 @@ class Interleaver:
         table = pa.Table.from_pylist(outcomes, schema=OUTCOMES)
         files = [self._output.publish_table(f"data/{unit.name}.outcomes.parquet", table)]
         if documents:
-            data = tar_bytes(blurred(redacted(documents, self._settings.redact), self._settings.blur_faces))
+            data = tar_bytes(
+                blur_documents(redact_documents(documents, self._settings.redact), self._settings.blur_faces)
+            )
             files.append(self._output.publish(f"data/{unit.name}.tar", data, len(documents)))
         files += transcript.publish()
         spent = transcript.usage
@@ -143,7 +145,7 @@ def _stills(clip: VideoRecord, times: Sequence[float]) -> list[Still]:
         return [Still.of(frame) for frame in video.frames(clip.start, only=times)]
 
 
-def _problem(replies: Sequence[Reply[Any]]) -> dict[str, str]:
+def _find_failure(replies: Sequence[Reply[Any]]) -> dict[str, str]:
     """Return the status, reason and detail of a clip's first failed VLM request, or {} if none failed.
 
     A text that the source simply does not have is not a failure.

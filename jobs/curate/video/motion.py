@@ -43,28 +43,28 @@ SIDE: Final = 256
 CELL: Final = 8
 """The side length, in pixels, of the square cells over which motion is averaged."""
 
-_SETTLED = 2.0
+_EQUAL_TOLERANCE = 2.0
 """The largest cell difference (0..255) at which two frames count as equal, so that no flow is computed."""
 _TEXTURE = 1.0
 """The minimum gradient (grey levels per pixel) at which a cell has enough texture for reliable flow."""
 _LIGHT = 0.05
 """The fraction of a cell's brightness that may change because of lighting without counting as motion."""
-_FAR, _CLEARLY_BETTER = 24.0, 0.7
+_MIN_JUMP, _MAX_JUMP_ERROR_RATIO = 24.0, 0.7
 """The thresholds for pre-aligning two frames between which the whole image jumps.
 
-`_FAR` is the shift in pixels beyond which optical flow needs this help. The shift is used only if it reduces
-the difference between the frames to the fraction `_CLEARLY_BETTER`.
+`_MIN_JUMP` is the shift in pixels beyond which optical flow needs this help. The shift is used only if it
+reduces the difference between the frames to the fraction `_MAX_JUMP_ERROR_RATIO`.
 """
-_AGREES, _AGREES_SHARE = 1.0, 0.05
+_ROUND_TRIP_PIXELS, _ROUND_TRIP_FRACTION = 1.0, 0.05
 """The tolerance of the forward-backward flow check: a number of pixels, plus a fraction of the flow."""
-_FITS = 0.6
+_FIT_TOLERANCE = 0.6
 """The distance in pixels within which the flow counts as equal to the camera's motion."""
 _MIN_GROUND = 0.15
 """The minimum fraction of the frame that a camera motion must explain.
 
 Less than this is taken to be an object that moves on a plain background.
 """
-_BETTER = 0.9
+_MAX_CAMERA_ERROR_RATIO = 0.9
 """The fraction to which camera motion must reduce the frames' difference, or else the camera is static."""
 _NEARER, _FARTHER = 1.5, 0.5
 """The parallax allowance: how much faster and slower than the camera's motion a cell may move with it.
@@ -73,11 +73,11 @@ Both values are fractions of the camera's speed.
 """
 _STATIC = 0.005
 """The speed, in frame diagonals per second, below which the camera counts as static."""
-_STAYS, _TRAVEL = 8.0, 4.0
+_OVERLAY_GRADIENT, _OVERLAY_TRAVEL = 8.0, 4.0
 """The thresholds for overlays such as logos: an edge's strength, and the camera's travel in pixels.
 
-An edge with a gradient above `_STAYS` grey levels per pixel is an overlay if it stays in place while the
-camera travels more than `_TRAVEL`.
+An edge with a gradient above `_OVERLAY_GRADIENT` grey levels per pixel is an overlay if it stays in place
+while the camera travels more than `_OVERLAY_TRAVEL`.
 """
 
 
@@ -149,26 +149,27 @@ def _size(pixels_HW3: Pixels) -> tuple[int, int]:
 
 def _interval(times: list[float], frames_NHW3: Pixels, flow: Flow) -> Interval:
     """Measure the camera and object motion across the consecutive frames of one interval."""
-    before_NHW3, after_NHW3 = frames_NHW3[:-1], _same_light(frames_NHW3)
+    before_NHW3, after_NHW3 = frames_NHW3[:-1], _match_brightness(frames_NHW3)
     differ = [
-        _cells(cv2.absdiff(*pair)).max() > _SETTLED for pair in zip(before_NHW3, after_NHW3, strict=True)
+        _cells(cv2.absdiff(*pair)).max() > _EQUAL_TOLERANCE
+        for pair in zip(before_NHW3, after_NHW3, strict=True)
     ]
     shape_NYX = (len(differ), frames_NHW3.shape[1] // CELL, frames_NHW3.shape[2] // CELL)
     moving_NYX = np.zeros(shape_NYX, np.bool_)
     flow_NYX2, camera_NYX2 = np.zeros((2, *shape_NYX, 2), np.float32)
     if any(differ):
         before_NHW3, after_NHW3 = before_NHW3[differ], after_NHW3[differ]
-        jumps_N2 = np.stack([_jump(*pair) for pair in zip(before_NHW3, after_NHW3, strict=True)])
-        near_NHW3 = np.stack([_shifted(*pair) for pair in zip(after_NHW3, jumps_N2, strict=True)])
+        jumps_N2 = np.stack([_estimate_jump(*pair) for pair in zip(before_NHW3, after_NHW3, strict=True)])
+        near_NHW3 = np.stack([_undo_jump(*pair) for pair in zip(after_NHW3, jumps_N2, strict=True)])
         forth_NHW2, back_NHW2 = flow(before_NHW3, near_NHW3), flow(near_NHW3, before_NHW3)
         parts = (before_NHW3, after_NHW3, jumps_N2, forth_NHW2, back_NHW2)
         for at, *pair in zip(np.flatnonzero(differ), *parts, strict=True):
             flow_NYX2[at], camera_NYX2[at], moving_NYX[at] = _compare(*pair)
-        moving_NYX &= ~_stays(frames_NHW3, camera_NYX2)
+        moving_NYX &= ~_find_overlays(frames_NHW3, camera_NYX2)
     return _summary(times, math.hypot(*frames_NHW3.shape[1:3]), flow_NYX2, camera_NYX2, moving_NYX)
 
 
-def _jump(before_HW3: Pixels, after_HW3: Pixels) -> Array:
+def _estimate_jump(before_HW3: Pixels, after_HW3: Pixels) -> Array:
     """Estimate the whole frame's shift in pixels by phase correlation, or 0 if flow can find it unaided."""
     before_YX, after_YX = (_cells(_grey(frame_HW3), 4) for frame_HW3 in (before_HW3, after_HW3))
     window_YX = cv2.createHanningWindow(before_YX.shape[::-1], cv2.CV_32F)
@@ -176,16 +177,16 @@ def _jump(before_HW3: Pixels, after_HW3: Pixels) -> Array:
     jump_2 = np.round(shift).astype(np.float32)
     x, y = np.abs(jump_2).astype(int)
     height, width = before_YX.shape
-    if 4 * math.hypot(x, y) < _FAR or 2 * x >= width or 2 * y >= height:
+    if 4 * math.hypot(x, y) < _MIN_JUMP or 2 * x >= width or 2 * y >= height:
         return np.zeros(2, np.float32)
     inner = slice(y, height - y), slice(x, width - x)
     still, moved = (
-        np.abs(before_YX - other_YX)[inner].mean() for other_YX in (after_YX, _shifted(after_YX, jump_2))
+        np.abs(before_YX - other_YX)[inner].mean() for other_YX in (after_YX, _undo_jump(after_YX, jump_2))
     )
-    return np.asarray(4 * jump_2 * (moved < _CLEARLY_BETTER * still), np.float32)
+    return np.asarray(4 * jump_2 * (moved < _MAX_JUMP_ERROR_RATIO * still), np.float32)
 
 
-def _shifted(picture: npt.NDArray[Any], jump_2: Array) -> npt.NDArray[Any]:
+def _undo_jump(picture: npt.NDArray[Any], jump_2: Array) -> npt.NDArray[Any]:
     """Shift an image back by a global jump, repeating its edge pixels to fill the gap."""
     if not jump_2.any():
         return picture
@@ -204,21 +205,21 @@ def _compare(
     there_HW2 = cv2.remap(back_HW2, ends_HW2, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
     flow_YX2, gradient_YX = _cells(forth_HW2), _cells(_gradient(before_HW))
     missed_YX = _cells(np.linalg.norm(forth_HW2 + there_HW2, axis=2))
-    agrees_YX = missed_YX < _AGREES + _AGREES_SHARE * np.linalg.norm(flow_YX2, axis=2)
+    agrees_YX = missed_YX < _ROUND_TRIP_PIXELS + _ROUND_TRIP_FRACTION * np.linalg.norm(flow_YX2, axis=2)
 
     flow_YX2, places_YX2 = flow_YX2 + jump_2, _cells(places_HW2)
-    homography_33 = _camera(places_YX2, flow_YX2, agrees_YX & (gradient_YX > _TEXTURE))
+    homography_33 = _fit_camera(places_YX2, flow_YX2, agrees_YX & (gradient_YX > _TEXTURE))
     error_YX = _error(before_HW, after_HW, homography_33)
     still_YX = _error(before_HW, after_HW, np.eye(3))
     inside_YX = error_YX < 255
-    if error_YX[inside_YX].sum() > _BETTER * still_YX[inside_YX].sum():
+    if error_YX[inside_YX].sum() > _MAX_CAMERA_ERROR_RATIO * still_YX[inside_YX].sum():
         homography_33, error_YX, inside_YX = np.eye(3), still_YX, np.ones_like(inside_YX)
     camera_YX2 = cv2.perspectiveTransform(places_YX2, homography_33) - places_YX2
 
     noise = float(np.median(error_YX[inside_YX]))
     expected_YX = 1.5 + 2 * min(noise, 3.0) + 0.5 * gradient_YX + _LIGHT * _cells(before_HW)
     differs_YX = inside_YX & (error_YX > expected_YX)
-    return flow_YX2, camera_YX2, differs_YX & ~(agrees_YX & _goes_along(flow_YX2, camera_YX2))
+    return flow_YX2, camera_YX2, differs_YX & ~(agrees_YX & _follows_camera(flow_YX2, camera_YX2))
 
 
 def _error(before_HW: Array, after_HW: Array, homography_33: npt.NDArray[np.float64]) -> Array:
@@ -232,18 +233,18 @@ def _error(before_HW: Array, after_HW: Array, homography_33: npt.NDArray[np.floa
     return _cells(np.abs(before_HW - aligned_HW))
 
 
-def _camera(places_YX2: Array, flow_YX2: Array, usable_YX: Mask) -> npt.NDArray[np.float64]:
+def _fit_camera(places_YX2: Array, flow_YX2: Array, usable_YX: Mask) -> npt.NDArray[np.float64]:
     """Fit a homography to the flow as the camera's motion, or return the identity if too few cells fit."""
     start_M2, end_M2 = places_YX2[usable_YX], (places_YX2 + flow_YX2)[usable_YX]
     if len(start_M2) < _MIN_GROUND * usable_YX.size:
         return np.eye(3)
-    homography_33, fits_M1 = cv2.findHomography(start_M2, end_M2, cv2.USAC_MAGSAC, _FITS)
+    homography_33, fits_M1 = cv2.findHomography(start_M2, end_M2, cv2.USAC_MAGSAC, _FIT_TOLERANCE)
     if homography_33 is None or fits_M1.sum() < _MIN_GROUND * usable_YX.size:
         return np.eye(3)
     return np.asarray(homography_33, np.float64)
 
 
-def _goes_along(flow_YX2: Array, camera_YX2: Array) -> Mask:
+def _follows_camera(flow_YX2: Array, camera_YX2: Array) -> Mask:
     """Return a mask of the cells whose flow matches the camera's motion, allowing for parallax."""
     speed_YX = np.linalg.norm(camera_YX2, axis=2)
     direction_YX2 = camera_YX2 / np.maximum(speed_YX, 1e-6)[..., None]
@@ -251,18 +252,18 @@ def _goes_along(flow_YX2: Array, camera_YX2: Array) -> Mask:
     along_YX = (own_YX2 * direction_YX2).sum(axis=2)
     across_YX = np.linalg.norm(own_YX2 - along_YX[..., None] * direction_YX2, axis=2)
     beyond_YX = np.maximum(along_YX - _NEARER * speed_YX, -along_YX - _FARTHER * speed_YX)
-    return np.asarray(np.hypot(np.maximum(beyond_YX, 0), across_YX) < _FITS)
+    return np.asarray(np.hypot(np.maximum(beyond_YX, 0), across_YX) < _FIT_TOLERANCE)
 
 
-def _stays(frames_NHW3: Pixels, camera_NYX2: Array) -> Mask:
+def _find_overlays(frames_NHW3: Pixels, camera_NYX2: Array) -> Mask:
     """Return a mask of overlay cells (logos, subtitles, bars), whose edges stay while the camera moves."""
     travel_YX = np.linalg.norm(np.ptp(np.cumsum(camera_NYX2, axis=0), axis=0), axis=2)
-    if travel_YX.max() < _TRAVEL:
+    if travel_YX.max() < _OVERLAY_TRAVEL:
         return np.zeros(travel_YX.shape, np.bool_)
     edges_HW = np.min([_gradient(_grey(frame_HW3)) for frame_HW3 in frames_NHW3], axis=0)
-    logo_YX = _cells((edges_HW > _STAYS).astype(np.float32)) > 0.05
+    logo_YX = _cells((edges_HW > _OVERLAY_GRADIENT).astype(np.float32)) > 0.05
     near_YX = cv2.dilate(logo_YX.astype(np.uint8), np.ones((3, 3), np.uint8)) > 0
-    return np.asarray(near_YX & (travel_YX > _TRAVEL))
+    return np.asarray(near_YX & (travel_YX > _OVERLAY_TRAVEL))
 
 
 def _summary(
@@ -274,7 +275,7 @@ def _summary(
     """
     per_second = len(flow_NYX2) / (times[-1] - times[0]) / diagonal
     length_NYX = np.linalg.norm(flow_NYX2, axis=3)
-    moves_M2 = flow_NYX2[length_NYX > _FITS] / length_NYX[length_NYX > _FITS][:, None]
+    moves_M2 = flow_NYX2[length_NYX > _FIT_TOLERANCE] / length_NYX[length_NYX > _FIT_TOLERANCE][:, None]
     own_M2 = (flow_NYX2 - camera_NYX2)[moving_NYX]
     camera = float(np.linalg.norm(camera_NYX2, axis=3).mean()) * per_second
     return Interval(
@@ -285,11 +286,11 @@ def _summary(
         change=float(moving_NYX.mean()),
         speed=float(np.median(np.linalg.norm(own_M2, axis=1))) * per_second if len(own_M2) else 0.0,
         camera=camera,
-        camera_kind=_kind(camera_NYX2) if camera > _STATIC else "static",
+        camera_kind=_classify_camera(camera_NYX2) if camera > _STATIC else "static",
     )
 
 
-def _kind(camera_NYX2: Array) -> CameraKind:
+def _classify_camera(camera_NYX2: Array) -> CameraKind:
     """Classify the camera's net motion over an interval as `pan`, `zoom`, `roll` or `shake`."""
     total_YX2 = camera_NYX2.sum(axis=0)
     rows, columns = total_YX2.shape[:2]
@@ -305,7 +306,7 @@ def _kind(camera_NYX2: Array) -> CameraKind:
     return most if amounts[most] > path / 2 else "shake"
 
 
-def _same_light(frames_NHW3: Pixels) -> Pixels:
+def _match_brightness(frames_NHW3: Pixels) -> Pixels:
     """Return all frames but the first, each scaled to the brightness of the previous frame."""
     light_N = [max(cv2.norm(frame_HW3), 1.0) for frame_HW3 in frames_NHW3]
     ratios = (before / after for before, after in pairwise(light_N))

@@ -57,7 +57,17 @@ The image measures are taken from the clip's middle frame.
 CROPPED_SCHEMA = SCHEMA.append(pa.field(CROP, pa.list_(pa.int32())))
 """The schema of the clip measures with `crop_bars`. Sizes and measures describe the cropped frames."""
 
-_TOLD = ("source", "reason", "detail", "caption", "caption_problem", "truth", "metadata", "start", "end")
+_RECORD_FIELDS = (
+    "source",
+    "reason",
+    "detail",
+    "caption",
+    "caption_problem",
+    "truth",
+    "metadata",
+    "start",
+    "end",
+)
 
 
 def run(spec: JobSpec[VideoScoreSettings], report: Reporter) -> Manifest:
@@ -128,7 +138,7 @@ def score_row(clip: VideoRecord, shard: Shard) -> Row:
     The row of an unusable clip has a reason and no scores.
     """
     cv2.setNumThreads(1)  # The other cores belong to other workers.
-    row: dict[str, Any] = {name: getattr(clip, name) for name in _TOLD}
+    row: dict[str, Any] = {name: getattr(clip, name) for name in _RECORD_FIELDS}
     row |= {"shard": shard.name, "sample_id": sample_id(FAMILY, [clip.source.encode()])}
     if clip.reason is not None:
         return row

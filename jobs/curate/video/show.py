@@ -73,7 +73,7 @@ def show_flows(output: Output, report: Reporter, clips: pa.Table) -> None:
     """Publish a sheet of sample frames beside their optical flow, with a colour wheel as the legend."""
     moving = [any(interval["magnitude"] for interval in track) for track in clips["intervals"].to_pylist()]
     if rows := sample(clips.filter(pa.array(moving, pa.bool_())), FLOWS):
-        flows = (_stored(row, output.uri, "flow") for row in rows)
+        flows = (_read_tracked(row, output.uri, "flow") for row in rows)
         images = [_wheel(), *(Image.open(io.BytesIO(flow)) for flow in flows)]
         labels = ["colour: direction; paler: slower", *map(_motion, rows)]
         sheet = contact_sheet(images, labels, columns=3, cell=200, title="Frames and their optical flow")
@@ -155,7 +155,7 @@ def _motion(track: Row) -> str:
 
 def _strip(clip: Row, tracked: str) -> SampleRow:
     """Build a row of thumbnails of a clip's candidate frames, with the chosen frames outlined in green."""
-    thumbnails = _stored(clip, tracked, "thumbnails")
+    thumbnails = _read_tracked(clip, tracked, "thumbnails")
     times = [interval["start"] for interval in clip["intervals"][:1]]
     times += [interval["end"] for interval in clip["intervals"]]
     images = []
@@ -166,7 +166,7 @@ def _strip(clip: Row, tracked: str) -> SampleRow:
     return SampleRow(f"{words}; camera: {clip['camera_kind']}", images, [None] * len(images))
 
 
-def _stored(clip: Row, tracked: str, column: str) -> Any:
+def _read_tracked(clip: Row, tracked: str, column: str) -> Any:
     """Read one clip's value in a column of the per-shard motion table that `video/tracked` stored."""
     table = read_table(storage.join(tracked, f"data/{clip['shard']}.motion.parquet"), ["source", column])
     (found,) = table.filter(pc.equal(table["source"], clip["source"]))[column].to_pylist()

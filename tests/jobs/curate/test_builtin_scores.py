@@ -21,7 +21,7 @@ from nextscale.infra.plugins.host import Host
 from nextscale.infra.plugins.trust import is_trusted
 from nextscale.jobs.curate.scores.blocked_hashes import BlockedHashes, perceptual_hash
 from nextscale.jobs.curate.scores.classifier import Classifier
-from nextscale.jobs.curate.scores.licence_settings import normalised
+from nextscale.jobs.curate.scores.licence_settings import normalise_licence
 from nextscale.jobs.curate.scores.licences import Unlicensed, is_among, stated
 from nextscale.jobs.curate.scores.settings import Score
 from nextscale.jobs.fingerprints.named_models import named_models
@@ -178,7 +178,7 @@ def test_a_worker_names_the_malformed_line_too(tmp_path):
     ],
 )
 def test_a_licence_has_one_name(name, spellings):
-    assert {normalised(one) for one in (*spellings, name)} == {name}
+    assert {normalise_licence(one) for one in (*spellings, name)} == {name}
 
 
 def test_a_stricter_licence_is_not_taken_for_a_freer_one():

@@ -14,7 +14,7 @@ from small_project import small_recipe
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.documents import drawing_document
-from nextscale.jobs.curate.faces.blur import blur, blurred
+from nextscale.jobs.curate.faces.blur import blur, blur_documents
 from nextscale.jobs.curate.faces.detect import detector
 from nextscale.jobs.curate.faces.settings import FaceBlur
 from nextscale.jobs.media.images import decode, decode_rgba
@@ -32,7 +32,9 @@ def written(family, *images, kind="png", **options):
         image.save(buffer := io.BytesIO(), kind, **options)
         files.append(buffer.getvalue())
     pictures = [{"format": kind, "width": 128, "height": 150, "sha256": "0"} for _ in images]
-    ((document, media),) = blurred([drawing_document(7, family, pictures, files, "a text", {})], CASCADES)
+    ((document, media),) = blur_documents(
+        [drawing_document(7, family, pictures, files, "a text", {})], CASCADES
+    )
     segments = [one for one in document.segments if one.kind == "image"]
     assert [one.member for one in segments] == list(media)
     return files, document, list(media.values())

@@ -7,7 +7,7 @@ from pydantic import ValidationError
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.document import Document, TextSegment
-from nextscale.jobs.curate.redaction.apply import count_personal, redact, redacted
+from nextscale.jobs.curate.redaction.apply import count_personal, redact, redact_documents
 from nextscale.jobs.curate.redaction.settings import REGIONS, Redaction
 from nextscale.jobs.recipe import read_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED
@@ -113,7 +113,9 @@ def test_no_surroundings_hide_a_line_of_contacts(before, after):
 
 def test_a_document_keeps_its_id_and_supervision():
     turns = (TextSegment(text="Mail a@example.com", loss=False), TextSegment(text="Or (555) 123-4567"))
-    ((document, _),) = redacted([(Document(sample_id=7, family="text", segments=turns), {})], Redaction())
+    ((document, _),) = redact_documents(
+        [(Document(sample_id=7, family="text", segments=turns), {})], Redaction()
+    )
     assert document.sample_id == 7
     assert [(one.text, one.loss) for one in document.segments] == [
         ("Mail [email]", False),

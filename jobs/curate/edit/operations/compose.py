@@ -93,7 +93,9 @@ def plain_ground(
 ) -> Ground:
     """Choose a single-colour background, other than `without`, on which all objects are clearly visible."""
     shares = {
-        c: min(_visible(thing.layer, rgb) for thing in things) for c, rgb in COLORS.items() if c != without
+        c: min(_visible_fraction(thing.layer, rgb) for thing in things)
+        for c, rgb in COLORS.items()
+        if c != without
     }
     clear = [name for name, share in shares.items() if share >= _VISIBLE_SHARE]
     name = rng.choice(clear) if clear else max(shares, key=lambda name: shares[name])
@@ -109,8 +111,8 @@ def compose(shot: Shot) -> Image.Image:
         scale = min(fitting, _MOST_ENLARGED)
         size = (max(1, round(width * scale)), max(1, round(height * scale)))
         layer = one.thing.layer.resize(size, Image.Resampling.LANCZOS)
-        left = _inside(one.at[0] * canvas.width, size[0], canvas.width)
-        top = _inside(one.at[1] * canvas.height, size[1], canvas.height)
+        left = _clamp_start(one.at[0] * canvas.width, size[0], canvas.width)
+        top = _clamp_start(one.at[1] * canvas.height, size[1], canvas.height)
         canvas.paste(layer, (left, top), layer)
     return canvas
 
@@ -128,22 +130,22 @@ def close_up(shot: Shot, shown: float) -> Shot:
 def closer(image: Image.Image, centre: Box, shown: float) -> Image.Image:
     """Crop an image around a centre to the fraction `shown` of its sides, and enlarge it to its old size."""
     width, height = (max(1, round(side * shown)) for side in image.size)
-    left = _inside(centre[0] * image.width, width, image.width)
-    top = _inside(centre[1] * image.height, height, image.height)
+    left = _clamp_start(centre[0] * image.width, width, image.width)
+    top = _clamp_start(centre[1] * image.height, height, image.height)
     return image.resize(image.size, Image.Resampling.LANCZOS, (left, top, left + width, top + height))
 
 
 def is_clear(layer: Image.Image, ground: Ground) -> bool:
     """Return whether an object stands out from a background. This is assumed to be true on a photo."""
-    return ground.parent is not None or _visible(layer, COLORS[ground.words]) >= _VISIBLE_SHARE
+    return ground.parent is not None or _visible_fraction(layer, COLORS[ground.words]) >= _VISIBLE_SHARE
 
 
-def _inside(centre: float, part: int, whole: int) -> int:
+def _clamp_start(centre: float, part: int, whole: int) -> int:
     """Return the start of a span of length `part` around `centre`, shifted inwards to fit in `whole`."""
     return min(max(round(centre - part / 2), 0), whole - part)
 
 
-def _visible(layer: Image.Image, ground: tuple[int, int, int]) -> float:
+def _visible_fraction(layer: Image.Image, ground: tuple[int, int, int]) -> float:
     """Return the fraction of an object's opaque pixels that differ clearly from a background colour."""
     small = layer.copy()
     small.thumbnail((64, 64))

@@ -56,7 +56,7 @@ def write(image: Image.Image, name: Name | None, rng: random.Random) -> tuple[Im
     """
     word = _word(name, rng)
     where, (x, y, anchor) = rng.choice(list(_PLACES.items()))
-    face = _face(word, image.size, 0.5 if "corner" in where else 0.8)
+    face = _fit_font(word, image.size, 0.5 if "corner" in where else 0.8)
     at = (x * image.width, y * image.height)
     after = image.copy()
     pen = ImageDraw.Draw(after)
@@ -83,7 +83,7 @@ def _word(name: Name | None, rng: random.Random) -> str:
     return rng.choice(WORDS)
 
 
-def _face(word: str, size: tuple[int, int], width: float) -> ImageFont.FreeTypeFont:
+def _fit_font(word: str, size: tuple[int, int], width: float) -> ImageFont.FreeTypeFont:
     """Return a font sized so that the word fills the fraction `width` of the image, with a height limit."""
     reference = _font(100)
     pixels = min(100 * width * size[0] / reference.getlength(word), 0.16 * size[1])

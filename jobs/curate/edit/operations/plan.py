@@ -49,7 +49,7 @@ def plan_edits(
     slots = [
         (one, number)
         for one in materials
-        for number in range(min(_edits(one, per_picture, seed), len(possible[one.sample_id])))
+        for number in range(min(_count_edits(one, per_picture, seed), len(possible[one.sample_id])))
     ]
     wanted: dict[str, float] = {
         task: weights[task] for task in TASKS if any(task in tasks for tasks in possible.values())
@@ -85,7 +85,7 @@ def _tasks(material: Material, weights: Mapping[str, float], seed: int) -> froze
     return frozenset(task for task in allowed if weights.get(task, 0.0) > 0)
 
 
-def _edits(material: Material, per_picture: float, seed: int) -> int:
+def _count_edits(material: Material, per_picture: float, seed: int) -> int:
     """Return the number of edits for an image: `per_picture`, rounded up or down by a hash of its id."""
     whole = int(per_picture)
     drawn = int.from_bytes(lot(seed, material.sample_id, "count"), "big") / 2**64

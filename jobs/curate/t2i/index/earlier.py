@@ -33,7 +33,7 @@ _FOLDER = "copies-2"
 _NAMES = "names"
 
 
-class Earlier:
+class EarlierDrops:
     """The finished `t2i/deduplicated` outputs of earlier drops, with the cached index of their images."""
 
     def __init__(self, folders: Sequence[str], cache: str, report: Reporter) -> None:
@@ -58,7 +58,7 @@ class Earlier:
             return {_NAMES: np.frombuffer(line + bytes(-len(line) % 8), np.uint64), **arrays(values, places)}
 
         def name(drops: range) -> str:
-            folders = [self._within_home(self.folders[number]) for number in drops]
+            folders = [self._relative_to_home(self.folders[number]) for number in drops]
             content = digest([folders, read_manifest(self.folders[drops[-1]]).hash])[:16]
             return f"{drops.start}-{drops.stop}-{content}"
 
@@ -78,21 +78,21 @@ class Earlier:
         return read_rows(wanted, kind, lambda uri: publish_rows(uri, _groups(folders[uri], kind)))
 
     def _rows_of(self, folder: str, kind: np.dtype[Any]) -> str:
-        return storage.join(self._cache, "rows", digest([self._within_home(folder), kind.names])[:32])
+        return storage.join(self._cache, "rows", digest([self._relative_to_home(folder), kind.names])[:32])
 
-    def _within_home(self, folder: str) -> str:
+    def _relative_to_home(self, folder: str) -> str:
         """Return a folder's path relative to the home, so that the index stays valid if the home is moved."""
         return folder.removeprefix(self._home)
 
 
 @contextmanager
-def open_earlier(folders: Sequence[str], cache: str | None, report: Reporter) -> Iterator[Earlier]:
+def open_earlier(folders: Sequence[str], cache: str | None, report: Reporter) -> Iterator[EarlierDrops]:
     """Open the index of the earlier drops, and lock it for this process.
 
     Without a cache, the index is built in a temporary folder and lasts for one search.
     """
     with ExitStack() as stack:
-        earlier = Earlier(folders, cache or stack.enter_context(TemporaryDirectory()), report)
+        earlier = EarlierDrops(folders, cache or stack.enter_context(TemporaryDirectory()), report)
         if folders:
             waiting = "another process is using the index of earlier drops; waiting for it"
             stack.enter_context(in_turn(earlier.local / "in_use", lambda: report.log(waiting)))

@@ -105,21 +105,21 @@ def candidates(runs: Sequence[Run], codes_QC: Bytes, min_similarity: float) -> t
     pairs = [np.empty((3, 0), np.int64)]
     for run, size in (pair for pair in zip(runs, sizes, strict=True) if pair[1]):
         reach = math.ceil(_NEIGHBOURS * size / max(sizes))
-        for some in _in_run(run, queries, short_QS, reach, min_similarity):
+        for some in _search_run(run, queries, short_QS, reach, min_similarity):
             pairs.append(some)
             if sum(one.shape[1] for one in pairs[1:]) > _MOST_PAIRS:
-                pairs = [_nearest(pairs)]
-    numbers_P, _, places_P = _nearest(pairs)
+                pairs = [_keep_nearest(pairs)]
+    numbers_P, _, places_P = _keep_nearest(pairs)
     kept_P = np.zeros(len(places_P), np.bool_)
     for run in runs:
         own = np.flatnonzero((run.drops.start <= places_P >> 32) & (places_P >> 32 < run.drops.stop))
         theirs = run["sketches"].reshape(-1, _SKETCH_WORDS)[_rows(run, places_P[own])]
         distances = _distances(theirs, sketches_QS[numbers_P[own]])
-        kept_P[own] = distances <= _most_different(_SKETCH_WORDS, min_similarity)
+        kept_P[own] = distances <= _max_sketch_distance(_SKETCH_WORDS, min_similarity)
     return numbers_P[kept_P], places_P[kept_P].astype(np.uint64)
 
 
-def _in_run(
+def _search_run(
     run: Run, queries: Sequence[tuple[Ints, Words]], short_QS: Words, reach: int, min_similarity: float
 ) -> Iterator[Ints]:
     """Yield each table's close neighbours of the queries as [3, P]: query, short sketch distance, place."""
@@ -128,7 +128,7 @@ def _in_run(
         near = np.searchsorted(run[f"{table}.keys"], keys_Q) + np.arange(-reach, reach)[:, None]
         places = run[f"{table}.values"].view(np.int64).take(near, mode="clip")
         distances = _distances(short_NS.take(_rows(run, places), axis=0), short_QS.take(order_Q, axis=0))
-        kept = np.nonzero(distances <= _most_different(_SHORT_WORDS, min_similarity))
+        kept = np.nonzero(distances <= _max_sketch_distance(_SHORT_WORDS, min_similarity))
         yield np.stack([order_Q[kept[1]], distances[kept], places[kept]])
 
 
@@ -145,7 +145,7 @@ def _distances(theirs: Words, own: Words) -> npt.NDArray[np.int16]:
     return np.asarray(np.einsum("...s->...", np.bitwise_count(theirs ^ own), dtype=np.int16))
 
 
-def _nearest(pairs: Sequence[Ints]) -> Ints:
+def _keep_nearest(pairs: Sequence[Ints]) -> Ints:
     """Keep the `_CANDIDATES` nearest distinct pairs of each query. Ties go to the oldest image."""
     all_3P = np.concatenate(pairs, axis=1)
     all_3P = all_3P[:, np.lexsort((all_3P[2], all_3P[0] << 16 | all_3P[1]))]
@@ -154,7 +154,7 @@ def _nearest(pairs: Sequence[Ints]) -> Ints:
     return np.asarray(all_3P[:, ranks_P < _CANDIDATES])
 
 
-def _most_different(words: int, min_similarity: float) -> int:
+def _max_sketch_distance(words: int, min_similarity: float) -> int:
     """Return the largest Hamming distance to allow between sketches of embeddings with this similarity.
 
     The limit is three standard deviations above the expected distance.

@@ -65,15 +65,15 @@ class HashSearch:
                     keys_Q = keys_Q[run.may_have(name, keys_Q)]
                     table_N = run.around(name, keys_Q)
                 for asked, found in self._pairs(table_N, keys_Q):
-                    own.append(_in_order(_distinct(asked), back))
-                    theirs.append(_in_order(_distinct(found), back))
+                    own.append(_permute_bands(_distinct(asked), back))
+                    theirs.append(_permute_bands(_distinct(found), back))
             near, keys_N = _distinct(np.concatenate(theirs)), run[f"{_IMAGES}.keys"]
             starts, ends = np.searchsorted(keys_N, near), np.searchsorted(keys_N, near, "right")
             places.append(run[f"{_IMAGES}.values"][spread(starts, ends)])
         return _distinct(np.concatenate(own)), np.sort(np.concatenate(places))
 
     def _keys(self, hashes_N: Words) -> Iterator[tuple[str, Words]]:
-        return ((name, _distinct(_in_order(hashes_N, order))) for name, order in self._orders.items())
+        return ((name, _distinct(_permute_bands(hashes_N, order))) for name, order in self._orders.items())
 
     def _pairs(self, keys_N: Words, keys_Q: Words) -> Iterator[tuple[Words, Words]]:
         """Yield batches of (query, key) pairs that are within the maximum Hamming distance."""
@@ -115,7 +115,7 @@ class HashSearch:
             )
 
 
-def _in_order(hashes_N: Words, order: list[int]) -> Words:
+def _permute_bands(hashes_N: Words, order: list[int]) -> Words:
     """Permute the 16-bit bands of each hash into the given order. Band 0 is the most significant."""
     bands = np.ascontiguousarray(hashes_N).view(np.uint16).reshape(-1, BANDS)
     moved = np.empty_like(bands)

@@ -33,10 +33,10 @@ def publish_rows(uri: str, groups: Iterable[Rows]) -> None:
     for group in groups:
         rows = group if left is None or not len(left) else np.concatenate([left, group])
         whole = len(rows) - len(rows) % _BLOCK_ROWS
-        blocks += map(_compressed, rows[:whole].reshape(-1, _BLOCK_ROWS))
+        blocks += map(_compress, rows[:whole].reshape(-1, _BLOCK_ROWS))
         left = rows[whole:]
     if left is not None and len(left):
-        blocks.append(_compressed(np.resize(left, _BLOCK_ROWS)))
+        blocks.append(_compress(np.resize(left, _BLOCK_ROWS)))
     starts = np.cumsum([8 * (len(blocks) + 1), *map(len, blocks)], dtype=np.int64)
     storage.publish_parts(uri, [starts.tobytes(), *blocks])
 
@@ -82,5 +82,5 @@ def read_rows(wanted: Mapping[str, Ints], kind: np.dtype[Any], make: Callable[[s
     return np.frombuffer(b"".join(storage._concurrently(read, blocks, store)), kind)
 
 
-def _compressed(block: Rows) -> bytes:
+def _compress(block: Rows) -> bytes:
     return bytes(_CODEC.compress(block.view(np.uint8), asbytes=True))

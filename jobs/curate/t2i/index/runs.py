@@ -55,7 +55,7 @@ _RANDOM = np.frombuffer(hashlib.shake_128(b"marks").digest(5 << 12), np.uint8).r
 _MASKS = np.bitwise_or.reduce(np.uint64(1) << (_RANDOM % 64).astype(np.uint64))
 
 
-def _mapped(folder: Path, sizes: dict[str, int], name: str) -> Words:
+def _map_array(folder: Path, sizes: dict[str, int], name: str) -> Words:
     if not sizes[name]:
         return np.empty(0, np.uint64)
     with (folder / name).open("rb") as file:
@@ -66,7 +66,7 @@ class Run(LazyMapping[Words]):
     """One run of the index: the arrays for a range of consecutive drops, memory-mapped while in use."""
 
     def __init__(self, folder: Path, drops: range, sizes: dict[str, int]) -> None:
-        super().__init__(sizes, partial(_mapped, folder, sizes))
+        super().__init__(sizes, partial(_map_array, folder, sizes))
         self.folder, self.drops = folder, drops
 
     def may_have(self, table: str, keys_Q: Words) -> npt.NDArray[np.bool_]:
@@ -75,7 +75,7 @@ class Run(LazyMapping[Words]):
         False positives are possible. Each query costs one read.
         """
         marks = self[f"{table}.marks"]
-        words_Q, masks_Q = _marked(keys_Q, len(marks))
+        words_Q, masks_Q = _bloom_bits(keys_Q, len(marks))
         return np.asarray(marks.take(words_Q) & masks_Q == masks_Q)
 
     def around(self, table: str, keys_Q: Words) -> Words:
@@ -120,7 +120,7 @@ class Runs:
 
     def _run(self, drops: range) -> Run:
         folder = self._folder / self._name(drops)
-        if (sizes := _finished(folder)) is None:
+        if (sizes := _read_sizes(folder)) is None:
             parts = self._parts(drops)
             storage.remove(str(folder))
             # The storage layer's guard turns a full disk into a one-line error.
@@ -140,7 +140,7 @@ class Runs:
         return [self._run(older), *self._parts(newer)]
 
 
-def _finished(folder: Path) -> dict[str, int] | None:
+def _read_sizes(folder: Path) -> dict[str, int] | None:
     """Return the size in bytes of each array of a run, or None if the run is missing or incomplete."""
     with suppress(FileNotFoundError, ValueError):
         sizes: dict[str, int] = json.loads((folder / _SIZES).read_bytes())
@@ -171,7 +171,7 @@ def _merge(parts: Sequence[Arrays], folder: Path) -> dict[str, int]:
     folder.mkdir(parents=True)
     with ExitStack() as stack:
         files = {}
-        for name, words in _merged(parts):
+        for name, words in _merge_arrays(parts):
             if name not in files:
                 files[name] = stack.enter_context((folder / name).open("wb"))
             files[name].write(words.data)
@@ -181,42 +181,42 @@ def _merge(parts: Sequence[Arrays], folder: Path) -> dict[str, int]:
         return {name: file.tell() for name, file in sorted(files.items())}
 
 
-def _merged(parts: Sequence[Arrays]) -> Iterator[tuple[str, Words]]:
+def _merge_arrays(parts: Sequence[Arrays]) -> Iterator[tuple[str, Words]]:
     """Merge the parts' arrays incrementally, and yield each array's name with its next chunk, in order."""
     for name in parts[-1]:
         table, _, kind = name.rpartition(".")
         if kind == "keys" and f"{table}.values" in parts[-1]:
-            yield from _merged_pairs(parts, table)
+            yield from _merge_pairs(parts, table)
         elif kind == "keys":
-            yield from _merged_keys(parts, table)
+            yield from _merge_keys(parts, table)
         elif kind != "values":
             yield from ((name, part[name]) for part in parts)
 
 
-def _merged_pairs(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Words]]:
+def _merge_pairs(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Words]]:
     keys, values = ([part[f"{table}.{kind}"] for part in parts] for kind in ("keys", "values"))
     for spans in _spans(keys):
-        yield from with_values(table, _joined(keys, spans), _joined(values, spans)).items()
+        yield from with_values(table, _join_slices(keys, spans), _join_slices(values, spans)).items()
 
 
-def _merged_keys(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Words]]:
+def _merge_keys(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Words]]:
     """Merge a table without values, and yield chunks of its keys and fences, then its Bloom filter."""
     keys = [part[f"{table}.keys"] for part in parts]
     bits = min(max(sum(map(len, keys)) * _MARKS_PER_KEY, 64).bit_length(), _MOST_MARKS)
     marks, written = np.zeros(1 << (bits - 6), np.uint64), 0
     for spans in _spans(keys):
-        keys_N = without_repeats(np.sort(_joined(keys, spans)))
+        keys_N = without_repeats(np.sort(_join_slices(keys, spans)))
         yield f"{table}.keys", keys_N
         yield f"{table}.fences", keys_N[-written % _BLOCK :: _BLOCK].copy()
         written += len(keys_N)
         if len(keys_N):
-            words_N, masks_N = _marked(keys_N, len(marks))
+            words_N, masks_N = _bloom_bits(keys_N, len(marks))
             firsts = np.append(0, np.flatnonzero(words_N[1:] != words_N[:-1]) + 1)
             marks[words_N[firsts]] |= np.bitwise_or.reduceat(masks_N, firsts)
     yield f"{table}.marks", marks
 
 
-def _marked(keys_N: Words, words: int) -> tuple[Ints, Words]:
+def _bloom_bits(keys_N: Words, words: int) -> tuple[Ints, Words]:
     """Return each key's word index and bit mask in a Bloom filter of `words` 64-bit words.
 
     Sorted keys have ascending word indices.
@@ -233,5 +233,5 @@ def _spans(keys: Sequence[Words]) -> Iterator[list[slice]]:
         yield [slice(one[number], one[number + 1]) for one in ends]
 
 
-def _joined(arrays: Sequence[Words], spans: Sequence[slice]) -> Words:
+def _join_slices(arrays: Sequence[Words], spans: Sequence[slice]) -> Words:
     return np.concatenate([one[span] for one, span in zip(arrays, spans, strict=True)])

@@ -15,7 +15,7 @@ from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA, score_row
 from nextscale.jobs.curate.pictures.settings import Duplicates, Filters
 from nextscale.jobs.curate.scores.blocked_hashes import BlockedHashes
 from nextscale.jobs.curate.scores.language import Identifier
-from nextscale.jobs.curate.scores.licence_settings import normalised
+from nextscale.jobs.curate.scores.licence_settings import normalise_licence
 from nextscale.jobs.generation.prompt_files import read_prompt_file
 from nextscale.jobs.media.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile
 from nextscale.jobs.media.images import decode
@@ -112,7 +112,7 @@ def test_a_name_does_not_make_a_caption_foreign():
     ],
 )
 def test_licences_as_their_issuers_write_them(text, name):
-    assert normalised(text) == normalised(name) == name
+    assert normalise_licence(text) == normalise_licence(name) == name
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-32"])
