@@ -1,8 +1,8 @@
-"""Convert colours to sRGB, whatever colour space a picture file uses.
+"""Convert images to sRGB from the colour space that their files use.
 
-Files define their colour space with an ICC profile. Where a file defines it in another way, such as by the
-primaries in a PNG, a profile is built here (ICC.1:2010), so that one library, Little CMS, does all
-conversions.
+Most files define their colour space with an ICC profile. If a file defines it in another way, such as by the
+primaries in a PNG, this module builds an equivalent profile (ICC.1:2010). One library, Little CMS, can then
+do all conversions.
 """
 
 from __future__ import annotations
@@ -17,33 +17,38 @@ import numpy.typing as npt
 from PIL import Image, ImageCms
 
 SRGB_CURVE = (2.4, 1 / 1.055, 0.055 / 1.055, 1 / 12.92, 0.04045)
-"""The curve of IEC 61966-2-1, as an ICC parametric curve of type 3."""
+"""The sRGB transfer curve (IEC 61966-2-1), as the parameters of an ICC parametric curve of type 3."""
 
 SRGB_PRIMARIES = (0.3127, 0.3290, 0.64, 0.33, 0.30, 0.60, 0.15, 0.06)
-"""x and y of white, red, green and blue."""
+"""The x and y chromaticities of sRGB's white point and of its red, green and blue primaries."""
 
 ADOBE_RGB_PRIMARIES = (0.3127, 0.3290, 0.64, 0.33, 0.21, 0.71, 0.15, 0.06)
 ADOBE_RGB_CURVE = (563 / 256,)
 
 _UNSEEN = 2
-"""In steps of 255. A profile that changes no colour by more is taken for sRGB and not applied; most are."""
+"""The largest change of an 8-bit colour value that counts as invisible.
+
+A profile that changes no colour by more than this is treated as sRGB and is not applied. That is the case for
+most profiles.
+"""
 
 _MODES = {"RGB ": "RGB", "GRAY": "L", "CMYK": "CMYK"}
-"""Pillow modes by ICC signature."""
+"""The Pillow image mode for each ICC colour space signature."""
 
 _D50 = (0.9642, 1.0, 0.8249)
 _BRADFORD = np.array([[0.8951, 0.2664, -0.1614], [-0.7502, 1.7135, 0.0367], [0.0389, -0.0685, 1.0296]])
 
 
 def to_srgb(picture: Image.Image, profile: bytes) -> Image.Image:
-    """Convert a picture of mode L, RGB or CMYK, with or without alpha, to sRGB as its profile defines.
+    """Convert an image from the colour space of an ICC profile to sRGB.
 
     Args:
-        picture: in any other mode, it is returned unchanged.
-        profile: ICC; one that is broken, or for another kind of picture, changes nothing.
+        picture: an image in mode L, RGB or CMYK, with or without alpha. An image in any other mode is
+            returned unchanged.
+        profile: the image's ICC profile. A broken profile, or a profile for another image mode, is ignored.
 
     Returns:
-        The picture itself, or a new one in mode RGB or RGBA.
+        The same image if nothing was converted, otherwise a new image in mode RGB or RGBA.
     """
     mode, transform = _transform(profile)
     has_alpha = picture.mode in ("LA", "RGBA")
@@ -60,11 +65,12 @@ def display_profile(primaries: Sequence[float], curve: Sequence[float]) -> bytes
     """Build an ICC profile for a display with three primaries.
 
     Args:
-        primaries: x and y of white, red, green and blue.
-        curve: from stored values to linear light: an exponent, or five parameters as in `SRGB_CURVE`.
+        primaries: the x and y chromaticities of white, red, green and blue.
+        curve: the transfer curve from stored values to linear light. It is either a single exponent, or five
+            parameters as in `SRGB_CURVE`.
 
     Raises:
-        ValueError: the primaries span no colour space.
+        ValueError: the primaries do not span a colour space.
     """
     text = b"RGB\0"
     kind = 0 if len(curve) == 1 else 3
@@ -88,7 +94,10 @@ def display_profile(primaries: Sequence[float], curve: Sequence[float]) -> bytes
 
 @lru_cache(maxsize=16)
 def _transform(profile: bytes) -> tuple[str, ImageCms.ImageCmsTransform | None]:
-    """The picture mode of a profile, and the transform to sRGB, which is None if not needed or possible."""
+    """Return the Pillow mode that an ICC profile applies to, and the transform from the profile to sRGB.
+
+    The transform is None if the profile is broken, or if applying it would make no visible difference.
+    """
     try:
         source = ImageCms.ImageCmsProfile(io.BytesIO(profile))
         mode = _MODES[source.profile.xcolor_space]
@@ -101,11 +110,12 @@ def _transform(profile: bytes) -> tuple[str, ImageCms.ImageCmsTransform | None]:
             flags=ImageCms.Flags.BLACKPOINTCOMPENSATION,
         )
         return mode, transform if _is_seen(transform, mode) else None
-    except Exception:  # the library may raise anything on untrusted bytes
+    except Exception:  # Little CMS may raise any error on untrusted bytes.
         return "", None
 
 
 def _is_seen(transform: ImageCms.ImageCmsTransform, mode: str) -> bool:
+    """Return whether a colour transform visibly changes any colour in a coarse grid of test colours."""
     steps = np.linspace(0, 255, 18).astype(np.uint8)
     lattice = np.stack(np.meshgrid(steps, steps, steps), -1).reshape(-1, len(steps), 3)
     colours = Image.fromarray(lattice).convert(mode)
@@ -114,7 +124,7 @@ def _is_seen(transform: ImageCms.ImageCmsTransform, mode: str) -> bool:
 
 
 def _lights(primaries: Sequence[float]) -> npt.NDArray[np.float64]:
-    """The XYZ values under D50 of red, green and blue, as columns, with Bradford adaptation."""
+    """Return a matrix whose columns are the XYZ values of red, green and blue, Bradford-adapted to D50."""
     xy = np.array(primaries, np.float64).reshape(4, 2)
     if not (xy > 0).all():
         raise ValueError("chromaticities must be positive")
@@ -129,5 +139,5 @@ def _lights(primaries: Sequence[float]) -> npt.NDArray[np.float64]:
 
 
 def _fixed(*values: float) -> bytes:
-    """Encode values as ICC s15Fixed16Number."""
+    """Encode numbers in ICC's fixed-point format, s15Fixed16Number."""
     return struct.pack(f">{len(values)}i", *(round(value * 65536) for value in values))

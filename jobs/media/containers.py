@@ -1,7 +1,8 @@
-"""Separate the pixels in a picture file from its metadata.
+"""Separate the pixel data in an image file from its metadata.
 
-Text, maker notes, thumbnails and damaged metadata do not cost the picture: no decoder sees them, and no text
-is inflated. Two parts are kept, unparsed: the EXIF, for the orientation, and the colour profile.
+The decoder never sees text, maker notes, thumbnails or damaged metadata, so none of them can make an image
+fail to decode. Compressed text is never inflated. Two kinds of metadata are kept, unparsed: the EXIF block,
+which holds the orientation, and the colour profile.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ from nextscale.jobs.media.colours import SRGB_CURVE, SRGB_PRIMARIES, display_pro
 PNG_MAGIC = b"\x89PNG\r\n\x1a\n"
 
 _MAX_PROFILE_BYTES = 16 << 20
-"""Limit on the inflated size of a profile; those for printing presses have a few MB."""
+"""The maximum decompressed size of an ICC profile. Profiles for printing presses take a few MB."""
 
 _PNG_PIXELS = (b"IHDR", b"PLTE", b"IDAT", b"IEND")
 _WEBP_PIXELS = (b"VP8 ", b"VP8L", b"ALPH", b"ANIM", b"ANMF")
 _WEBP_FLAGS = 0x12
-"""Alpha and animation; the other flags announce metadata."""
+"""The mask of the WebP header flags for alpha and animation. The other flags announce metadata."""
 
 _EXIF = b"Exif\0\0"
 
@@ -28,7 +29,7 @@ _TIFF_PIXELS = frozenset(
     (*range(254, 267), *range(273, 280), *range(284, 298), *range(317, 348), *range(512, 533))
 )
 _TIFF_PROFILE = 34675
-"""Tags that a decoder needs, including the orientation; and the tag of the ICC profile."""
+"""The TIFF tag of the ICC profile. `_TIFF_PIXELS` has the tags that a decoder needs, with the orientation."""
 
 _CICP_PRIMARIES = {
     1: SRGB_PRIMARIES,
@@ -36,24 +37,30 @@ _CICP_PRIMARIES = {
     12: (0.3127, 0.3290, 0.680, 0.320, 0.265, 0.690, 0.150, 0.060),  # Display P3
 }
 _CICP_CURVES = {4: (2.2,), 8: (1.0,), **dict.fromkeys((1, 6, 13, 14, 15), SRGB_CURVE)}
-"""By H.273 code. Video curves are treated as sRGB, as in browsers; HDR curves are not included."""
+"""The transfer curve for each H.273 code.
+
+Video curves are treated as sRGB, as browsers do. HDR curves are not included.
+"""
 
 _SRGB_EXPONENT = 0.45455
-"""The gAMA value that stands for the sRGB curve, which is not a power function."""
+"""The value of a PNG's gAMA chunk that stands for the sRGB curve, which is not a pure power function."""
 
 
 class Parts(NamedTuple):
-    """A file for a decoder, and the metadata taken out of it."""
+    """An image file without its metadata, together with the EXIF block and ICC profile that were removed."""
 
     pixels: bytes
     exif: bytes = b""
-    """As in a JPEG, starting with `Exif`."""
+    """The EXIF block in the form that a JPEG stores, starting with `Exif`. It is empty if there is none."""
     profile: bytes = b""
-    """ICC."""
+    """The ICC colour profile. It is empty if there is none."""
 
 
 def take_apart(data: bytes) -> Parts:
-    """Separate a file's pixels from its metadata; GIF, BMP and non-pictures are returned whole."""
+    """Split an image file into its pixel data, its EXIF block and its colour profile.
+
+    GIF files, BMP files and data that is not an image are returned unchanged, as the pixel data.
+    """
     if data.startswith(PNG_MAGIC):
         return _png(data)
     if data.startswith(b"\xff\xd8"):
@@ -63,13 +70,14 @@ def take_apart(data: bytes) -> Parts:
     if data.startswith((b"II*\0", b"MM\0*")):
         return _tiff(data)
     if data[4:8] == b"ftyp":
-        # EXIF does not determine the orientation of an AVIF or HEIC. Once renamed, it is ignored by decoders.
+        # EXIF does not determine the orientation of an AVIF or HEIC file. Renaming the EXIF item makes
+        # decoders ignore it.
         return Parts(data.replace(b"Exif", b"none", 1))
     return Parts(data)
 
 
 def _cicp_profile(primaries: int, transfer: int) -> bytes:
-    """The ICC profile for two codes of H.273; empty if one is unknown."""
+    """Build the ICC profile for H.273 primaries and transfer codes. Return no bytes if a code is unknown."""
     if primaries in _CICP_PRIMARIES and transfer in _CICP_CURVES:
         return display_profile(_CICP_PRIMARIES[primaries], _CICP_CURVES[transfer])
     return b""
@@ -96,7 +104,11 @@ def _png(data: bytes) -> Parts:
 
 
 def _png_profile(metadata: dict[bytes, bytes]) -> bytes:
-    """The colour profile of a PNG. Of several definitions, the first below wins (PNG, third edition, 4.3)."""
+    """Return the ICC profile that a PNG's metadata chunks define, or no bytes if there is none to apply.
+
+    If several chunks define the colour space, they take precedence in the order of the code below (PNG
+    specification, third edition, section 4.3).
+    """
     try:
         if b"cICP" in metadata:
             primaries, transfer = metadata[b"cICP"][:2]
@@ -137,12 +149,15 @@ def _jpeg(data: bytes) -> Parts:
             pixels.append(data[start:end])
         start = end
     pixels.append(data[start:])
-    icc = b"".join(part[2:] for part in sorted(profile))  # each part starts with its number
+    icc = b"".join(part[2:] for part in sorted(profile))  # Each part starts with its sequence number.
     return Parts(b"".join(pixels), _EXIF + b"".join(exif) if exif else b"", icc)
 
 
 def _is_jpeg_remark(marker: int, content: bytes) -> bool:
-    """Whether a decoder can do without a segment; JFIF's and Adobe's define the colour encoding."""
+    """Return whether a JPEG segment is metadata that a decoder does not need.
+
+    The JFIF and Adobe segments are needed, because they define the colour encoding.
+    """
     if marker == 0xE0:
         return len(content) < 14 or not content.startswith(b"JFIF\0")
     if marker == 0xEE:
@@ -170,7 +185,7 @@ def _webp(data: bytes) -> Parts:
 
 
 def _tiff(data: bytes) -> Parts:
-    """The first page of a TIFF, with its directory rewritten in place."""
+    """Strip the metadata and later pages from a TIFF by rewriting the directory of its first page."""
     order: Literal["little", "big"] = "little" if data.startswith(b"II") else "big"
 
     def number(start: int, size: int) -> int:

@@ -1,4 +1,4 @@
-"""Images as the bytes of a file."""
+"""Encode images as file bytes, or as data URLs for chat messages."""
 
 import base64
 import io
@@ -8,12 +8,15 @@ from PIL import Image
 
 
 def encoded(image: Image.Image, kind: str, **options: Any) -> bytes:
-    """An image in a format of Pillow, with that format's options; equal images give equal bytes."""
+    """Encode an image in the Pillow format `kind`, passing `options` to Pillow's encoder.
+
+    Equal images give equal bytes.
+    """
     image.save(buffer := io.BytesIO(), kind, **options)
     return buffer.getvalue()
 
 
 def message_part(image: Image.Image, kind: str, **options: Any) -> dict[str, Any]:
-    """An image as part of a chat message in OpenAI's API. `kind` is `png` or `jpeg`."""
+    """Build the `image_url` part of an OpenAI chat message for an image. `kind` is `png` or `jpeg`."""
     url = f"data:image/{kind};base64,{base64.b64encode(encoded(image, kind, **options)).decode()}"
     return {"type": "image_url", "image_url": {"url": url}}

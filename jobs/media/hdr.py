@@ -1,9 +1,10 @@
-"""Convert HDR videos, which many phones record by default, to sRGB. Taken as sRGB, they would be grey.
+"""Convert HDR video frames to sRGB.
 
-They store light with one of two curves, PQ or HLG (BT.2100). Both put the white of a page at 203 cd/m2
-(BT.2408). That becomes the white of sRGB, but for a little room that is left for brighter things.
+Many phones record HDR by default, and such frames look grey if they are read as sRGB. HDR videos encode light
+with one of two transfer curves, PQ or HLG (BT.2100). Both put diffuse white, such as a sheet of paper, at 203
+cd/m2 (BT.2408). That level is mapped to just below sRGB's white, which leaves some headroom for highlights.
 
-Legend: B G R steps of blue, green and red; 3 is RGB.
+Shapes: B, G and R are the lookup table's steps of blue, green and red; 3 is the RGB channels.
 """
 
 from __future__ import annotations
@@ -17,16 +18,16 @@ from PIL import Image, ImageFilter
 Light = npt.NDArray[np.float64]
 
 PQ, HLG = 16, 18
-"""The curves' numbers in ITU-T H.273, which FFmpeg uses, too."""
+"""The codes of the two HDR transfer curves in ITU-T H.273, which FFmpeg also uses."""
 
 _WHITE, _PEAK = 203.0, 1000.0
-"""In cd/m2. Brighter than the peak is white."""
+"""The luminances of diffuse white and of the peak, in cd/m2. Anything above the peak is clipped."""
 
 _SHOULDER = 0.8
-"""Up to this share of white, nothing is compressed."""
+"""The fraction of diffuse white above which tone mapping compresses the brightness."""
 
 _STEPS = 65
-"""Per colour, the most that Pillow takes."""
+"""The size of the lookup table along each colour axis, which is the maximum that Pillow accepts."""
 
 _LUMINANCE = np.array([0.2627, 0.6780, 0.0593])
 _BT2020_TO_SRGB = np.array(
@@ -35,7 +36,7 @@ _BT2020_TO_SRGB = np.array(
 
 
 def to_srgb(pixels_hw3: npt.NDArray[np.uint8], curve: int) -> npt.NDArray[np.uint8]:
-    """Convert RGB values of BT.2020 with one of the two curves."""
+    """Tone-map BT.2020 RGB pixels to sRGB. `curve` is their transfer curve, `PQ` or `HLG`."""
     return np.asarray(Image.fromarray(pixels_hw3).filter(_table(curve)), np.uint8)
 
 
@@ -52,7 +53,7 @@ def _table(curve: int) -> ImageFilter.Color3DLUT:
 
 
 def _pq(values: Light) -> Light:
-    """From stored values to cd/m2 (BT.2100, table 4)."""
+    """Convert PQ-encoded values to luminance in cd/m2 (BT.2100, table 4)."""
     power = values ** (32 / 2523)
     return np.asarray(
         10_000 * ((power - 0.8359375).clip(0) / (18.8515625 - 18.6875 * power)) ** (8192 / 1305)
@@ -60,7 +61,7 @@ def _pq(values: Light) -> Light:
 
 
 def _hlg(values: Light) -> Light:
-    """From stored values to cd/m2 on a display with the peak of 1000 (BT.2100, table 5)."""
+    """Convert HLG-encoded values to cd/m2 on a display that peaks at 1000 cd/m2 (BT.2100, table 5)."""
     scene = np.where(
         values <= 0.5, values**2 / 3, (np.exp((values - 0.55991073) / 0.17883277) + 0.28466892) / 12
     )
@@ -68,7 +69,7 @@ def _hlg(values: Light) -> Light:
 
 
 def _compressed(light: Light) -> Light:
-    """Fit everything up to the peak below white, and keep the hues (Reinhard's extended curve)."""
+    """Compress highlights so that the peak maps to white, preserving hue (extended Reinhard curve)."""
     most = light.max(axis=-1, keepdims=True)
     above = (most - _SHOULDER).clip(0) / (1 - _SHOULDER)
     highest = (_PEAK / _WHITE - _SHOULDER) / (1 - _SHOULDER)

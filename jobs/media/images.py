@@ -1,10 +1,11 @@
-"""Decode untrusted picture bytes to upright 8-bit sRGB, or give the reason why not.
+"""Decode untrusted image bytes to upright 8-bit sRGB, or raise an error that says why they are unusable.
 
 The size in the header is checked before any pixel is allocated, and only well-known formats are opened. Every
 variant (CMYK, 16 bits, palette, alpha, EXIF rotation, other colour spaces) becomes plain sRGB. Other metadata
-is not read, so damage there does not cost the picture.
-Animated pictures (GIF, WebP, APNG, AVIF) are rejected: their first frame is often empty. For multi-page
-TIFFs, HEICs and phone JPEGs with extra pictures (MPO), the picture is used that viewers show.
+is not read, so an image with damaged metadata still decodes.
+
+Animated images (GIF, WebP, APNG, AVIF) are rejected, because their first frame is often empty. Multi-page
+TIFFs, HEICs and phone JPEGs with extra images (MPO) give the image that viewers show.
 """
 
 from __future__ import annotations
@@ -27,20 +28,20 @@ from nextscale.jobs.media.containers import _cicp_profile, take_apart
 from nextscale.model.scales import ScaleSchedule
 
 MAX_PIXELS = 100_000_000
-"""Default limit on width times height; larger pictures are not decoded."""
+"""The default limit on an image's width times height. Larger images are not decoded."""
 
 FORMATS = ("PNG", "JPEG", "WEBP", "GIF", "BMP", "TIFF", "AVIF", "HEIF")
 
 _MAGIC = (b"\x89PNG", b"\xff\xd8\xff", b"GIF8", b"BM", b"II*\0", b"MM\0*")
 
 _BOXED = re.compile(rb".{4}ftyp(avi|he|mif1|msf1)", re.DOTALL)
-"""How AVIF and HEIC files start."""
+"""The pattern of the first bytes of AVIF and HEIC files."""
 
 _FOREIGN = {
     "JPEG XL": rb"\xff\x0a|\0\0\0\x0cJXL ",
     "JPEG 2000": rb"\xff\x4f\xff\x51|\0\0\0\x0cjP  ",
 }
-"""Formats that are not decoded here, by the first bytes of their files."""
+"""The patterns of the first bytes of image formats that are recognised but not supported."""
 
 _TURNS = {
     2: Image.Transpose.FLIP_LEFT_RIGHT,
@@ -51,10 +52,13 @@ _TURNS = {
     7: Image.Transpose.TRANSVERSE,
     8: Image.Transpose.ROTATE_90,
 }
-"""What undoes each EXIF orientation; from 5 on, width and height are swapped."""
+"""The transposition that makes an image upright, for each EXIF orientation.
+
+Orientations 5 to 8 swap the width and the height.
+"""
 
 _DEPTHS = (8, 10, 12, 14, 16)
-"""The numbers of bits that 16-bit samples may use."""
+"""The bit depths that may be stored in 16-bit samples."""
 
 _MOVING = ("GIF", "WEBP", "PNG", "AVIF")
 
@@ -65,14 +69,17 @@ pi_heif.register_heif_opener(decode_threads=1, thumbnails=False, depth_images=Fa
 
 
 MAX_ENLARGEMENT = 2.0
-"""How much a picture may be enlarged for a model that learns to draw it; more would teach it to blur."""
+"""The largest factor by which a training image may be upscaled. More would teach the model to blur."""
 
 _PLAIN = 4
-"""How far, of 255, the corners of a plain background may differ; JPEG adds a little noise."""
+"""The tolerance in 8-bit values within which a background counts as one colour. JPEG adds a little noise."""
 
 
 class DecodeError(Exception):
-    """An unusable picture: `reason` for the catalogue, `detail` for people."""
+    """The error for an image or video that cannot be used.
+
+    `reason` is a short code for the catalogue, and `detail` is an explanation for the user.
+    """
 
     def __init__(self, reason: str, detail: str) -> None:
         super().__init__(reason, detail)
@@ -81,7 +88,9 @@ class DecodeError(Exception):
 
 
 def decode(data: bytes, max_pixels: int = MAX_PIXELS) -> Image.Image:
-    """Decode a picture to upright sRGB, with transparency over white; over black if all else is white.
+    """Decode image bytes to an upright sRGB image without an alpha channel.
+
+    Transparent areas become white. They become black instead if the rest of the image is white.
 
     Raises:
         DecodeError: with reason `empty_file`, `not_an_image`, `unsupported_format`, `too_many_pixels`,
@@ -92,13 +101,14 @@ def decode(data: bytes, max_pixels: int = MAX_PIXELS) -> Image.Image:
 
 
 def decode_reduced(data: bytes, side: int, max_pixels: int = MAX_PIXELS) -> tuple[Image.Image, int, int]:
-    """Decode a picture at reduced size: every byte is read, but fewer pixels are produced.
+    """Decode an image like `decode`, but at a reduced resolution if it is a JPEG. Every byte is still read.
+
+    A JPEG is decoded at the smallest scale that its encoding offers whose longer side has at least `side`
+    pixels. The shorter side keeps at least a quarter of that, because the last row and column of a reduced
+    scale can lie outside the image.
 
     Returns:
-        The picture as `decode` returns it, except that a JPEG comes at the smallest scale its encoding offers
-        whose longer side is at least `side` pixels and whose shorter side is at least a quarter of that, as
-        the last row and column of such a scale can lie beyond the picture; then the width and height of the
-        full picture.
+        The decoded image, and the width and height of the image at full resolution.
     """
     with _decoding(data):
         picture, width, height = _decode(data, max_pixels, side)
@@ -106,13 +116,13 @@ def decode_reduced(data: bytes, side: int, max_pixels: int = MAX_PIXELS) -> tupl
 
 
 def decode_rgba(data: bytes, max_pixels: int = MAX_PIXELS) -> Image.Image:
-    """Decode a picture to upright sRGB with its own transparency as alpha; see `decode`."""
+    """Decode image bytes to upright sRGB in mode RGBA, keeping transparency. Errors are as in `decode`."""
     with _decoding(data):
         return _to_srgb(_decode(data, max_pixels)[0]).convert("RGBA")
 
 
 def to_upright_rgba(image: Image.Image) -> Image.Image:
-    """A copy of an opened image, as `decode_rgba` gives its file; of an animation, the current frame."""
+    """Return an upright sRGB copy of an open image in mode RGBA. An animation gives its current frame."""
     with _decoding(b""):
         copy = image.copy()
         if (orientation := _orientation(copy)) in _TURNS:
@@ -121,27 +131,31 @@ def to_upright_rgba(image: Image.Image) -> Image.Image:
 
 
 def picture_format(data: bytes) -> str:
-    """The file name extension for the bytes of a decodable picture, such as `jpg`; see `decode`."""
+    """Return the file name extension for an image's bytes, such as `jpg`. Errors are as in `decode`."""
     with _decoding(data):
         name = (_read_header(data).format or "").lower()
     return {"jpeg": "jpg", "tiff": "tif", "heif": "heic"}.get(name, name)
 
 
 def shorter_side(data: bytes) -> int:
-    """The shorter side of an image in pixels, from its header alone; see `decode` for errors."""
+    """Return an image's shorter side in pixels, reading only its header. Errors are as in `decode`."""
     with _decoding(data):
         return min(_read_header(data).size)
 
 
 def fit(image: Image.Image, width: int, height: int) -> Image.Image:
-    """Scale a picture to cover width x height pixels and crop the centre (Lanczos)."""
+    """Resize an image (Lanczos) so that it covers `width` x `height` pixels, and crop the centre."""
     return ImageOps.fit(image, (width, height), Image.Resampling.LANCZOS)
 
 
 def fit_to(image: Image.Image, schedule: ScaleSchedule) -> Image.Image:
-    """An RGB image in the size of a schedule: cropped as by `fit`, or padded if the schedule allows it."""
+    """Resize an RGB image to the pixel size of a scale schedule.
+
+    The image is padded with its background colour if the schedule allows padding and the background is plain.
+    Otherwise, it is centre-cropped by `fit`.
+    """
     if schedule.pad and (colour := _background(image)):
-        # A side that rounds to no pixel at all still gets one.
+        # Each side keeps at least one pixel, even if it would round to zero.
         scale = min(schedule.width / image.width, schedule.height / image.height)
         width, height = (max(1, round(side * scale)) for side in image.size)
         padded = Image.new("RGB", (schedule.width, schedule.height), colour)
@@ -152,7 +166,7 @@ def fit_to(image: Image.Image, schedule: ScaleSchedule) -> Image.Image:
 
 
 def _background(image: Image.Image) -> tuple[int, ...] | None:
-    """The colour that at least three corners have, if any."""
+    """Return the colour that at least three corners of an image share, or None if there is none."""
     corners = np.array([image.getpixel((x, y)) for x in (0, -1) for y in (0, -1)])
     median = np.median(corners, axis=0)
     is_plain = (np.abs(corners - median).max(axis=1) <= _PLAIN).sum() >= 3
@@ -160,10 +174,10 @@ def _background(image: Image.Image) -> tuple[int, ...] | None:
 
 
 def require_size(image: Image.Image, width: int, height: int) -> None:
-    """Refuse to draw a picture in a size that it does not have.
+    """Check that an image is large enough to be a training target of `width` x `height` pixels.
 
     Raises:
-        DecodeError: `fit` would enlarge it more than `MAX_ENLARGEMENT` times.
+        DecodeError: `fit` would upscale the image by more than `MAX_ENLARGEMENT`.
     """
     times = max(width / image.width, height / image.height)
     if times > MAX_ENLARGEMENT:
@@ -173,10 +187,10 @@ def require_size(image: Image.Image, width: int, height: int) -> None:
 
 @contextmanager
 def _decoding(data: bytes) -> Iterator[None]:
-    """Turn anything that Pillow raises on untrusted bytes into a DecodeError."""
+    """Convert any error that Pillow raises on untrusted bytes into a `DecodeError`."""
     try:
         yield
-    except (DecodeError, MemoryError):  # running out of memory says nothing about the file
+    except (DecodeError, MemoryError):  # Running out of memory says nothing about the file.
         raise
     except UnidentifiedImageError as error:
         raise _unidentified(data) from error
@@ -185,7 +199,10 @@ def _decoding(data: bytes) -> Iterator[None]:
 
 
 def _decode(data: bytes, max_pixels: int, side: int | None = None) -> tuple[Image.Image, int, int]:
-    """Decode a picture upright, in the mode of its file; see `decode_reduced` for `side` and the sizes."""
+    """Decode an image and turn it upright, keeping the colour mode of its file.
+
+    Return the image with its full width and height. See `decode_reduced` for `side`.
+    """
     if not data:
         raise DecodeError("empty_file", "0 bytes")
     picture = _read_header(data)
@@ -198,7 +215,7 @@ def _decode(data: bytes, max_pixels: int, side: int | None = None) -> tuple[Imag
     if picture.format == "HEIF" and (declared := _boxed_bytes(data)) > len(data):
         raise DecodeError(
             "truncated", f"{len(data)} of {declared} bytes"
-        )  # libheif leaves missing tiles blank
+        )  # libheif would leave the missing tiles blank.
     if side is not None:
         factor = max(1, min(max(width, height), 4 * min(width, height)) // side)
         picture.draft(None, (max(1, width // factor), max(1, height // factor)))
@@ -207,13 +224,17 @@ def _decode(data: bytes, max_pixels: int, side: int | None = None) -> tuple[Imag
     if is_deep:
         _fill_range(picture, data)
     orientation = _orientation(picture)
-    if orientation in _TURNS:  # Pillow's own function also writes EXIF, which may hold unwritable values
+    # Pillow's `exif_transpose` also rewrites the EXIF block, which may hold values that cannot be written.
+    if orientation in _TURNS:
         picture = picture.transpose(_TURNS[orientation])
     return (picture, height, width) if orientation >= 5 else (picture, width, height)
 
 
 def _fill_range(picture: Image.Image, data: bytes) -> None:
-    """Pillow keeps the high byte of 16-bit colours, which is nearly black if they use fewer bits."""
+    """Rescale, in place, a 16-bit colour image whose samples use fewer than 16 bits.
+
+    Pillow keeps only the high byte of each sample, so such an image would be nearly black.
+    """
     pixels_hwc = np.array(picture)
     if pixels_hwc[..., :3].max() >= 1 << (_DEPTHS[-2] - 8):
         return
@@ -226,22 +247,29 @@ def _fill_range(picture: Image.Image, data: bytes) -> None:
 
 
 def _to_bytes(samples: npt.NDArray[Any]) -> npt.NDArray[np.uint8]:
-    """16-bit samples in 8 bits. Scanners and cameras store fewer bits in 16, without scaling them."""
+    """Scale 16-bit samples to 8 bits, inferring their real bit depth from the largest value.
+
+    Scanners and cameras store lower bit depths in 16 bits without scaling them.
+    """
     samples = samples.astype(np.int64).clip(0, 65535)
-    was_bytes = not (samples % 257).any()  # a dark image that was converted from 8 bits
+    was_bytes = not (samples % 257).any()  # This detects a dark image that was converted from 8 bits.
     bits = 16 if was_bytes else next(one for one in _DEPTHS if not samples.max() >> one)
     white = (1 << bits) - 1
     return np.asarray((samples * 255 + white // 2) // white, np.uint8)
 
 
 def _read_header(data: bytes) -> Image.Image:
-    """Open a picture without decoding it; only EXIF, profile and transparency in its `info` are useful."""
+    """Open an image without decoding its pixels.
+
+    In the image's `info`, only the EXIF block, the ICC profile and the transparency are meaningful.
+    """
     pixels, exif, profile = take_apart(data)
     picture = Image.open(io.BytesIO(pixels), formats=FORMATS)
     picture.info.pop("xmp", None)
     if exif:
         picture.info["exif"] = exif
-    if nclx := picture.info.get("nclx_profile"):  # how a HEIC states its colours if it has no ICC profile
+    # A HEIC without an ICC profile states its colour space in this field.
+    if nclx := picture.info.get("nclx_profile"):
         profile = _cicp_profile(nclx["color_primaries"], nclx["transfer_characteristics"])
     if profile:
         picture.info["icc_profile"] = profile
@@ -249,7 +277,10 @@ def _read_header(data: bytes) -> Image.Image:
 
 
 def _unidentified(data: bytes) -> DecodeError:
-    """Why Pillow recognised no format: a broken header, an unsupported format, or not a picture at all."""
+    """Build the error for bytes whose format Pillow did not recognise.
+
+    The error distinguishes a broken header, an unsupported format, and data that is not an image.
+    """
     if data.startswith(_MAGIC) or _BOXED.match(data) or _webp_bytes(data):
         return _broken(data, OSError("the header cannot be read"))
     if data.startswith(POINTER):
@@ -261,7 +292,7 @@ def _unidentified(data: bytes) -> DecodeError:
 
 
 def _broken(data: bytes, error: Exception) -> DecodeError:
-    """Distinguish a truncated file from a damaged one."""
+    """Build the error for an image that failed to decode, with the reason `truncated` or `corrupt`."""
     declared = _webp_bytes(data)
     if declared > len(data):
         return DecodeError("truncated", f"{len(data)} of {declared} bytes")
@@ -270,19 +301,22 @@ def _broken(data: bytes, error: Exception) -> DecodeError:
 
 
 def _webp_bytes(data: bytes) -> int:
-    """The length that a WebP file declares; 0 for other files."""
+    """Return the file length that a WebP header declares, or 0 if the data is not a WebP file."""
     is_webp = data[:4] == b"RIFF" and data[8:12] == b"WEBP"
     return int.from_bytes(data[4:8], "little") + 8 if is_webp else 0
 
 
 def _boxed_bytes(data: bytes) -> int:
-    """The length that a HEIC file declares, up to its last box of pixels. Some phones append other data."""
+    """Return the length that a HEIC file declares, up to the end of its last box of pixel data.
+
+    Later bytes are not counted, because some phones append other data.
+    """
     start = end = 0
     while start + 8 <= len(data) and data[start + 4 : start + 8].isalpha():
         size, name = int.from_bytes(data[start : start + 4], "big"), data[start + 4 : start + 8]
         if size == 1:
             size = int.from_bytes(data[start + 8 : start + 16], "big")
-        if size < 8:  # 0 means up to the end of the file
+        if size < 8:  # A size of 0 means that the box extends to the end of the file.
             break
         start += size
         end = start if name == b"mdat" else end
@@ -290,7 +324,7 @@ def _boxed_bytes(data: bytes) -> int:
 
 
 def _orientation(picture: Image.Image) -> int:
-    """The EXIF orientation, 1 to 8; 1 if it is missing or unreadable."""
+    """Return an image's EXIF orientation, from 1 to 8. A missing or unreadable orientation gives 1."""
     try:
         orientation = picture.getexif().get(ExifTags.Base.Orientation)
         return orientation if orientation in _TURNS else 1
@@ -303,7 +337,7 @@ def _to_rgb(picture: Image.Image) -> Image.Image:
     if picture.mode in ("LA", "RGBA"):
         layer = picture.convert("RGBA")
         picture = _over(layer, "white")
-        # A white logo would vanish.
+        # A white logo would vanish on a white background.
         if np.asarray(picture).min() >= 255 - _PLAIN and layer.getchannel("A").getbbox():
             picture = _over(layer, "black")
     return picture if picture.mode == "RGB" else picture.convert("RGB")
@@ -314,13 +348,13 @@ def _over(layer: Image.Image, colour: str) -> Image.Image:
 
 
 def _to_srgb(picture: Image.Image) -> Image.Image:
-    """Convert a picture to sRGB in mode L, LA, RGB or RGBA, without metadata."""
+    """Convert an image to sRGB in mode L, LA, RGB or RGBA, and remove its metadata."""
     profile = _profile(picture)
     try:
         if picture.mode == "F":
             raise ValueError("floating-point samples have no known range")
         if picture.mode.startswith("I"):
-            # 16-bit grey; Pillow's own conversion clips at 255 instead of scaling.
+            # The image is 16-bit grey. Pillow's own conversion would clip at 255 instead of scaling.
             picture = Image.fromarray(_to_bytes(np.asarray(picture)))
         elif picture.has_transparency_data:
             picture = picture.convert("LA" if picture.mode in ("1", "L", "LA") else "RGBA")
@@ -331,12 +365,15 @@ def _to_srgb(picture: Image.Image) -> Image.Image:
             picture = picture.convert("RGB")
     except ValueError as error:
         raise DecodeError("unsupported_mode", f"{picture.mode}: {one_line(error)}") from error
-    picture.info = {}  # a saved copy must not be converted again
+    picture.info = {}  # Without the old profile, a saved copy is not converted a second time.
     return picture
 
 
 def _profile(picture: Image.Image) -> bytes:
-    """The ICC profile of a picture. For Adobe RGB, cameras write only a marker in the EXIF (DCF 2.0)."""
+    """Return an image's ICC profile, or no bytes if it has none.
+
+    For Adobe RGB, cameras write only a marker in the EXIF block (DCF 2.0), so that profile is built here.
+    """
     if profile := picture.info.get("icc_profile"):
         return bytes(profile)
     try:

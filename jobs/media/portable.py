@@ -1,4 +1,4 @@
-"""Image files for other programs: in a format that all of them open, and without private metadata."""
+"""Convert image files to formats that other programs can open, optionally without private metadata."""
 
 from __future__ import annotations
 
@@ -24,16 +24,19 @@ _LARGEST_JPEG = 65_500
 
 _MARKER = re.compile(rb"\xff[^\x00\xd0-\xd7\xff]")
 _PROFILE_PART = 65_519
-"""Bytes of an ICC profile that fit into a segment of a JPEG."""
+"""The number of bytes of an ICC profile that fit into one JPEG segment."""
 
 
 def portable(data: bytes, private: bool = False, suffix: str | None = None) -> tuple[str, bytes]:
-    """The extension and bytes of a file that shows the same. It is only encoded again if it must be.
+    """Convert an image file to a widely supported format, and return the extension and the bytes.
+
+    The pixels are only re-encoded if that cannot be avoided.
 
     Args:
-        data: a file that `decode` accepts.
-        private: leave out all metadata but orientation and colours: EXIF, XMP, IPTC, comments, more images.
-        suffix: `jpg` or `png`; None for any common format.
+        data: the bytes of a file that `decode` accepts.
+        private: whether to remove all metadata except the orientation and the colour profile. This removes
+            EXIF, XMP, IPTC, comments and embedded extra images.
+        suffix: the required format, `jpg` or `png`. None allows any common format.
     """
     own = picture_format(data)
     if own in _COMMON and suffix in (None, own):
@@ -49,7 +52,10 @@ def portable(data: bytes, private: bool = False, suffix: str | None = None) -> t
 
 
 def encoded(image: Image.Image, suffix: str) -> tuple[str, bytes]:
-    """An RGBA image as PNG if it was lossless or is transparent, else as JPEG; without metadata."""
+    """Encode an RGBA image as PNG or JPEG without metadata, and return the extension and the bytes.
+
+    PNG is used if `suffix` names a lossless format, or if the image is transparent or too large for JPEG.
+    """
     is_opaque = image.getchannel("A").getextrema()[0] == 255
     image, buffer = image.convert("RGB") if is_opaque else image, io.BytesIO()
     if is_opaque and suffix not in _LOSSLESS and max(image.size) <= _LARGEST_JPEG:
@@ -60,21 +66,24 @@ def encoded(image: Image.Image, suffix: str) -> tuple[str, bytes]:
 
 
 def _opens(data: bytes) -> bool:
-    """Whether Pillow alone can use a file; `decode` survives damaged metadata."""
+    """Return whether plain Pillow can open an image file. Unlike `decode`, it fails on damaged metadata."""
     if take_apart(data).pixels == data:
         return True
     try:
         image = Image.open(io.BytesIO(data))
-        if image.format != "JPEG":  # whose metadata all comes before its pixels
+        if image.format != "JPEG":  # In a JPEG, all metadata comes before the pixels.
             image.load()
-        image.getexif().tobytes()  # as turning it upright does
+        image.getexif().tobytes()  # Pillow does this when it turns an image upright.
     except Exception:
         return False
     return True
 
 
 def _without_metadata(data: bytes, suffix: str) -> bytes | None:
-    """The same pixels without encoding them again, if the format allows it."""
+    """Remove an image file's metadata without re-encoding its pixels. Return None if that is impossible.
+
+    A JPEG keeps its orientation and its colour profile.
+    """
     header, pixels = _read_header(data), take_apart(data).pixels
     orientation, profile = _orientation(header), _profile(header)
     if suffix != "jpg":
@@ -86,12 +95,16 @@ def _without_metadata(data: bytes, suffix: str) -> bytes | None:
         for number, part in enumerate(parts, 1)
     ]
     added = b"".join(marker + (len(one) + 2).to_bytes(2, "big") + one for marker, one in segments)
-    start = 4 + int.from_bytes(pixels[4:6], "big") if pixels[2:4] == b"\xff\xe0" else 2  # JFIF comes first
+    # The JFIF segment must stay first.
+    start = 4 + int.from_bytes(pixels[4:6], "big") if pixels[2:4] == b"\xff\xe0" else 2
     return pixels[:start] + added + pixels[start : _jpeg_end(pixels)]
 
 
 def _jpeg_end(data: bytes) -> int:
-    """Phones append more images and videos, each with its own position."""
+    """Return the offset at which the first image in a JPEG file ends.
+
+    Phones append further images and videos, each of which can hold its own GPS position.
+    """
     at = 2
     while found := _MARKER.search(data, at):
         if found[0] == b"\xff\xd9":

@@ -1,8 +1,8 @@
-"""Decode videos with PyAV: untrusted bytes in, frames out.
+"""Decode untrusted video bytes into frames with PyAV.
 
-FFmpeg reads only the given stream: playlists and other formats that name files or addresses are not opened.
-One frame is in memory at a time, however long the video is, and its pixels do not depend on the number of
-threads or the type of processor.
+FFmpeg reads only the given stream. Playlists and other formats that refer to files or URLs are not opened.
+One frame is in memory at a time, however long the video is. The pixels do not depend on the number of threads
+or on the type of processor.
 
     with Video(storage.open_input(uri)) as video:
         for frame in video.frames(start=12.5, end=20.0, rate=2, short_side=256):
@@ -31,13 +31,13 @@ from nextscale.jobs.media import hdr
 from nextscale.jobs.media.images import DecodeError
 
 MAX_PIXELS = 20_000_000
-"""Default limit on width times height: 5K is decoded, 8K is not."""
+"""The default limit on a frame's width times height. It admits 5K video, but not 8K."""
 
 MAX_SECONDS = 4 * 3600.0
-"""Default limit on the duration."""
+"""The default limit on a video's duration, in seconds."""
 
 _FORMATS = "mov,mp4,m4a,3gp,3g2,mj2,matroska,webm,avi,mpegts,mpeg,flv,asf,ogg"
-"""FFmpeg's names. None of these formats makes FFmpeg open other files."""
+"""FFmpeg's names of the allowed container formats. None of them makes FFmpeg open other files."""
 
 _NAMES = "MP4, MOV, Matroska, WebM, AVI, MPEG, FLV, WMV and Ogg"
 
@@ -46,49 +46,56 @@ _MAGIC = re.compile(
     rb"|\x30\x26\xb2\x75|OggS",
     re.DOTALL,
 )
-"""How files in these formats start."""
+"""The pattern of the first bytes of the allowed container formats."""
 
 _HEAD_BYTES = 189
 
 _USUAL_FPS = 25
 
 _MAX_JITTER = 1.0
-"""Seconds by which time stamps may run backwards. Until they go on, frames are left out."""
+"""The number of seconds by which time stamps may run backwards before decoding stops.
+
+After a smaller jump, frames are skipped until the time stamps have caught up.
+"""
 
 _WHOLE = 0.9
-"""Share of the announced duration that an intact file reaches."""
+"""The fraction of its declared duration that a video must reach to count as intact."""
 
 _SCALING = (
     Interpolation.AREA | Interpolation.ACCURATE_RND | Interpolation.BITEXACT | Interpolation.FULL_CHR_H_INT
 )
-"""Without the last one, white would be 253, and two columns would share a colour."""
+"""FFmpeg's flags for resizing frames reproducibly.
+
+Without `FULL_CHR_H_INT`, white would come out as 253, and pairs of columns would share a colour.
+"""
 
 _UNSPECIFIED = 2
 _HD_HEIGHT = 720
-"""From this height on, colours are BT.709 unless the file says otherwise; below, BT.601."""
+"""The frame height from which an unspecified colour space is taken as BT.709 instead of BT.601."""
 
 _MAX_STRETCH = 4
-"""Pixels more oblong than this are a mistake in the file, and taken as square."""
+"""The largest plausible pixel aspect ratio. Beyond it, the file is assumed wrong and pixels square."""
 
 Box = tuple[int, int, int, int]
-"""Left, top, right and bottom in a frame as displayed, in pixels; the last two are not included."""
+"""A rectangle in a displayed frame as left, top, right and bottom pixels. Right and bottom are exclusive."""
 
 
 @dataclass(frozen=True)
 class Frame:
-    """A frame of a video, as displayed: rotated, with square pixels."""
+    """A decoded video frame as a player displays it: rotated upright, and with square pixels."""
 
     time: float
-    """Seconds from the first frame of the video, to the millisecond."""
+    """The time since the first frame of the video, in seconds, rounded to the millisecond."""
     pixels_hw3: npt.NDArray[np.uint8]
-    """RGB."""
+    """The frame's 8-bit RGB pixels, of shape [height, width, 3]."""
 
 
 class Video:
-    """An open video. Close it: otherwise, FFmpeg's memory is not released.
+    """An open video file whose frames can be decoded. It must be closed to release FFmpeg's memory.
 
-    `width` and `height` are in pixels as displayed. `fps` is the average, 0 if the file does not say, and
-    `seconds` the announced duration, if any. `damage` says what `frames` found to be unreadable so far.
+    `width` and `height` are the displayed size in pixels. `fps` is the average frame rate, or 0 if the file
+    does not state it. `seconds` is the duration that the file declares, if any. `damage` describes the first
+    unreadable part that `frames` has found so far.
     """
 
     def __init__(
@@ -98,8 +105,9 @@ class Video:
 
         Args:
             file: a seekable stream, which is closed with the video.
-            max_pixels: limit on width times height, checked before a frame is decoded.
-            max_seconds: limit on the announced duration; if there is none, nothing later is read.
+            max_pixels: the limit on width times height, which is checked before a frame is decoded.
+            max_seconds: the limit on the declared duration. If the file declares no duration, frames after
+                this time are not read.
 
         Raises:
             DecodeError: with reason `empty_file`, `not_a_video`, `no_video`, `unsupported_format`,
@@ -127,13 +135,15 @@ class Video:
         self.close()
 
     def close(self) -> None:
-        """Release everything."""
+        """Close FFmpeg's container and the underlying file."""
         if self._container is not None:
             self._container.close()
         self._file.close()
 
     def crop(self, box: Box) -> None:
-        """From now on, give only this part of the whole frame; `width` and `height` are its size.
+        """Crop all frames that are decoded from now on to `box`, and set `width` and `height` to its size.
+
+        The box is relative to the uncropped frame.
 
         Raises:
             ValueError: the box is empty, or not inside the frame.
@@ -151,17 +161,18 @@ class Video:
         short_side: int | None = None,
         only: Collection[float] | None = None,
     ) -> Iterator[Frame]:
-        """The frames of a stretch, in order and of equal size. Only one such iteration can be in progress.
+        """Yield the frames between two times, in order and all of the same size.
 
-        Damaged frames are left out, and so are those that depend on them; see `damage`.
+        Only one such iteration can be in progress at a time. Damaged frames, and frames that depend on them,
+        are skipped and reported in `damage`.
 
         Args:
-            start: seconds; the first frame from there on is included.
-            end: seconds; a frame at exactly this time is not included.
-            rate: frames per second, chosen by their times; if absent, all frames.
-            short_side: larger frames are scaled down to this.
-            only: times of frames that an iteration from the same start had; the others are left out, and what
-                follows the last of them is not read.
+            start: the start time in seconds, inclusive.
+            end: the end time in seconds, exclusive.
+            rate: the number of frames to sample per second, by their time stamps. None yields all frames.
+            short_side: the maximum length of the shorter side. Larger frames are scaled down.
+            only: the times of the frames to yield, taken from an earlier iteration with the same `start`.
+                Decoding stops after the last of these times.
 
         Raises:
             OSError: the stream cannot be read at the moment.
@@ -193,10 +204,10 @@ class Video:
             self._note(f"it ends after {time + self._step:.1f} of {self.seconds:.1f} seconds")
 
     def _decode_near(self, start: float) -> Iterator[tuple[float, av.VideoFrame]]:
-        """Decoded frames from `start` or earlier on; from the first one if seeking does not work.
+        """Seek to `start` or an earlier time, and yield the decoded frames from there with their times.
 
-        Formats without an index, and some with one, lead to the first complete frame after the place that was
-        asked for, so earlier places are tried, too.
+        In formats without an index, and in some with one, a seek lands on the first key frame after the
+        requested time. So earlier times are tried too. If no seek works, decoding starts at the first frame.
         """
         back = 0.0
         while back < start:
@@ -210,7 +221,7 @@ class Video:
         yield from self._decode()
 
     def _decode(self, start: float | None = None) -> Iterator[tuple[float, av.VideoFrame]]:
-        """Decoded frames with their times: from the first one, or after seeking to `start`."""
+        """Yield the decoded frames with their times, from the beginning or after seeking to `start`."""
         time, damaged = -math.inf, False
         try:
             if start is None:
@@ -227,7 +238,8 @@ class Video:
                     damaged = frame.is_corrupt or (damaged and not frame.key_frame)
                     if not damaged:
                         stamp = self._time(frame, time)
-                        if stamp < time - _MAX_JITTER:  # from there on, seeking could not tell frames apart
+                        # If time stamps repeat, seeking cannot tell the frames apart.
+                        if stamp < time - _MAX_JITTER:
                             self._note(f"its time stamps start again after {time:.1f} seconds")
                             return
                         if stamp > time:
@@ -239,8 +251,12 @@ class Video:
             self._note(f"{error.strerror}, after {max(0.0, time):.1f} seconds")
 
     def _packets(self) -> Iterator[av.Packet[av.VideoStream]]:
-        """The video's packets. Without a duration of its own, the announced one may be that of the sound."""
-        # PyAV may raise it at the end if a stream began after the file was opened, such as a second sound.
+        """Yield the packets of the video stream, and record how far the other streams reach.
+
+        If the video stream declares no duration, the file's duration may be that of the audio.
+        """
+        # PyAV may raise IndexError at the end if a stream, such as a second audio track, began after the file
+        # was opened.
         with suppress(IndexError):
             for packet in self._container.demux(*([self._stream] if self._stream.duration else [])):
                 if packet.stream.index == self._stream.index:
@@ -249,8 +265,11 @@ class Video:
                     self._reached = max(self._reached, float((packet.pts or 0) * packet.time_base))
 
     def _time(self, frame: av.VideoFrame, last: float) -> float:
-        """Seconds from the first frame, by the time stamp, if there is one, or else by the frame rate."""
-        # AVI has no time stamps; FFmpeg counts its frames in the order in which they are stored.
+        """Return a frame's time in seconds since the first frame.
+
+        A frame without a time stamp is placed one frame interval after `last`.
+        """
+        # AVI has no time stamps. FFmpeg numbers its frames in the order in which they are stored.
         stamp = frame.dts if self._container.format.name == "avi" else frame.pts
         if stamp is None:
             return 0.0 if last == -math.inf else round(last + self._step, 3)
@@ -265,7 +284,8 @@ class Video:
         self._file.seek(0)
         if not head:
             raise DecodeError("empty_file", "0 bytes")
-        # For frames larger than the header says. Decoders round sizes up before they compare.
+        # This limit catches frames that are larger than the header says. It is doubled because decoders round
+        # sizes up before they compare.
         limits = {"max_pixels": str(2 * self._max_pixels)}
         options = {"format_whitelist": _FORMATS, "protocol_whitelist": "none", **limits}
         try:
@@ -284,7 +304,7 @@ class Video:
         self._read_header()
 
     def _read_header(self) -> None:
-        """Read size, rate and duration, and check them against the limits."""
+        """Read the frame size, frame rate and duration, and enforce the size and duration limits."""
         width, height = self._stream.codec_context.width, self._stream.codec_context.height
         if width * height > self._max_pixels:
             detail = f"{width}x{height} pixels, the limit is {self._max_pixels}"
@@ -301,7 +321,7 @@ class Video:
             raise DecodeError("too_long", detail)
 
     def _displayed_size(self, frame: av.VideoFrame) -> tuple[int, int]:
-        """Width and height with square pixels, upright."""
+        """Return the width and height of a frame once it is upright and has square pixels."""
         stretch = float(self._stream.sample_aspect_ratio or 1)
         if not 1 / _MAX_STRETCH <= stretch <= _MAX_STRETCH:
             stretch = 1.0
@@ -313,18 +333,18 @@ class Video:
 
 
 def _scaled(first: int, length: int, scale: float, whole: int) -> slice:
-    """Where some lines of a frame are after it was scaled to `whole` lines."""
+    """Map a range of rows or columns to its slice in a frame that was resized by `scale` to `whole` lines."""
     start = min(math.ceil(first * scale), whole - 1)
     return slice(start, start + max(1, round(length * scale)))
 
 
 def _pixels(frame: av.VideoFrame, width: int, height: int) -> npt.NDArray[np.uint8]:
-    """A frame as RGB of the given size, upright."""
+    """Convert a decoded frame to upright sRGB pixels of the given size."""
     matrix, curve = _matrix(frame), frame.color_trc
     if _is_turned(matrix):
         width, height = height, width
     colours = Colorspace.ITU709 if frame.colorspace == _UNSPECIFIED and frame.height >= _HD_HEIGHT else None
-    if frame.interlaced_frame:  # half of the lines were filmed at another moment
+    if frame.interlaced_frame:  # Every second line was filmed at another moment, so it is dropped.
         whole = frame.to_ndarray(format="rgb24", src_colorspace=colours, interpolation=_SCALING, threads=1)
         frame = av.VideoFrame.from_ndarray(whole[::2])
     scaled = frame.reformat(width, height, "rgb24", src_colorspace=colours, interpolation=_SCALING, threads=1)
@@ -333,7 +353,7 @@ def _pixels(frame: av.VideoFrame, width: int, height: int) -> npt.NDArray[np.uin
 
 
 def _matrix(frame: av.VideoFrame) -> tuple[int, int, int, int]:
-    """How the file wants a frame to be displayed, as FFmpeg's a, b, c, d: x' = ax + cy, y' = bx + dy."""
+    """Return a frame's display matrix as FFmpeg's a, b, c, d, where x' = ax + cy and y' = bx + dy."""
     if SideData.DISPLAYMATRIX not in frame.side_data:
         return 1, 0, 0, 1
     a, b, _, c, d = np.frombuffer(bytes(frame.side_data[SideData.DISPLAYMATRIX]), np.int32)[:5].tolist()
@@ -341,13 +361,13 @@ def _matrix(frame: av.VideoFrame) -> tuple[int, int, int, int]:
 
 
 def _is_turned(matrix: tuple[int, int, int, int]) -> bool:
-    """Whether rows become columns."""
+    """Return whether a display matrix swaps rows and columns."""
     a, b, _, _ = matrix
     return abs(b) > abs(a)
 
 
 def _upright(pixels_hw3: npt.NDArray[np.uint8], matrix: tuple[int, int, int, int]) -> npt.NDArray[np.uint8]:
-    """Turn and mirror a frame by multiples of 90 degrees."""
+    """Apply a display matrix to a frame by mirroring it and rotating it by multiples of 90 degrees."""
     a, b, c, d = matrix
     if _is_turned(matrix):
         pixels_hw3, a, d = pixels_hw3.swapaxes(0, 1), c, b
@@ -355,7 +375,7 @@ def _upright(pixels_hw3: npt.NDArray[np.uint8], matrix: tuple[int, int, int, int
 
 
 def encode(frames: Iterable[Frame], fps: float) -> bytes:
-    """An MP4 of RGB frames of equal size, without loss. Equal frames give equal bytes."""
+    """Encode RGB frames of equal size as a lossless MP4. Equal frames give equal bytes."""
     file = io.BytesIO()
     with av.open(file, "w", format="mp4", container_options={"fflags": "+bitexact"}) as container:
         stream = container.add_stream("libx264rgb", Fraction(fps).limit_denominator(1000), {"qp": "0"})

@@ -1,7 +1,8 @@
-"""Split text into words, in scripts with and without spaces between them.
+"""Split text into words and match phrases, in scripts with and without spaces between words.
 
-Chinese, Japanese, Thai, Lao, Khmer and Burmese are written without spaces, and only a dictionary knows where
-their words begin. Here each character counts as a word, and phrases may start at any character.
+Chinese, Japanese, Thai, Lao, Khmer and Burmese are written without spaces, so finding their word boundaries
+would need a dictionary. Here, each of their characters counts as a word, and a phrase may start at any
+character.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections.abc import Iterable
 import regex
 
 _ALONE = r"[\p{Han}\p{Hiragana}\p{Bopomofo}\p{Yi}\p{Line_Break=Complex_Context}]"
-"""Characters of scripts without spaces."""
+"""The character class of the scripts that are written without spaces."""
 
 _KATAKANA = r"[\p{Katakana}\N{KATAKANA-HIRAGANA PROLONGED SOUND MARK}]"
 _LETTER = rf"[\w--{_ALONE}--{_KATAKANA}--\p{{Hangul}}]"
@@ -20,10 +21,14 @@ _LETTER = rf"[\w--{_ALONE}--{_KATAKANA}--\p{{Hangul}}]"
 _EDGES = (
     (_ALONE, "", r"(?!\p{M})"),
     (_KATAKANA, f"(?<!{_KATAKANA})", f"(?!{_KATAKANA})"),
-    (r"\p{Hangul}", r"(?<!\p{Hangul})", ""),  # particles follow a Korean noun without a space
+    (r"\p{Hangul}", r"(?<!\p{Hangul})", ""),  # Particles follow a Korean noun without a space.
     ("", f"(?<!{_LETTER})", f"(?!{_LETTER})"),
 )
-"""What a phrase starts or ends with, what must not precede it, and what must not follow it."""
+"""The word boundary rules for each script.
+
+Each entry has a pattern for a phrase's first or last character, the assertion to put before the phrase, and
+the assertion to put after it.
+"""
 
 _WORD = regex.compile(rf"{_ALONE}\p{{M}}*\p{{P}}*|(?:(?!{_ALONE})\S)+", regex.V1)
 _STANDS_ALONE = regex.compile(_ALONE, regex.V1)
@@ -42,29 +47,29 @@ _SPELLINGS = str.maketrans(
 
 
 def words(text: str) -> list[str]:
-    """Split text at spaces, keeping punctuation; in scripts without spaces, every character is a word."""
+    """Split text at whitespace, keeping punctuation. In scripts without spaces, each character is a word."""
     found: list[str] = _WORD.findall(text)
     return found
 
 
 def stands_alone(word: str) -> bool:
-    """Whether one of `words` is a character of a script without spaces."""
+    """Return whether a word starts with a character of a script that is written without spaces."""
     return _STANDS_ALONE.match(word) is not None
 
 
 def letters(text: str) -> int:
-    """The length of a text in letters: a character that stands for a syllable or a word counts as three."""
+    """Return the length of a text, counting each character that stands for a syllable or word as three."""
     return len(text) + 2 * len(_SYLLABLE.findall(text))
 
 
 def fold(text: str) -> str:
-    """Normalise case, width, spaces, hyphens, apostrophes and accents, to compare texts."""
+    """Normalise a text for comparison: its case, width, spaces, hyphens, apostrophes and accent encoding."""
     folded = unicodedata.normalize("NFKC", text.translate(_SPELLINGS)).casefold()
     return " ".join(unicodedata.normalize("NFKC", folded).translate(_SPELLINGS).split())
 
 
 def whole_words(phrases: Iterable[str]) -> regex.Pattern[str]:
-    """A pattern that finds any of these phrases, as whole words, in a text returned by `fold`."""
+    """Compile a pattern that finds any of the phrases as whole words, in a text normalised by `fold`."""
     return regex.compile("|".join(map(_whole, filter(None, map(fold, phrases)))) or r"(?!)", regex.V1)
 
 
