@@ -1,8 +1,9 @@
-"""Curated documents as WebDataset tars; the same documents give the same bytes.
+"""Write and read curated documents as WebDataset tars. The same documents always give the same bytes.
 
-For each document, in the order of sample ids, a tar holds its media with the original bytes (`<id>.0.jpg`)
-and the document itself (`<id>.json`). Nothing is unpacked to disk. The package `webdataset` reads them, but
-does not write them: importing it loads torch, which most stages do without.
+A tar holds its documents in the order of their sample ids. Each has its media files with their original bytes
+(`<id>.0.jpg`), followed by the document itself (`<id>.json`). Nothing is unpacked to disk. The `webdataset`
+package can read these tars. It is not used to write them, because importing it loads torch, which most stages
+do not need.
 """
 
 from __future__ import annotations
@@ -20,14 +21,14 @@ from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.media.images import decode
 
 Media = dict[str, bytes]
-"""Original bytes by tar member."""
+"""The original bytes of a document's media files, keyed by tar member name."""
 
 LARGEST_SQUARE = "largest_square"
-"""Figure of captioned pictures: pixels per side of the largest square in any of them."""
+"""The name of the metric for the side, in pixels, of the largest square that fits in any captioned image."""
 
 
 def tar_bytes(documents: Iterable[tuple[Document, Media]]) -> bytes:
-    """A reproducible tar of documents: ordered by sample id, with fixed times, owners and modes."""
+    """Build a reproducible tar of documents, sorted by sample id and with fixed times, owners and modes."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w|") as tar:
         for document, media in sorted(documents, key=lambda pair: pair[0].sample_id):
@@ -41,15 +42,15 @@ def tar_bytes(documents: Iterable[tuple[Document, Media]]) -> bytes:
 
 
 def captioned_units(folder: str) -> list[str]:
-    """Paths of the tars in a finished captioned folder, relative to it, in order."""
+    """Return the relative paths of the tars in a finished output folder of curated documents, in order."""
     return read_manifest(folder).paths(".tar")
 
 
 def iter_unit(folder: str, tar_path: str) -> Iterator[tuple[Document, Media]]:
-    """The documents of one tar, each with its media by member; one document in memory at a time.
+    """Yield each document of a tar with its media files, holding one document in memory at a time.
 
     Raises:
-        ValueError: a document lacks a member it names.
+        ValueError: the media files in the tar differ from the files that a document refers to.
     """
     media: Media = {}
     with (
@@ -71,10 +72,12 @@ def iter_unit(folder: str, tar_path: str) -> Iterator[tuple[Document, Media]]:
 
 
 def first_picture(document: Document, media: Media) -> Image.Image:
-    """The first picture of a curated document. Curation accepted its size, so no other limit applies.
+    """Decode the first image of a curated document.
+
+    Curation has accepted the image's size, so the default pixel limit does not apply.
 
     Raises:
-        DecodeError: its bytes have changed since curation.
+        DecodeError: the image's bytes have changed since curation.
     """
     image = next(segment for segment in document.segments if isinstance(segment, ImageSegment))
     return decode(media[image.member], image.width * image.height)

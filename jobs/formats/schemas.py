@@ -1,8 +1,8 @@
-"""The Parquet schemas of tokens and packs, and the conversion between rows and arrays.
+"""Define the Parquet schemas of tokens and packs, and convert between their rows and arrays.
 
-Integer arrays are stored as little-endian *binary* columns: a Parquet list of uint16 is physically
-INT32 and twice as large. Self-correction inputs differ from the targets at some positions only, so they
-are stored as a bit mask of changed positions and the changed values.
+Integer arrays are stored as little-endian *binary* columns, because a Parquet list of uint16 is physically
+INT32 and twice as large. Self-correction inputs differ from the targets at only some positions, so they are
+stored as a bit mask of the changed positions together with the changed values.
 """
 
 from __future__ import annotations
@@ -22,22 +22,28 @@ from nextscale.infra.formats import require_format
 from nextscale.model.scales import ScaleSchedule
 
 SCHEDULES_KEY = b"nextscale.schedules"
-"""Schema metadata of tokens and packs: JSON, schedule name -> {"cell": pixels, "grids": [[h, w], ...]}."""
+"""The schema metadata key for a file's scale schedules.
+
+The value is JSON that maps each schedule's name to {"cell": pixels, "grids": [[h, w], ...]}.
+"""
 
 PROVENANCE_KEY = b"nextscale.provenance"
-"""Schema metadata of tokens and packs: JSON with the tokenizer's hash, the seed and the settings."""
+"""The schema metadata key for a file's provenance: JSON with the tokenizer's hash, the seed and settings."""
 
 FORMAT_KEY = b"nextscale.format"
-"""Schema metadata of tokens and packs: the version of the columns, as decimal digits."""
+"""The schema metadata key for a file's format version, which is stored as decimal digits."""
 
 FORMAT = 4
-"""The version that this software writes. Since 4, tokens say what mixtures select by."""
+"""The format version that this release writes. Version 4 added the columns that mixtures select by."""
 
 FORMAT_WITH_VIEWS = 5
-"""That of files with several views of an image. Earlier releases can still read all others."""
+"""The format version of files with several views per image.
+
+Only these files get this version, so that earlier releases can still read all other files.
+"""
 
 OLDEST_FORMAT = 2
-"""That of release 0.1.0."""
+"""The oldest format version that can be read, which release 0.1.0 wrote."""
 
 SEGMENT = pa.struct(
     [
@@ -52,34 +58,38 @@ DOCUMENT_SCHEMA = pa.schema(
     [
         ("sample_id", pa.uint64()),
         ("family", pa.string()),
-        ("origins", pa.list_(pa.uint64())),  # of its content: documents with a common one share some
+        # Hashes of the source images or videos. Documents with a common origin share content.
+        ("origins", pa.list_(pa.uint64())),
         ("segments", pa.list_(SEGMENT)),
         ("text_ids", pa.binary()),  # uint32, all text segments in order
-        ("targets", pa.binary()),  # uint16, all images in order, coarse scales first, row-major; view by view
-        ("changed", pa.binary()),  # one bit per target, little bit order: the input differs
+        # uint16 codes: view by view, all images in order, coarse scales first, row-major
+        ("targets", pa.binary()),
+        ("changed", pa.binary()),  # one bit per target, little bit order; set if the input differs
         ("changed_values", pa.binary()),  # uint16, the inputs at changed positions
         ("tokens", pa.int32()),  # positions in a packed sequence
         ("pairs", pa.int64()),  # (query, key) pairs that its attention mask allows
     ]
 )
-"""A document as packs hold it."""
+"""The columns of a tokenized document inside a pack."""
 
 TOKENS_SCHEMA = pa.schema(
     [
         *DOCUMENT_SCHEMA,
-        ("dialogue_tokens", pa.int32()),  # as `tokens` and `pairs`, if it is packed as a dialogue;
-        ("dialogue_pairs", pa.int64()),  # null if the text tokenizer has no markers for that
-        ("source", pa.string()),  # the record's name, topic and score, by which mixtures select
+        # These two columns replace `tokens` and `pairs` if the document is packed as a dialogue.
+        ("dialogue_tokens", pa.int32()),
+        ("dialogue_pairs", pa.int64()),  # Both are null if the text tokenizer has no chat markers.
+        # Mixtures select documents by the record's name, its topic and its aesthetic score.
+        ("source", pa.string()),
         ("topic", pa.string()),
         ("aesthetic", pa.float32()),
     ]
 )
-"""A document as extraction publishes it."""
+"""The columns of a tokenized document as extraction writes it, with extra columns for packing."""
 
 _ADDED_IN = {"origins": 3} | dict.fromkeys(
     ("dialogue_tokens", "dialogue_pairs", "source", "topic", "aesthetic"), 4
 )
-"""The format that introduced each of the later columns."""
+"""The format version that introduced each column that the oldest format lacks."""
 
 PACKS_SCHEMA = pa.schema(
     [
@@ -98,7 +108,10 @@ _NO_CODES: npt.NDArray[np.uint16] = np.empty(0, np.uint16)
 
 @dataclass(frozen=True)
 class SegmentTokens:
-    """One segment as arrays. Text has `ids`; an image has `targets` and `inputs` of equal length."""
+    """The token arrays of one text or image segment of a document.
+
+    A text has `ids`. An image has the codes `targets` and `inputs`, which are of equal length.
+    """
 
     kind: Literal["text", "image"]
     loss: bool
@@ -113,28 +126,28 @@ class SegmentTokens:
     def of_views(
         cls, loss: bool, schedule: str, targets_VN: npt.NDArray[np.uint16], inputs_VN: npt.NDArray[np.uint16]
     ) -> SegmentTokens:
-        """An image with V views of N codes."""
+        """Build an image segment from the target and input codes of V views, with N codes per view."""
         first, *others = zip(targets_VN, inputs_VN, strict=True)
         return cls("image", loss, _NO_IDS, schedule, *first, tuple(others))
 
 
 @dataclass(frozen=True)
 class DocumentTokens:
-    """A tokenized document, as extraction writes it, packs hold it and training reads it."""
+    """A tokenized document, which extraction writes, packs contain and training reads."""
 
     sample_id: int
     family: str
     segments: tuple[SegmentTokens, ...]
     repeat: int = 0
-    """Number of earlier copies of the document in the packing."""
+    """The number of earlier copies of this document in the same set of packs."""
 
     @property
     def views(self) -> int:
-        """How many each of its images has."""
+        """The number of views (encoded crops and flips) that each image of the document has."""
         return 1 + max((len(one.other_views) for one in self.segments), default=0)
 
     def view(self, number: int) -> DocumentTokens:
-        """The document with one view of its images; after the last comes the first again."""
+        """Return the document with only view `number` of each image. The number wraps around."""
         if self.views == 1:
             return self
 
@@ -146,7 +159,10 @@ class DocumentTokens:
 
 
 def to_row(document: DocumentTokens, tokens: int, pairs: int, origins: Sequence[int] = ()) -> dict[str, Any]:
-    """A document as a row of DOCUMENT_SCHEMA. Without origins, it shares content with no other."""
+    """Convert a tokenized document to a row of `DOCUMENT_SCHEMA`.
+
+    If no `origins` are given, the document is its own origin, so it shares content with no other document.
+    """
     texts = [s for s in document.segments if s.kind == "text"]
     views = map(document.view, range(document.views))
     images = [s for view in views for s in view.segments if s.kind == "image"]
@@ -176,7 +192,7 @@ def to_row(document: DocumentTokens, tokens: int, pairs: int, origins: Sequence[
 
 
 def from_row(row: dict[str, Any]) -> DocumentTokens:
-    """The inverse of `to_row`.
+    """Convert a Parquet row to a tokenized document. This is the inverse of `to_row`.
 
     Raises:
         ValueError: the lengths in the row are inconsistent.
@@ -214,7 +230,7 @@ def from_row(row: dict[str, Any]) -> DocumentTokens:
 def with_metadata(
     schema: pa.Schema, schedules: Iterable[ScaleSchedule], provenance: dict[str, Any]
 ) -> pa.Schema:
-    """A schema of tokens or packs, with the schedules that its rows use and their provenance."""
+    """Return a token or pack schema with the format version, scale schedules and provenance as metadata."""
     grids = {s.name: {"cell": s.cell, "grids": s.grids} for s in schedules}
     return schema.with_metadata(
         {
@@ -226,11 +242,12 @@ def with_metadata(
 
 
 def check_format(schema: pa.Schema, uri: str) -> None:
-    """Refuse a file of tokens or packs that is from a newer release, or older than the first one.
+    """Check that this release can read the format version of a token or pack file.
 
     Raises:
-        UserError: names the format and says what to do.
-        ValueError: the format is not a number.
+        UserError: the format is from a newer release, or older than the first release. The message names the
+            format and says what to do.
+        ValueError: the format version is not a number.
     """
     found = read_format(schema)
     require_format(found, FORMAT_WITH_VIEWS, "this file of tokens or packs", uri)
@@ -240,23 +257,24 @@ def check_format(schema: pa.Schema, uri: str) -> None:
 
 
 def read_format(schema: pa.Schema) -> int:
-    """The format of a Parquet file; 1 if it names none."""
+    """Return the format version in a Parquet schema's metadata, or 1 if there is none."""
     return int((schema.metadata or {}).get(FORMAT_KEY, b"1"))
 
 
 def lacking_columns(schema: pa.Schema, names: Iterable[str]) -> list[str]:
-    """Those of the named columns that the format of a file of tokens or packs did not have yet."""
+    """Return the columns among `names` that were introduced after the format version of a file."""
     return [name for name in names if _ADDED_IN.get(name, 0) > read_format(schema)]
 
 
 def read_token_columns(parquet: pq.ParquetFile, names: Sequence[str], uri: str) -> pa.Table:
-    """Columns of TOKENS_SCHEMA, without metadata, from a file of tokens in any format.
+    """Read columns of `TOKENS_SCHEMA` from a token file of any supported format version.
 
-    Where an earlier format lacks a column, a document is its own origin, and other values are null.
+    Columns that an earlier format lacks are filled in: each document is its own origin, and other values are
+    null. The returned table has no schema metadata.
 
     Raises:
-        UserError: see `check_format`.
-        KeyError: the file lacks a column of its own format.
+        UserError: the format version is not supported; see `check_format`.
+        KeyError: the file lacks a column that its format version should have.
     """
     schema = parquet.schema_arrow
     check_format(schema, uri)
@@ -274,7 +292,7 @@ def read_token_columns(parquet: pq.ParquetFile, names: Sequence[str], uri: str) 
 
 
 def read_schedules(schema: pa.Schema) -> dict[str, ScaleSchedule]:
-    """The schedules that the rows of a file use, by name."""
+    """Return the scale schedules stored in the metadata of a token or pack file, keyed by name."""
     found = json.loads(schema.metadata[SCHEDULES_KEY])
     return {
         name: ScaleSchedule(name, tuple((h, w) for h, w in entry["grids"]), entry["cell"])
@@ -283,6 +301,6 @@ def read_schedules(schema: pa.Schema) -> dict[str, ScaleSchedule]:
 
 
 def read_provenance(schema: pa.Schema) -> dict[str, Any]:
-    """The provenance of the rows of a file."""
+    """Return the provenance stored in the metadata of a token or pack file."""
     found: dict[str, Any] = json.loads(schema.metadata[PROVENANCE_KEY])
     return found

@@ -1,13 +1,15 @@
-"""Tokenized documents as the transformer reads them: plain, or as dialogues.
+"""Convert tokenized documents to the sequences that the transformer reads, in plain or dialogue form.
 
     <user> What is this? <assistant> A red circle. <end> <user> And how many? <assistant> One. <end>
 
-Of a dialogue, only answers are learnt, each with its end. Whatever a document only shows is a question. If it
-learns everything, its first text asks for the rest: a picture, or a whole story. Texts alone are no dialogue.
-In plain documents, questions and answers are on lines of their own.
+In a dialogue, the loss covers only the answers and their end markers. Segments without a loss become
+questions. If every segment of a document has a loss, its leading text becomes the question, and the rest (an
+image, or a whole story) becomes the answer. A text-only document with a loss on every segment stays plain. In
+plain documents, questions and answers are on separate lines.
 
-The turns of a text dialogue alternate. So if it starts with two that are not learnt, the first is its system
-prompt. Without markers for that, it is the first line of the first question.
+The turns of a text dialogue alternate. So if it starts with two turns without a loss, the first is its system
+prompt. If the tokenizer has no system markers, the system prompt becomes the first line of the first
+question.
 """
 
 from __future__ import annotations
@@ -32,9 +34,10 @@ Segments = Sequence[SegmentTokens]
 def to_parts(
     document: DocumentTokens, schedules: Mapping[str, ScaleSchedule], drop: bool = False
 ) -> list[Part]:
-    """A tokenized document as parts of a packed sequence. `drop` leaves its text out.
+    """Convert a tokenized document to the text and image parts of a packed sequence.
 
-    Only documents with an image to predict have a caption to leave out: an answer about a picture stays.
+    `drop` omits the text, for classifier-free guidance. It only affects documents with an image to predict,
+    so an answer about an image is never omitted.
     """
     draws = any(segment.kind == "image" and segment.loss for segment in document.segments)
     parts: list[Part] = []
@@ -48,16 +51,17 @@ def to_parts(
 
 
 def as_dialogue(document: DocumentTokens, text: TextTokenizer) -> DocumentTokens:
-    """A document with the text tokenizer's markers between its turns.
+    """Return a document in chat format, with the text tokenizer's markers between its turns.
 
     Raises:
-        ValueError: the tokenizer has none.
+        ValueError: the tokenizer has no chat markers.
     """
     if text.markers is None:
         raise ValueError("the text tokenizer has no chat markers for dialogues")
     if all(segment.kind == "text" and segment.loss for segment in document.segments):
         return document
-    line_break = text.encode(LINE_BREAK)  # no ids at all for some tokenizers, as for an image
+    # With some tokenizers this is empty, like the `ids` of an image segment.
+    line_break = text.encode(LINE_BREAK)
     turns = [one for one in document.segments if one.kind == "image" or one.ids.tolist() != line_break]
     has_prompt = document.family == "text" and [one.loss for one in turns[:2]] == [False, False]
     prompt = turns.pop(0) if has_prompt else None
@@ -66,7 +70,10 @@ def as_dialogue(document: DocumentTokens, text: TextTokenizer) -> DocumentTokens
 
 
 def _opening(prompt: SegmentTokens | None, markers: Markers, text: TextTokenizer) -> tuple[Segments, str]:
-    """What comes before the first question, with a system prompt if there is one; and the space after it."""
+    """Build the segments that precede a dialogue's first question, including any system prompt.
+
+    Also return the whitespace to put at the start of that question.
+    """
     if prompt is None:
         return [_text(markers.begin)], markers.question_space
     if (system := markers.system) is None:
@@ -77,6 +84,7 @@ def _opening(prompt: SegmentTokens | None, markers: Markers, text: TextTokenizer
 
 
 def _marked(segments: Segments, markers: Markers, text: TextTokenizer, space: str) -> Iterator[SegmentTokens]:
+    """Yield a dialogue's segments with chat markers between the turns, and a loss only on the answers."""
     was_answer = False
     for segment, is_answer in zip(segments, _answers(segments), strict=True):
         if is_answer and not was_answer:
@@ -88,23 +96,27 @@ def _marked(segments: Segments, markers: Markers, text: TextTokenizer, space: st
             space = markers.question_space
         yield replace(_after(space, segment, text), loss=segment.loss and is_answer)
         was_answer, space = is_answer, ""
-    if was_answer and markers.end != (text.end_id,):  # which ends the document anyway
+    if was_answer and markers.end != (text.end_id,):  # The end token is appended to every document anyway.
         yield _text(markers.end, loss=True)
 
 
 def _after(space: str, segment: SegmentTokens, text: TextTokenizer) -> SegmentTokens:
-    """The first segment of a turn; a text is encoded again, together with the space that ends its marker."""
+    """Prepend a marker's trailing whitespace to a text segment, and tokenize the two together.
+
+    An image segment is returned unchanged.
+    """
     if not space or segment.kind != "text":
         return segment
     return _text(text.encode(space + text.decode(segment.ids.tolist())), segment.loss)
 
 
 def _answers(segments: Segments) -> list[bool]:
-    """Whether each segment belongs to an answer."""
+    """Return, for each segment of a document, whether it belongs to an answer."""
     learnt = [segment.loss for segment in segments]
     for number, (drawn, read) in enumerate(pairwise(segments), 1):
         is_same = drawn.kind == read.kind == "image" and np.array_equal(drawn.targets, read.targets)
-        if drawn.loss and is_same:  # a picture that is read again belongs to the answer that drew it
+        # A generated image that is repeated as an input belongs to the answer that generated it.
+        if drawn.loss and is_same:
             learnt[number] = True
     return list(accumulate((segment.kind == "image" for segment in segments), or_)) if all(learnt) else learnt
 

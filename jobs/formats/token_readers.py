@@ -1,6 +1,6 @@
-"""Tokenized documents and packs, by number, from the Parquet files of finished outputs.
+"""Read tokenized documents and packs by index from the Parquet files of finished outputs.
 
-Readers have no position: to resume, a caller only has to keep one integer.
+A reader has no current position. To resume, a caller only has to keep one integer:
 
     reader = PackReader([folder])
     for state, documents in read_on(reader, state):
@@ -28,16 +28,16 @@ from nextscale.jobs.formats.schemas import DocumentTokens, check_format, from_ro
 from nextscale.model.scales import ScaleSchedule
 
 HELD_GROUPS = 64
-"""Row groups kept decoded; with packs of 18,000 tokens, about 100 MB."""
+"""The number of decoded row groups that a reader caches: about 100 MB with packs of 18,000 tokens."""
 
 HELD_FOOTERS = 64
-"""Footers of files kept in memory; a stage can have hundreds of thousands of files."""
+"""The number of Parquet footers that a reader caches. A stage can have hundreds of thousands of files."""
 
 Item = TypeVar("Item")
 
 
 class Reader(Generic[Item]):
-    """Items from rows of Parquet files, by number; the most recently read row groups stay in memory."""
+    """A random-access reader over the rows of many Parquet files, which caches recently read row groups."""
 
     def __init__(
         self,
@@ -47,7 +47,8 @@ class Reader(Generic[Item]):
         columns: list[str] | None,
         to_item: Callable[[dict[str, Any]], Item],
     ) -> None:
-        # Arrays: there may be hundreds of thousands of files, and each process of a node has a reader.
+        # The file list is kept in compact arrays, because there may be hundreds of thousands of files and
+        # each process of a node has its own reader.
         files = [_list_files(folder, prefix) for folder in folders]
         self._folders, self._last_files = folders, list(accumulate(map(len, files)))
         self._paths = pa.chunked_array([table["path"].combine_chunks() for table in files], pa.string())
@@ -61,10 +62,10 @@ class Reader(Generic[Item]):
         return int(self._ends[-1]) if len(self._ends) else 0
 
     def __getitem__(self, number: int) -> Item:
-        """An item.
+        """Read the item at an index.
 
         Raises:
-            IndexError: there is no such item.
+            IndexError: the index is out of range.
             UserError: the file is missing, damaged or from a newer release.
         """
         file = self._file(number)
@@ -75,9 +76,9 @@ class Reader(Generic[Item]):
             return self._to_item(self._group(file, group)[row])
 
     def schedules(self, number: int | None = None) -> dict[str, ScaleSchedule]:
-        """The schedules of the images in an item, and of others in the same file, by name.
+        """Return the scale schedules of the file that holds item `number`, keyed by name.
 
-        Without a number, those of all items, which takes a read of every file's footer.
+        Without a number, return the schedules of all files, which requires reading every file's footer.
         """
         found: dict[str, ScaleSchedule] = {}
         for file in range(len(self._ends)) if number is None else [self._file(number)]:
@@ -86,11 +87,11 @@ class Reader(Generic[Item]):
         return found
 
     def uri(self, number: int) -> str:
-        """The file that holds an item."""
+        """Return the URI of the file that holds item `number`."""
         return self._uri(self._file(number))
 
     def format(self, number: int) -> int:
-        """The format of the file that holds an item."""
+        """Return the format version of the file that holds item `number`."""
         file = self._file(number)
         with damage_named("the file", self._uri(file)):
             return read_format(self._footer(file).schema.to_arrow_schema())
@@ -128,25 +129,27 @@ class Reader(Generic[Item]):
 
 
 def _list_files(folder: str, prefix: str) -> pa.Table:
-    """Path and rows of the output's files whose path starts with `prefix`, without catalogues."""
+    """List the path and row count of an output's files whose path starts with `prefix`, except catalogues."""
     files = read_files(folder, ["path", "rows"])
     is_catalogue = pc.match_substring(files["path"], "catalogue")
     return files.filter(pc.and_not(pc.starts_with(files["path"], prefix), is_catalogue))
 
 
 class DocumentReader(Reader[DocumentTokens]):
-    """The documents of finished `tokens/<name>` outputs, numbered in the order of their files."""
+    """A reader for the documents of finished `tokens/<name>` outputs, indexed in file order."""
 
     def __init__(self, folders: Sequence[str]) -> None:
         super().__init__(folders, "document", "data/", None, from_row)
 
 
 class PackReader(Reader[list[DocumentTokens]]):
-    """The packs of finished `packs/<stage>` outputs, as lists of documents, in the order of their files.
+    """A reader for the packs of finished `packs/<stage>` outputs. Each pack is a list of documents.
+
+    Packs are indexed in file order.
 
     Args:
-        folders: of the outputs.
-        held_out: read the packs of held-out documents, which nothing is trained on, instead of the others.
+        folders: the output folders.
+        held_out: whether to read the packs of the validation split instead of the training packs.
     """
 
     def __init__(self, folders: Sequence[str], held_out: bool = False) -> None:
@@ -159,22 +162,23 @@ def _documents(pack: dict[str, Any]) -> list[DocumentTokens]:
 
 
 def read_on(reader: Reader[Item], state: int = 0) -> Iterator[tuple[int, Item]]:
-    """Each item from number `state` on, with the state from which reading resumes after it."""
+    """Yield a reader's items from index `state` on, each with the index at which to resume after it."""
     for number in range(state, len(reader)):
         yield number + 1, reader[number]
 
 
 @contextmanager
 def damage_named(what: str, file: str) -> Iterator[None]:
-    """Turn errors about the content of a file into one line that names the file.
+    """Convert errors about a file's content into a one-line `UserError` that names the file.
 
     Raises:
-        UserError: the file is damaged. Errors of the storage itself are passed on.
+        UserError: the file is damaged. Errors of the storage itself propagate unchanged.
     """
     try:
         yield
     except (ValueError, OSError, LookupError) as error:
-        # Arrow's errors about the content are plain OSErrors; those of a storage have a number or a type.
+        # Arrow reports damaged content as a plain OSError. Storage errors have an errno, or are of a
+        # subclass.
         if isinstance(error, OSError) and (error.errno is not None or type(error) is not OSError):
             raise
         raise UserError(f"{what} is damaged ({error})", file, "Remove its folder and run again") from error
