@@ -1,4 +1,4 @@
-"""Work done ahead of its consumer by a few threads, in order, limited in number and in bytes."""
+"""Map a function over items in a few threads, ahead of the consumer and with bounded memory."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MOST_BYTES = 256 << 20
 
 @dataclass(frozen=True)
 class Load:
-    """How much memory an item takes from the start of its work until its result is consumed."""
+    """The images and bytes that an item holds in memory from its submission until its result is consumed."""
 
     pictures: int
     bytes: int
@@ -30,12 +30,14 @@ def ahead(
     most_pictures: int,
     threads: int = THREADS,
 ) -> Iterator[R]:
-    """Results of `work` in the order of `items`, however long each takes.
+    """Yield `work(item)` for each item in input order, computing the results ahead in threads.
 
     Args:
-        work: runs in the threads; an error is raised in place of its result.
-        load: the size of an item; one that exceeds the limits on its own is processed alone.
-        most_pictures: the limit in number; 0 processes each item only when it is requested.
+        work: the function to run in the threads. If it fails, the error is raised when its result is due.
+        load: a function that returns an item's size. An item that alone exceeds the limits is processed on
+            its own.
+        most_pictures: the maximum number of images in flight. With 0, each item is processed only when its
+            result is requested.
     """
     if most_pictures == 0:
         yield from map(work, items)

@@ -1,16 +1,17 @@
-"""Attempts at units of work, logged before they begin, to find records that kill their worker.
+"""Log each attempt at a unit of work before it begins, to isolate the records that crash their worker.
 
 Ray restarts a dead worker and gives it the same unit again, however often it dies. So a unit is processed in
-spans of records: a span whose worker died repeatedly is split into smaller ones, down to the single record
-responsible, which is given up after a few deaths of its own. The results of other spans are kept. Deaths that
-splitting cannot prevent, such as while a model is loaded, end the run if they go on.
+*spans*, which are ranges of its records. A span whose worker died repeatedly is split into smaller spans,
+down to the single record responsible. That record is given up after it has caused a few deaths of its own.
+The results of the other spans are kept. Repeated deaths that splitting cannot prevent, such as during model
+loading, end the run.
 
     attempts/<unit>/<session>/<number>-<what>.json    published before work on <what> begins
     parts/<unit>/<first>-<last>.parquet               the result of a span, until the run is finished
 
-A session is one run of the driver. Only attempts of the same session count as deaths: if the driver is still
-there to hand out the unit again, it was the worker that died, not the machine or the whole run. Attempts are
-history: they are stored next to the published files, and no published byte depends on them.
+A *session* is one run of the driver. Only attempts of the same session count as deaths: if the driver is
+still there to hand out the unit again, then the worker died, and not the machine or the whole run. The
+attempt log is stored next to the published files, but does not affect their content.
 """
 
 from __future__ import annotations
@@ -34,22 +35,22 @@ from nextscale.infra.manifest import Output, read_table
 from nextscale.infra.reporter import Reporter
 
 DEATHS_OF_MANY = 2
-"""Deaths after which a span of several records is split."""
+"""The number of worker deaths on a span of several records after which the span is split."""
 
 PIECES = 16
-"""Number of spans that a span is split into."""
+"""The number of smaller spans that a span is split into."""
 
 DEATHS_OF_ONE = 3
-"""Deaths after which one record is given up."""
+"""The number of worker deaths on a single record after which the record is given up."""
 
 DEATHS_OF_ALL = 10
-"""Deaths after which the run ends, if what the workers were doing concerns every record."""
+"""The number of worker deaths after which the run fails, in a step that all records depend on."""
 
 WORKER_DIED = "worker_died"
-"""Reason for a record that killed every worker that tried it."""
+"""The catalogue's reason for a record that crashed every worker that tried it."""
 
 UNEXPECTED = "unexpected_error"
-"""Reason for a record that caused an unexpected error."""
+"""The catalogue's reason for a record that raised an unexpected error."""
 
 T = TypeVar("T")
 
@@ -61,7 +62,7 @@ _SPAN = re.compile(r"(?P<start>\d+)-(?P<end>\d+)")
 
 @dataclass(frozen=True)
 class Span:
-    """Records `start` to `end` - 1 of a unit."""
+    """A range of a unit's records, from index `start` up to but not including `end`."""
 
     start: int
     end: int
@@ -79,18 +80,19 @@ def new_session() -> str:
 
 
 def die() -> NoReturn:
-    """End this worker abruptly, as the kernel does when memory runs out.
+    """Exit this worker process at once, as if the kernel had killed it for lack of memory.
 
-    For errors that may not be the record's fault: a new worker tries it again, eventually on its own.
+    Use this after an error that may not be the record's fault. A new worker then retries the record,
+    eventually on its own.
     """
     os._exit(1)
 
 
 def check_deaths(deaths: int, doing: str, where: str) -> None:
-    """End the run if workers keep dying while doing something that every record depends on.
+    """Fail the run if workers keep dying in a step that every record depends on, such as model loading.
 
     Raises:
-        UserError: they do.
+        UserError: `deaths` has reached `DEATHS_OF_ALL`.
     """
     if deaths >= DEATHS_OF_ALL:
         what = f"{deaths} workers died while {doing}"
@@ -98,7 +100,7 @@ def check_deaths(deaths: int, doing: str, where: str) -> None:
 
 
 class Attempts:
-    """The attempts at one unit, including those of earlier workers."""
+    """The log of all attempts at one unit, including the attempts of workers that died."""
 
     def __init__(self, output: Output, unit: str, session: str) -> None:
         self._place = storage.join(output.uri, _FOLDER, unit)
@@ -109,44 +111,48 @@ class Attempts:
         self._spans = [Span(int(found["start"]), int(found["end"])) for found in spans if found]
 
     def begin(self, what: Span | str) -> None:
-        """Record that work on a span, or on something else that can kill the worker, begins now."""
+        """Log that this worker is starting a span of records, or a named step that could crash it."""
         name = f"{len(self._begun):06d}-{what}.json"
         self._begun.append(str(what))
         about = json.dumps({"host": platform.node(), "process": os.getpid()}, sort_keys=True)
         storage.publish_bytes(storage.join(self._place, self._session, name), about.encode())
 
     def deaths_in_a_row(self, what: str) -> int:
-        """How many of this session's latest workers in a row began this and got no further."""
+        """Return how many of this session's latest workers in a row began step `what` and got no further."""
         return len(list(takewhile(lambda begun: begun == what, reversed(self._begun))))
 
     @property
     def died_before(self) -> bool:
-        """Whether a worker of this session died on the unit."""
+        """Whether this session has already logged an attempt at the unit.
+
+        Before this worker's first `begin`, this means that an earlier worker died on the unit.
+        """
         return bool(self._begun)
 
     def work(
         self, whole: Span, parts: Parts[T], do: Callable[[Span], T], give_up: Callable[[Span], T]
     ) -> list[T]:
-        """Process a unit's records, all at once, or span by span if earlier deaths split the unit.
+        """Process a unit's records in one call, or span by span if worker deaths have split the unit.
 
         Args:
-            whole: all records.
-            parts: results of earlier attempts.
-            do: processes a span.
-            give_up: returns the result for a single record that no worker survived.
+            whole: the span of all the unit's records.
+            parts: the store for the results of finished spans, including those of earlier attempts.
+            do: the function that processes a span.
+            give_up: the function that returns the result for a single record that no worker survived.
 
         Returns:
-            The results, in order.
+            The result of each span, in record order.
 
         Raises:
-            UserError: worker after worker died while joining the results.
+            UserError: workers kept dying while they joined the results.
         """
         split = len(whole) > 1 and self._is_split(whole)
         results: list[T] = []
         for span in self._split(whole, parts) if split else [whole]:
             made = parts.read(span)
             if made is None and len(span) == 1 and self._deaths(span) >= DEATHS_OF_ONE:
-                made = give_up(span)  # not stored: a later session may have more memory
+                # The result is not stored, because a later session may have more memory.
+                made = give_up(span)
             elif made is None:
                 self.begin(span)
                 made = do(span)
@@ -159,7 +165,7 @@ class Attempts:
         return results
 
     def _split(self, span: Span, parts: Parts[T]) -> Iterator[Span]:
-        """Split a span into PIECES of about the same size, and those again in which workers died."""
+        """Yield up to `PIECES` near-equal pieces of a span, further splitting pieces that crash workers."""
         size = -(-len(span) // PIECES)
         for start in range(span.start, span.end, size):
             piece = Span(start, min(start + size, span.end))
@@ -169,19 +175,22 @@ class Attempts:
                 yield piece
 
     def _is_split(self, span: Span) -> bool:
-        """Whether a span is split. It stays split in later sessions, so that they can reuse its parts."""
+        """Return whether a span must be processed in smaller pieces because workers died on it.
+
+        A span stays split in later sessions, so that they can reuse the results of its pieces.
+        """
         return self._deaths(span) >= DEATHS_OF_MANY or any(
             span.start <= part.start and part.end <= span.end and len(part) < len(span)
             for part in self._spans
         )
 
     def _deaths(self, span: Span) -> int:
-        """How often a worker of this session began an unfinished span."""
+        """Return how often this session has begun a span. For an unfinished span, each time was a death."""
         return self._begun.count(str(span))
 
 
 class Parts(Generic[T]):
-    """Results of the finished spans of one unit, stored as tables."""
+    """A store for the results of one unit's finished spans, which keeps each result as a Parquet table."""
 
     def __init__(
         self,
@@ -198,7 +207,7 @@ class Parts(Generic[T]):
         return storage.join(self._output.uri, self._path(span)) in self._found
 
     def read(self, span: Span) -> T | None:
-        """The result of a span, if it is finished."""
+        """Return the stored result of a span, or None if the span is not finished."""
         if span not in self:
             return None
         return self._from_table(read_table(storage.join(self._output.uri, self._path(span))))
@@ -212,7 +221,10 @@ class Parts(Generic[T]):
 
 
 def close_attempts(output: Output, report: Reporter) -> int:
-    """Remove what a finished run no longer needs; log and return how many units were tried again."""
+    """Remove a finished run's temporary span results, and log and return the number of retried units.
+
+    The attempt log is removed too, unless a unit was retried.
+    """
     storage.tidy(storage.join(output.uri, _PARTS))
     attempts = storage.join(output.uri, _FOLDER)
     again = len(units_tried_again(output))
@@ -224,7 +236,7 @@ def close_attempts(output: Output, report: Reporter) -> int:
 
 
 def units_tried_again(output: Output) -> list[str]:
-    """Units in which anything was begun more than once, over all sessions."""
+    """Return the names of the units in which a span or step was begun more than once, in any session."""
     begun = Counter(
         (folder.split("/")[0], what) for folder, what in _logged(storage.join(output.uri, _FOLDER))
     )
@@ -232,7 +244,10 @@ def units_tried_again(output: Output) -> list[str]:
 
 
 def _logged(place: str) -> Iterator[tuple[str, str]]:
-    """Folder below `place` and subject of each attempt, in order within a session."""
+    """Yield the subfolder and the span or step name of each attempt that is logged under `place`.
+
+    The attempts of one session are yielded in the order in which they began.
+    """
     for file in storage.list_files(place):
         folder, _, name = file.uri[len(place) + 1 :].rpartition("/")
         if found := _NAME.fullmatch(name):

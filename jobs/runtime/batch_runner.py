@@ -1,7 +1,7 @@
-"""The one way to run a trained network over records: its device, precision and batches, and their decoding.
+"""Run batch inference for all jobs: choose the device, precision and batch size, and decode images ahead.
 
 On a CPU, batches depend only on the settings and the order of the records, so a unit of work always gives the
-same bytes. A GPU that runs out of memory halves its batches instead of failing.
+same bytes. On a GPU, running out of memory halves the batch size instead of failing the job.
 """
 
 from __future__ import annotations
@@ -30,40 +30,46 @@ def _unchanged(value: Any) -> Any:
 
 @dataclass
 class Network:
-    """What a `Runner` needs to know of a model."""
+    """A model as a `Runner` sees it: its preprocessing, forward pass, postprocessing and batch sizes."""
 
     forward: Callable[[list[Any]], Any]
-    """Takes a batch of prepared records, which are on the CPU. Runs in the runner's precision."""
+    """The forward pass, which takes a batch of prepared records on the CPU.
+
+    It runs in the runner's precision.
+    """
     prepare: Callable[[Any], Any] = _unchanged
-    """Takes one record. Runs in threads, on the CPU."""
+    """The function that preprocesses one record. It runs on the CPU, in background threads."""
     finish: Callable[[Any], Iterable[Any]] = _unchanged
-    """Turns what `forward` returned into a result for each record, in float32."""
+    """The function that converts the output of `forward` to one result per record. It runs in float32."""
     cpu_batch: int = 1
     gpu_batch: int = 64
-    """Sizes of batches, unless the recipe sets one."""
+    """The default batch size on a GPU, as `cpu_batch` is on a CPU. The recipe can override both."""
     fitting: int | None = None
-    """The size to which the runner has halved its batches."""
+    """The reduced batch size after the GPU ran out of memory, or None if that has not happened."""
 
 
 @dataclass(frozen=True)
 class Runner:
-    """Runs networks on one device."""
+    """A batch inference runner, which applies networks to records on one device."""
 
     device: str = "cpu"
     settings: Inference = Inference()  # noqa: RUF009  (frozen)
     section: str = "inference"
-    """The part of the recipe with its `device` and `gpus_per_worker`, which errors name."""
+    """The recipe section that sets this runner's `device` and `gpus_per_worker`, for error messages."""
     largest_batch: int | None = None
 
     @classmethod
     def of(cls, spec: JobSpec[Any]) -> Runner:
-        """The runner for this process: on a GPU if the job has reserved one, and it is there."""
+        """Build the runner for a job. It uses a GPU if the job has reserved one and CUDA is available."""
         may_use_gpu = spec.resources.gpus != 0 and spec.inference.device != "cpu"
         return cls("cuda" if may_use_gpu and torch.cuda.is_available() else "cpu", spec.inference)
 
     @classmethod
     def capped(cls, section: str, device: str, gpus_per_worker: float, settings: Inference) -> Runner:
-        """The runner of a stage with a device of its own, whose networks bring their own batch sizes."""
+        """Build the runner for a stage that has its own device setting and its own batch sizes.
+
+        The recipe's `inference.batch_size` is only an upper limit on those batch sizes.
+        """
         own = settings.model_copy(update={"gpus_per_worker": gpus_per_worker, "batch_size": None})
         return cls(device, own, section, settings.batch_size)
 
@@ -74,10 +80,10 @@ class Runner:
 
     @cached_property
     def in_bf16(self) -> bool:
-        """Whether networks multiply in bfloat16; their weights, sums and norms stay in float32.
+        """Whether matrix multiplications run in bfloat16. Weights, sums and norms stay in float32.
 
         Raises:
-            UserError: the recipe demands it of a GPU that lacks it.
+            UserError: the recipe requires bfloat16, and the GPU does not support it.
         """
         precision = self.settings.precision
         if precision == "fp32" or not self.on_gpu:
@@ -88,23 +94,28 @@ class Runner:
         return has_bf16
 
     def loading(self) -> AbstractContextManager[None]:
-        """The context in which weights are loaded and moved: it reports memory that runs out."""
+        """Return a context for loading weights, which turns out-of-memory errors into a `UserError`."""
         if self.on_gpu:
             return self._alone("the weights of a network")
         what = "this machine has too little memory for the weights of a network"
         return enough_memory(what, "inference.workers", f"Lower it, {_RESUMES}")
 
     def one_at_a_time(self) -> AbstractContextManager[None]:
-        """The same for a stage that calls its networks itself, without batches."""
+        """Return a context for unbatched inference, which turns out-of-memory errors into a `UserError`.
+
+        It is for stages that call their networks directly.
+        """
         return self._computing(1)
 
     def batch_size(self, network: Network) -> int:
-        """How many records a network gets at once."""
+        """Return the current batch size for a network on this device."""
         usual = network.gpu_batch if self.on_gpu else network.cpu_batch
         return network.fitting or self.settings.batch_size or min(usual, self.largest_batch or usual)
 
     def over_images(self, images: Iterable[AnyImage], *networks: Network) -> list[list[Any]]:
-        """For each network, its result for each image. Images are decoded once, while the networks run.
+        """Run several networks over images, and return a list of per-image results for each network.
+
+        Each image is decoded once, in background threads while the networks run.
 
         Raises:
             UserError: memory ran out.
@@ -129,7 +140,7 @@ class Runner:
         return results
 
     def over(self, prepared: Sequence[Any], network: Network) -> Iterator[Any]:
-        """A network's result for each record that is prepared already.
+        """Run a network in batches over records that are already preprocessed, and yield each result.
 
         Raises:
             UserError: memory ran out.
@@ -137,7 +148,8 @@ class Runner:
         start = 0
         while batch := list(prepared[start : start + self.batch_size(network)]):
             if (results := self._try(network, batch)) is None:
-                # Only here: the error's traceback held the tensors of the attempt.
+                # The cache is emptied here and not in `_try`, where the error's traceback still holds the
+                # tensors of the failed batch.
                 network.fitting = len(batch) // 2
                 torch.cuda.empty_cache()
             else:
@@ -145,7 +157,7 @@ class Runner:
                 start += len(batch)
 
     def _try(self, network: Network, batch: list[Any]) -> list[Any] | None:
-        """The results of a batch; None if a GPU may have room for a smaller one."""
+        """Run one batch and return its results, or None if it is too large for the GPU's memory."""
         with self._computing(len(batch)), torch.no_grad():
             try:
                 with torch.autocast(torch.device(self.device).type, torch.bfloat16, enabled=self.in_bf16):
@@ -165,7 +177,7 @@ class Runner:
         return enough_memory(what, "inference.workers", f"Lower it, {_RESUMES}")
 
     def _alone(self, what: str) -> AbstractContextManager[None]:
-        """For what a GPU has to hold, however small the batches are."""
+        """Return a context that explains GPU out-of-memory errors that a smaller batch cannot avoid."""
         key, fix = "device", "Stop other programs on the GPU and run again, or set it to cpu"
         if self.settings.gpus_per_worker < 1:
             key, fix = "gpus_per_worker", f"Raise it, so that fewer workers share a GPU, {_RESUMES}"

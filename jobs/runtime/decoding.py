@@ -1,4 +1,7 @@
-"""Images that are decoded and prepared in threads while a network works on earlier ones. Loads no torch."""
+"""Decode and preprocess images in threads while a network works on earlier images.
+
+This module does not import torch.
+"""
 
 from __future__ import annotations
 
@@ -14,23 +17,29 @@ from nextscale.jobs.runtime.ahead import Load, ahead
 R = TypeVar("R")
 
 _MOST_THREADS = 12
-"""More would wait for the interpreter's lock; workers that share a GPU go further."""
+"""The maximum number of decoding threads per worker.
+
+More threads would only wait for the GIL. To decode faster, let several workers share a GPU.
+"""
 
 
 @dataclass(frozen=True)
 class LazyImage:
-    """An image that is still to be decoded."""
+    """An image that is not decoded until its `load` function is called."""
 
     load: Callable[[], Image.Image]
     pixels: int = 0
-    """How many it will have, if that is known: large images are decoded fewer at a time."""
+    """The image's number of pixels, or 0 if unknown. Fewer images are decoded ahead if they are large."""
 
 
 AnyImage = Image.Image | LazyImage
 
 
 def decoding_threads(on_gpu: bool) -> int:
-    """How many threads feed a worker. Without a GPU, every core has a worker of its own."""
+    """Return the number of image decoding threads for a worker.
+
+    Without a GPU it is 1, because every core already runs its own worker.
+    """
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     return max(1, min(cores - 1, _MOST_THREADS)) if on_gpu else 1
 
@@ -38,7 +47,10 @@ def decoding_threads(on_gpu: bool) -> int:
 def prepared_ahead(
     images: Iterable[AnyImage], prepare: Callable[[Image.Image], R], count: int, on_gpu: bool
 ) -> Iterator[R]:
-    """`prepare` of each image, in order, up to `count` images ahead. Errors are raised in their turn."""
+    """Yield `prepare(image)` for each image in order, decoding and preparing up to `count` images ahead.
+
+    An error is raised when the result of the failed image is due.
+    """
 
     def work(image: AnyImage) -> R:
         return prepare(image.load() if isinstance(image, LazyImage) else image)

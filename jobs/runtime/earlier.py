@@ -1,9 +1,10 @@
-"""Find a record's result in earlier outputs, so that a changed source costs only the records that changed.
+"""Look up a record's result in earlier outputs, so that only the changed records of a source are redone.
 
-Adding or removing one file moves all later ones to other shards and drops. `JobSpec.earlier` names outputs
-that the same code and settings made from the source as it was. Nothing is stored twice.
+Adding or removing one file moves all later files to other shards and drops, so whole units cannot be reused.
+`JobSpec.earlier` lists the outputs that the same code and settings made from earlier versions of the source.
+Results are read from those outputs, so no separate cache is stored.
 
-Shapes: N records of those outputs.
+Shapes: N is the number of records in the earlier outputs.
 """
 
 from __future__ import annotations
@@ -25,16 +26,20 @@ T = TypeVar("T")
 Row = dict[str, Any]
 
 _UNREADABLE = (UserError, OSError, ValueError, pa.ArrowException, tarfile.TarError)
-"""An earlier output may be removed or damaged at any time; its records are then computed again."""
+"""The errors from reading an earlier output that are ignored.
+
+An earlier output may be removed or damaged at any time. Its records are then computed again.
+"""
 
 
 class Earlier(Generic[T]):
-    """An index from 64-bit keys of records to the files with their results. It is cheap to send to workers.
+    """An index from 64-bit record keys to results in earlier outputs. It is cheap to send to workers.
 
     Args:
-        keys: by URI, those of the records in a file. Of several files with a record, the first counts.
-        load: reads a file.
-        held: how many files stay in memory.
+        keys: the keys of the records in each file, by the file's URI. If several files have a record, the
+            first file is used.
+        load: the function that reads a file's results, keyed by record.
+        held: the number of loaded files that are cached in memory.
     """
 
     def __init__(
@@ -47,7 +52,10 @@ class Earlier(Generic[T]):
         self._loaded: OrderedDict[str, Mapping[int, T]] = OrderedDict()
 
     def get(self, key: int, name: int | None = None) -> T | None:
-        """The result of a record, if there is one. `name` is its key within its file, if that differs."""
+        """Return the earlier result of the record with this key, or None if there is none.
+
+        `name` is the record's key inside its file, if that differs from `key`.
+        """
         at = int(np.searchsorted(self._keys_N, np.uint64(key)))
         if at == len(self._keys_N) or int(self._keys_N[at]) != key:
             return None
@@ -61,7 +69,11 @@ class Earlier(Generic[T]):
 
 
 def earlier_rows(folders: Sequence[str], suffix: str, column: str = "sample_id") -> Earlier[Row]:
-    """The rows without a `reason` in the tables with a suffix, by a column of ids or checksums."""
+    """Index the reusable rows of earlier outputs by a column of ids or checksums.
+
+    The index covers the tables in `folders` whose names end in `suffix`. Rows with a `reason`, which were
+    rejected or errored, are left out.
+    """
     manifests = ((folder, find_manifest(folder)) for folder in folders)
     uris = [storage.join(folder, path) for folder, one in manifests if one for path in one.paths(suffix)]
     keys = partial(_or_nothing, partial(rows_by, column=column, columns=[column, "reason"]))
@@ -70,13 +82,13 @@ def earlier_rows(folders: Sequence[str], suffix: str, column: str = "sample_id")
 
 
 def rows_by(uri: str, column: str = "sample_id", columns: list[str] | None = None) -> dict[int, Row]:
-    """The rows of a table that have no `reason`, by `key_of` a column."""
+    """Read the rows of a table that have no rejection or error `reason`, keyed by `key_of(row[column])`."""
     rows = read_table(uri, columns).to_pylist()
     return {key_of(row[column]): row for row in rows if not row.get("reason")}
 
 
 def key_of(value: int | str) -> int:
-    """An id, or the first 64 bits of a checksum in hex."""
+    """Return the 64-bit key for a value: an integer id itself, or the first 64 bits of a hex checksum."""
     return value if isinstance(value, int) else int(value[:16], 16)
 
 

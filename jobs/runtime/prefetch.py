@@ -1,4 +1,4 @@
-"""Data for a training, loaded ahead of its steps by worker processes; nothing depends on their number."""
+"""Prefetch training data in worker processes. The results do not depend on the number of workers."""
 
 from __future__ import annotations
 
@@ -23,25 +23,25 @@ MOST_WORKERS = 16
 
 
 def load_ahead(load: Callable[[T], R], items: Iterable[T], workers: int) -> Generator[R, None, None]:
-    """`load` of each item, in their order, up to two items per worker ahead.
+    """Yield `load(item)` for each item in order, with worker processes loading up to two items each ahead.
 
-    With a GPU, tensors come in pinned memory.
+    If there is a GPU, tensors are returned in pinned memory.
 
     Args:
-        load: a pure function in a module, or a method of a small object; it is pickled, as are the items and
+        load: a pure module-level function, or a method of a small object. It is pickled, as are the items and
             the results.
-        items: read in this process, shortly before they are loaded.
-        workers: number of processes, which take seconds to start; with 0, this process loads each item when
-            it is requested.
+        items: the items to load. This process iterates over them shortly before they are loaded.
+        workers: the number of worker processes, which take seconds to start. With 0, this process loads each
+            item when it is requested.
 
     Raises:
-        UserError: the one that `load` raised.
+        UserError: `load` raised it.
     """
     if workers == 0:
         yield from map(load, items)
         return
-    # Ray, gRPC, OpenMP and CUDA have threads that do not survive a fork. This forks from a process without
-    # any, which has already imported what the workers need.
+    # Ray, gRPC, OpenMP and CUDA have threads that do not survive a fork. The fork server has no such threads,
+    # and has already imported the modules that the workers need.
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload([__name__, load.__module__])
     loader = DataLoader(
@@ -53,7 +53,7 @@ def load_ahead(load: Callable[[T], R], items: Iterable[T], workers: int) -> Gene
         pin_memory=torch.cuda.is_available(),
         worker_init_fn=_end_with_parent,
         multiprocessing_context=context,
-        generator=torch.Generator(),  # otherwise it draws from the training's own
+        generator=torch.Generator(),  # Otherwise, the loader would advance the training's random generator.
     )
     for found in loader:
         result = found.open() if isinstance(found, _Parcel) else found
@@ -63,14 +63,17 @@ def load_ahead(load: Callable[[T], R], items: Iterable[T], workers: int) -> Gene
 
 
 def spare_cores() -> int:
-    """How many workers a training process should start: its share of this machine's cores, less its own."""
+    """Return the number of data loading workers that a training process should start.
+
+    This is the process's fraction of the machine's cores minus one for itself, between 1 and `MOST_WORKERS`.
+    """
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     trainings = int(os.environ.get("LOCAL_WORLD_SIZE", 1))  # set by Ray Train
     return min(max(1, cores // trainings - 1), MOST_WORKERS)
 
 
 class _Loading(Dataset[Any]):
-    """A function as torch's workers call it."""
+    """A torch `Dataset` that applies a load function to each index, so that a `DataLoader` can run it."""
 
     def __init__(self, load: Callable[[Any], Any]) -> None:
         self._load = load
@@ -79,33 +82,37 @@ class _Loading(Dataset[Any]):
         try:
             return self._load(item)
         except UserError as error:
-            return error  # torch would raise a RuntimeError with a traceback as its text
+            # If it were raised, torch would replace it by a RuntimeError with a traceback as text.
+            return error
 
 
 class _Parcel:
-    """A result on its way from a worker, as bytes, which pass through a pipe.
+    """A pickled result that a loader worker sends to the training process through a pipe.
 
-    Tensors would pass through /dev/shm, which is too small in most containers.
+    Unpickled tensors would be sent through /dev/shm, which is too small in most containers.
     """
 
     def __init__(self, result: Any) -> None:
         self._data = pickle.dumps(result, pickle.HIGHEST_PROTOCOL)
 
     def open(self) -> Any:
-        """The result."""
+        """Unpickle and return the result."""
         return pickle.loads(self._data)
 
     def pin_memory(self) -> Any:
-        """The result in pinned memory; with a GPU, torch calls this in a thread."""
+        """Unpickle the result, and pin it if it is a tensor. With a GPU, torch calls this in a thread."""
         result = self.open()
         return result.pin_memory() if isinstance(result, Tensor) else result
 
 
 def _end_with_parent(_worker: int) -> None:
-    """End this worker when the training process is killed; torch watches the process that forked it."""
+    """Make this loader worker exit when the training process is killed.
+
+    torch's own watchdog only watches the fork server.
+    """
     parent = multiprocessing.parent_process()
     assert parent is not None
-    # A terminal signals the whole process group, but a training that stops still needs its last batch.
+    # A terminal signals the whole process group, but a training that is stopping still needs its last batch.
     for number in (signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
 

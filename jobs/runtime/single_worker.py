@@ -1,7 +1,8 @@
-"""A worker process without Ray, for a stage with a single unit of work.
+"""Run a stage with a single unit of work in one child process, without Ray.
 
-Ray takes seconds to start and has nothing to spread there. Yet the unit cannot run in the caller's process,
-which must outlive a record that crashes its decoder. This file is also the worker's script.
+Ray takes seconds to start, and has nothing to parallelise in such a stage. The unit still cannot run in the
+caller's process, which must survive a record that crashes its decoder. This file is also the script that the
+child process runs.
 """
 
 from __future__ import annotations
@@ -18,33 +19,38 @@ from typing import Any
 
 
 class WorkerDiedError(Exception):
-    """The worker's process has ended."""
+    """The error for a worker process that exited before it returned a result."""
 
 
 class LoneWorker:
-    """A process that makes one call at a time. It ends with `close`, this object or this process.
+    """A child process that runs one pickled call at a time.
+
+    The process ends when `close` is called, when this object is garbage-collected, or when the parent exits.
 
     Args:
-        preload: a module that it imports at once, while the caller goes on.
+        preload: a module that the child imports at once, while the caller continues.
     """
 
     def __init__(self, preload: str = __name__) -> None:
-        # Not at the top: the worker can import our package only once it has the caller's `sys.path`.
+        # This import is local because the child also runs this file, and can import nextscale only after it
+        # has taken over the caller's `sys.path`.
         from nextscale.infra.processes import Child
 
         self._channel, theirs = Pipe()
         command = [sys.executable, __file__, preload, *filter(None, sys.path)]
         with theirs:
-            # One thread, as on Ray: sums of floats depend on the number of threads.
+            # The child uses one thread, as Ray's workers do, because floating-point sums depend on the number
+            # of threads.
             self._child = Child(command, grace=0, stdin=theirs, env={"OMP_NUM_THREADS": "1", **os.environ})
         self.close = self._child.close
 
     def call(self, pickled: bytes) -> Any:
-        """The result of a pickled function without arguments.
+        """Run a pickled function without arguments in the child process, and return its result.
 
         Raises:
             WorkerDiedError: the process ended before it answered.
-            RuntimeError: the call raised an error, or could not be unpickled; includes the traceback.
+            RuntimeError: the function raised an error, or could not be unpickled. The message includes the
+                traceback.
         """
         try:
             self._channel.send_bytes(pickled)
@@ -56,7 +62,7 @@ class LoneWorker:
         return result
 
     def why_dead(self) -> str | None:
-        """Wait until it answers: None if it does, else the end of what it printed."""
+        """Ping the child process. Return None if it answers, or the end of its output if it has died."""
         try:
             self.call(pickle.dumps(int))
         except WorkerDiedError:
@@ -65,9 +71,10 @@ class LoneWorker:
 
 
 def _serve(preload: str) -> None:
-    """Answer the calls that come through the socket that is standard input."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # `up` interrupts the caller too, which ends this process
-    gc.set_threshold(50_000)  # imports make many objects, and little garbage
+    """Import `preload`, then run the pickled calls that arrive on the socket passed as standard input."""
+    # `nextscale up` also interrupts the caller, which then ends this process.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    gc.set_threshold(50_000)  # Imports create many objects and little garbage.
     channel = Connection(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     importlib.import_module(preload)

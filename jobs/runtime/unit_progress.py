@@ -19,16 +19,16 @@ from nextscale.infra.reporter import Reporter
 T = TypeVar("T")
 
 FOLDER = "in_progress"
-"""The folder of the files, below the job's output."""
+"""The subfolder of a job's output that holds the progress files of running units."""
 
 LOCAL_SECONDS, REMOTE_SECONDS = 1.0, 5.0
-"""The interval between two writes or listings, on a disk and in an object store."""
+"""The seconds between two writes or listings of progress files, on a disk and in an object store."""
 
 _SCALE = 1000
 
 
 class _RunningUnit:
-    """The unit that this process is working on."""
+    """The progress of the unit that this worker process is running."""
 
     def __init__(self, uri: str, size: int) -> None:
         self.uri, self.size = uri, size
@@ -49,12 +49,13 @@ class _RunningUnit:
 
 
 _running: list[_RunningUnit] = []
-"""Holds the running unit. A worker runs one at a time, but its loops may be in other threads."""
+"""A list that holds the running unit. A worker runs one unit at a time, but its loops may be in any thread.
+"""
 
 
 @contextmanager
 def tracking_unit(output: str, name: str, size: int) -> Iterator[None]:
-    """In a worker: make `track` and `advance_to` report on this unit, for the time of the block."""
+    """Make `track` and `advance_to` report on the named unit inside a `with` block. Workers call this."""
     unit = _RunningUnit(storage.join(output, FOLDER, name), size)
     thread = threading.Thread(target=unit.publish_until_ended, name="unit-progress", daemon=True)
     _running.append(unit)
@@ -77,20 +78,21 @@ def advance_to(done: int, total: int | None = None) -> None:
 
 
 def track(items: Iterable[T], total: int | None = None) -> Iterator[T]:
-    """Yield the items, and count each one with `advance_to` when the next one is requested."""
+    """Yield the items, and report each as finished with `advance_to` when the next one is requested."""
     for done, item in enumerate(items, 1):
         yield item
         advance_to(done, total)
 
 
 class JobCounter:
-    """In the driver: reports the sizes of the finished units plus the progress within the running ones.
+    """The driver's progress counter for a job, which adds the progress of running units to finished units.
 
     Args:
         output: the job's output folder.
         pending: the size of each unfinished unit, by its name.
-        total: the size of all units, including those that an earlier run has finished.
-        report: receives the count, in `noun`. The count never decreases.
+        total: the size of all units, including the units that an earlier run has finished.
+        report: the reporter that receives the count, which never decreases.
+        noun: the name of the things that are counted, such as "images".
     """
 
     def __init__(self, output: str, pending: Mapping[str, int], total: int, report: Reporter, noun: str):

@@ -1,12 +1,13 @@
-"""Units of work over Ray: each unit is done once, by any worker, and leaves a receipt.
+"""Run a job's units of work on Ray. Each unit is done once, by any worker, and leaves a receipt.
 
-Ray starts workers and replaces lost ones: tasks, or actors if something has to be loaded first. Progress is
-recorded in the receipts, not in Ray: a killed run resumes with the units that have none. A unit streams its
-own records, so a run holds at most one unit per worker.
+Ray starts the workers and replaces lost ones. Workers are Ray tasks, or actors if something such as a model
+must be loaded first. Progress is recorded in the receipts and not in Ray, so a killed run resumes with the
+units that have no receipt. A unit streams its own records, so a run holds at most one unit per worker in
+memory.
 
-A stage with a single unit does not start a local Ray: one process of our own does the work.
+A stage with a single unit does not start a local Ray, and runs in one child process instead.
 
-Ray Data could do the same, but its workers idle between short units.
+Ray Data could do the same work, but its workers idle between short units.
 """
 
 from __future__ import annotations
@@ -41,21 +42,27 @@ P = TypeVar("P")
 ALL_CORES = Resources()
 
 TRIES = 5
-"""How often a unit is started before the run fails, if its workers die."""
+"""The maximum number of times that a unit is started if its workers keep dying. After that, the run fails."""
 
 TRIES_IF_COUNTED = 10_000
-"""The same for work that counts deaths itself, to set apart the records that cause them."""
+"""The maximum number of starts for a unit that counts worker deaths itself, to isolate crashing records."""
 
 IDLE_SECONDS = 300.0
-"""How long the actors of a local Ray wait for the next stage before they give their memory back."""
+"""The number of seconds that idle local workers wait for the next stage before they exit to free memory."""
 
 MOST_IDLE = 8
-"""How many of them wait. Their imports take memory, which a training on a large machine may need."""
+"""The maximum number of idle actors that are kept for the next stage.
+
+Their imported modules take memory, which a training on a large machine may need.
+"""
 
 
 @dataclass(frozen=True)
 class Unit(Generic[P]):
-    """A piece of work with a name, unique in its stage. `size` weighs it in the progress bar."""
+    """A piece of work that is run and retried on its own.
+
+    `name` is unique within the stage. `size` is the unit's weight in the progress bar.
+    """
 
     name: str
     payload: P
@@ -64,7 +71,7 @@ class Unit(Generic[P]):
 
 @dataclass(frozen=True)
 class _Failure:
-    """An error in a worker other than a `UserError`."""
+    """The traceback of a worker's error that is not a `UserError`."""
 
     trace: str
 
@@ -82,7 +89,7 @@ _Outcomes = Generator[tuple[Unit[Any], _Outcome], None, None]
 
 @dataclass(frozen=True)
 class _Worker:
-    """Runs units: `submit` returns Ray's reference to the outcome."""
+    """A handle on a Ray task slot or actor. `submit` starts a unit and returns a reference to its outcome."""
 
     submit: Callable[[Unit[Any]], Any]
     release: Callable[[], None]
@@ -100,32 +107,33 @@ def run_units(
     tries: int = TRIES,
     worker_bytes: int = 0,
 ) -> list[Receipt]:
-    """Run every unit that has no receipt yet; return all receipts in the order of `units`.
+    """Run every unit that has no receipt yet, and return all receipts in the order of `units`.
 
     Args:
-        output: where the work publishes; each unit's receipt follows its files.
-        units: the work, with unique names.
-        work: a function `unit -> Receipt`, or a class that is built once per worker from `arguments`
-            (so a model is loaded once) and called with units.
-        report: receives the progress, in `noun`. Work that is slow also reports within a unit, with
+        output: the output that the units write to. Each unit's receipt is written after its files.
+        units: the units, with unique names.
+        work: a function `unit -> Receipt`, or a class whose instances are such functions. A class is
+            instantiated once per worker, so that a model is loaded only once.
+        report: the reporter that receives the progress. Slow work also reports progress within a unit, with
             `unit_progress.track`.
-        resources: the number of workers, and the GPUs of each.
-        arguments: for the constructor of the class.
-        noun: what `Unit.size` counts.
-        tries: how often a unit is started if its workers die.
-        worker_bytes: the memory that a worker without a GPU needs. Unless their number is set, no machine
-            gets more workers than it can hold.
+        resources: the number of workers, and the GPUs of each worker.
+        arguments: the constructor's arguments, if `work` is a class.
+        noun: the name of the things that `Unit.size` counts.
+        tries: the maximum number of times that a unit is started if its workers die.
+        worker_bytes: the memory that a worker without a GPU needs. Unless `resources` sets the number of
+            workers, no machine gets more workers than fit in its memory.
 
     Raises:
         UserError: a unit raised it, or workers keep dying on a unit.
-        RuntimeError: a unit failed otherwise, or could not start; includes the worker's traceback.
+        RuntimeError: a unit failed in another way, or could not start. The message includes the worker's
+            traceback.
     """
     receipts = output.receipts()
     pending = [unit for unit in units if unit.name not in receipts]
     total = sum(unit.size for unit in units)
     with (
         JobCounter(output.uri, {unit.name: unit.size for unit in pending}, total, report, noun) as counter,
-        # Closed explicitly: a traceback would keep the workers of a failed run alive.
+        # The generator is closed explicitly, because a traceback would keep a failed run's workers alive.
         closing(_outcomes(output, pending, work, resources, arguments, tries, worker_bytes)) as outcomes,
     ):
         for unit, outcome in outcomes:
@@ -147,31 +155,33 @@ def _outcomes(
     tries: int,
     worker_bytes: int,
 ) -> _Outcomes:
-    """Start workers, and yield the outcomes of pending units as they finish them."""
+    """Start workers, and yield each pending unit with its receipt or error as soon as it finishes."""
     if not pending:
         return
     if len(pending) == 1 and not _needs_ray(resources):
         (unit,) = pending
         yield unit, _alone(cloudpickle.dumps(partial(_do_alone, unit, output, work, arguments)), unit, tries)
         return
-    _IDLE.take(_LONE)  # which ends it: Ray's workers do the rest of this run
+    _IDLE.take(_LONE)  # Dropping the idle child process ends it. Ray's workers do the rest of this run.
     yield from _on_ray(output, pending, work, resources, arguments, tries, worker_bytes)
 
 
 def _start_ahead(module: str) -> None:
-    """For a stage that will have a single unit: its worker imports a module while the caller goes on."""
+    """Start the worker process of a single-unit stage early, to import `module` in the background."""
     if not _needs_ray(ALL_CORES):
         _IDLE.keep(_LONE, [_IDLE.take(_LONE) or LoneWorker(module)])
 
 
 def _needs_ray(resources: Resources) -> bool:
-    """Whether a Ray is there already, or must hand out GPUs."""
+    """Return whether even a single unit must run on Ray, because Ray is available or a GPU is needed."""
     wants_gpu = may_have_gpu() if resources.gpus is None else resources.gpus > 0
     return bool(ray.is_initialized() or wants_gpu or os.environ.get("RAY_ADDRESS"))
 
 
 def _alone(call: bytes, unit: Unit[Any], tries: int) -> _Outcome:
-    """Run a unit in a process that, like an actor, then waits for the next stage.
+    """Run a pickled unit in a child process without Ray, and return its receipt or error.
+
+    After a success, the process is kept for the next stage, like an idle actor.
 
     Raises:
         UserError: workers keep dying on the unit.
@@ -181,7 +191,8 @@ def _alone(call: bytes, unit: Unit[Any], tries: int) -> _Outcome:
         with suppress(WorkerDiedError), ExitStack() as ending:
             worker = ending.enter_context(closing(_lone_worker()))
             outcome: _Outcome = worker.call(call)
-            if isinstance(outcome, Receipt):  # after a failure, it may be broken
+            # A worker is only reused after a success, because a failure may have broken it.
+            if isinstance(outcome, Receipt):
                 ending.pop_all()
                 _IDLE.keep(_LONE, [worker])
             return outcome
@@ -189,7 +200,7 @@ def _alone(call: bytes, unit: Unit[Any], tries: int) -> _Outcome:
 
 
 def _lone_worker() -> LoneWorker:
-    """A waiting worker that is still alive, else a new one."""
+    """Return the idle child process if it is still alive, or else start a new one."""
     waiting: LoneWorker | None = _IDLE.take(_LONE)
     if waiting and waiting.why_dead() is None:
         return waiting
@@ -207,6 +218,7 @@ def _on_ray(
     tries: int,
     worker_bytes: int,
 ) -> _Outcomes:
+    """Run the pending units on Ray tasks or actors, and yield each unit with its receipt or error."""
     ensure_ray()
     if resources.gpus is None:
         resources = resources.model_copy(update={"gpus": min(1.0, ray.cluster_resources().get("GPU", 0))})
@@ -216,18 +228,18 @@ def _on_ray(
         nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
         share, options["memory"] = _within_memory(nodes, worker_bytes)
         workers = min(workers, max(1, round(share * capacity("CPU"))))
-    if not inspect.isclass(work):  # tasks can reuse Ray's existing processes
+    if not inspect.isclass(work):  # Tasks can reuse Ray's existing processes.
         task, shared = ray.remote(_do).options(max_retries=tries - 1, **options), ray.put(work)
         worker = _Worker(lambda unit: task.remote(unit, output, shared), lambda: None)
         yield from _schedule(pending, [worker] * workers, {})
         return
     job = ray.put((output, work, arguments))
-    # Starting an actor and importing torch takes longer than many a small stage. Where nobody else needs
-    # the cores, actors reserve none, and so can wait for the next stage.
+    # Starting an actor and importing torch takes longer than many small stages. On our own local Ray, nobody
+    # else needs the cores, so actors reserve none and can stay alive for the next stage.
     session = None if resources.gpus else own_ray()
     if session:
         workers, options = min(workers, _default_workers(resources)), {"num_cpus": 0}
-    # Without retries of its own, an actor would fail the calls that come while it restarts.
+    # Without `max_task_retries`, an actor would fail the calls that arrive while it restarts.
     new = ray.remote(_Loaded).options(max_restarts=-1, max_task_retries=TRIES - 1, **options)
     actors = [_IDLE.take(session) or new.remote() for _ in range(workers)]
 
@@ -239,7 +251,7 @@ def _on_ray(
     starting = {one.unload.remote(): worker_of(one) for one in actors}
     try:
         yield from _schedule(pending, [], starting)
-        if session:  # after a failure, an actor may be busy or broken
+        if session:  # Actors are only reused after a success, because a failure may leave one busy or broken.
             for one in actors:
                 one.unload.remote()
             _IDLE.keep(session, actors)
@@ -250,15 +262,16 @@ def _on_ray(
 
 
 def _schedule(pending: Sequence[Unit[Any]], free: list[_Worker], starting: dict[Any, _Worker]) -> _Outcomes:
-    """Give the next unit to an idle worker; yield the outcomes.
+    """Assign units to idle Ray workers, and yield each unit with its receipt or error when it finishes.
 
-    Workers that are no longer needed are released at once: one that died on a unit may need their place.
+    Workers that are no longer needed are released at once, because a restarting worker may need their
+    resources.
 
     Args:
-        pending: the units, in starting order.
-        free: idle workers.
-        starting: workers that are not ready yet, by the reference that tells when they are. So no unit waits
-            for an actor that has no core yet.
+        pending: the units, in the order in which they should start.
+        free: the idle workers.
+        starting: the workers that are not ready yet, each keyed by a Ray reference that resolves when it is
+            ready. This way, no unit waits for an actor that has no core yet.
 
     Raises:
         UserError: workers keep dying on a unit.
@@ -292,11 +305,11 @@ def _schedule(pending: Sequence[Unit[Any]], free: list[_Worker], starting: dict[
 
 
 def _fetch(finished: Any, unit: Unit[Any]) -> _Outcome:
-    """The outcome of a unit.
+    """Fetch a finished unit's receipt or error from Ray.
 
     Raises:
-        UserError: its workers died too often.
-        RuntimeError: it could not start.
+        UserError: the unit's workers died too often.
+        RuntimeError: the unit could not start.
     """
     try:
         outcome: _Outcome = ray.get(finished)
@@ -313,7 +326,10 @@ def _died(unit: Unit[Any], how: str, where: str) -> UserError:
 
 
 def _do(unit: Unit[Any], output: Output, work: Callable[[Unit[Any]], Receipt]) -> _Outcome:
-    """Run one unit in a worker. Errors are returned as data, so that they arrive unchanged."""
+    """Run one unit in a worker and write its receipt.
+
+    Errors are returned instead of raised, so that they reach the driver unchanged.
+    """
     try:
         require_version()
         with tracking_unit(output.uri, unit.name, unit.size):
@@ -327,7 +343,7 @@ def _do(unit: Unit[Any], output: Output, work: Callable[[Unit[Any]], Receipt]) -
 def _do_alone(
     unit: Unit[Any], output: Output, work: Callable[..., Any], arguments: tuple[Any, ...]
 ) -> _Outcome:
-    """Run the only unit of a stage, and free what it loaded."""
+    """Run a stage's only unit in the child process, then free anything that it loaded, such as a model."""
     if not inspect.isclass(work):
         return _do(unit, output, work)
     outcome = (loaded := _Loaded()).do(unit, (output, work, arguments))
@@ -336,16 +352,20 @@ def _do_alone(
 
 
 class _Loaded:
-    """An actor that keeps what it loaded between the units of a stage."""
+    """A Ray actor that builds a stage's work object, such as a model, once and reuses it for all units."""
 
     def __init__(self) -> None:
         self._work: Callable[[Unit[Any]], Receipt] | None = None
 
     def do(self, unit: Unit[Any], job: tuple[Output, Callable[..., Any], tuple[Any, ...]]) -> _Outcome:
-        """Run one unit. Each comes with its job, as an actor that died starts again with nothing."""
+        """Run one unit, building the work object first if necessary.
+
+        Every call includes the job, because a restarted actor has lost its state.
+        """
         output, factory, arguments = job
 
-        def work(unit: Unit[Any]) -> Receipt:  # inside `_do`, a failure to load is returned like any other
+        # The object is built inside `_do`, so that a failure to load is returned like any other error.
+        def work(unit: Unit[Any]) -> Receipt:
             if self._work is None:
                 self._work = factory(*arguments)
             return self._work(unit)
@@ -353,21 +373,24 @@ class _Loaded:
         return _do(unit, output, work)
 
     def unload(self) -> None:
-        """Free what was loaded. Every stage begins with this call, which tells when the actor runs."""
+        """Free the work object. Every stage also calls this first, to find out when the actor is ready."""
         if self._work is not None:
             self._work = None
             gc.collect()
 
 
 class _Idle:
-    """Actors between stages, by their Ray's session, or a lone worker. Each ends with its last reference."""
+    """A pool of idle workers between stages: actors keyed by their Ray session, or a child process.
+
+    A worker exits when the last reference to it is dropped.
+    """
 
     def __init__(self) -> None:
         self._actors: dict[str | None, list[Any]] = {}
         self._timer: threading.Timer | None = None
 
     def keep(self, session: str, actors: Sequence[Any]) -> None:
-        """Keep up to `MOST_IDLE` actors for `IDLE_SECONDS`."""
+        """Add workers to the pool, which keeps up to `MOST_IDLE` per session for `IDLE_SECONDS`."""
         if self._timer:
             self._timer.cancel()
         self._actors[session] = [*self._actors.get(session, []), *actors][-MOST_IDLE:]
@@ -376,7 +399,7 @@ class _Idle:
         self._timer.start()
 
     def take(self, session: str | None) -> Any | None:
-        """An actor of this session, if one is waiting."""
+        """Remove an idle worker of this session from the pool and return it, or None if there is none."""
         try:
             return self._actors[session].pop()
         except LookupError:
@@ -385,14 +408,16 @@ class _Idle:
 
 _IDLE = _Idle()
 _LONE = "without Ray"
-"""In place of a session."""
+"""The key of the child process in the pool of idle workers, in place of a Ray session."""
 
 
 def _default_workers(resources: Resources) -> int:
-    """One worker per core, or per share of a GPU, that the cluster has or may start.
+    """Return the default number of workers: one per core, or as many as fit on the GPUs.
+
+    Cores and GPUs that the cluster may start on demand are included.
 
     Raises:
-        UserError: there are too few GPUs, and Ray would wait for them.
+        UserError: there are too few GPUs for one worker, so Ray would wait for ever.
     """
     if not resources.gpus:
         return max(1, int(capacity("CPU")))
@@ -403,23 +428,24 @@ def _default_workers(resources: Resources) -> int:
 
 
 def _within_memory(nodes: Sequence[Mapping[str, float]], worker_bytes: int) -> tuple[float, int]:
-    """The share of the cores that have memory for a worker, and the bytes that Ray reserves for each.
+    """Return the fraction of cores that have enough memory for a worker, and the bytes to reserve per worker.
 
-    Those are never more than the largest node has: Ray would wait for ever, and the need is an estimate.
+    The reservation never exceeds the memory of the largest node. Ray would otherwise wait for ever, and
+    `worker_bytes` is only an estimate.
     """
     sizes = [(node["CPU"], node.get("memory", 0.0)) for node in nodes if node.get("CPU")]
     reserved = int(min(worker_bytes, max((memory for _, memory in sizes), default=0)))
-    if not reserved:  # nodes come on demand, in sizes that Ray does not tell
+    if not reserved:  # Nodes are started on demand, and Ray does not report their sizes in advance.
         return 1.0, 0
     fitting = sum(min(cores, memory // reserved) for cores, memory in sizes)
     return fitting / sum(cores for cores, _ in sizes), reserved
 
 
 def _require_gpus(resources: Resources, target: str) -> None:
-    """Refuse a plug-in that asks for GPUs where there are too few: Ray would wait for them.
+    """Check that Ray has the GPUs that a plug-in requests, since Ray would otherwise wait for ever.
 
     Raises:
-        UserError: it does.
+        UserError: there are too few GPUs.
     """
     if resources.gpus:
         ensure_ray()
@@ -431,5 +457,8 @@ def _require_gpus(resources: Resources, target: str) -> None:
 
 
 def workers_on(gpus: int, share: float) -> int:
-    """How many workers that need a share of a GPU, or several GPUs, have room. No share is split over two."""
+    """Return how many workers fit on `gpus` GPUs if each worker needs `share` GPUs.
+
+    A fractional share is never split across two GPUs.
+    """
     return gpus * int(1 / share + 1e-6) if share < 1 else int(gpus / share)
