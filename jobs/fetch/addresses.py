@@ -1,7 +1,8 @@
 """Restrict connections to addresses on the public internet.
 
-An address is checked when its socket is created. So the checked address is the one that is connected to,
-whatever the name resolves to a moment later, and redirects, odd spellings and numeric hosts are all covered.
+An address is checked when its socket is created. So the checked address is the address that is connected to,
+even if the host name resolves differently a moment later. This also covers redirects, unusual spellings and
+numeric hosts.
 """
 
 from __future__ import annotations
@@ -18,29 +19,30 @@ _REFUSED = tuple(
     map(
         ipaddress.ip_network,
         (
-            "168.63.129.16/32",  # cloud metadata, although the address is public
+            "168.63.129.16/32",  # This public address serves cloud metadata.
             "192.0.0.0/24",
             "192.88.99.0/24",
             "64:ff9b:1::/48",
-            "2001::/32",  # tunnels, which may end at any IPv4 address
+            "2001::/32",  # These are tunnels, which may end at any IPv4 address.
             "2002::/16",
             "fec0::/10",
         ),
     )
 )
-"""Networks that `is_global` takes for public in some versions of Python."""
+"""The networks that are refused although `is_global` treats them as public in some versions of Python."""
 
 
 class PrivateAddressError(OSError):
-    """A host's address is not on the public internet."""
+    """The error for a host whose address is not on the public internet."""
 
     def __init__(self) -> None:
-        # One text for all addresses, so that a host with several still gives this error.
+        # The message is the same for all addresses, so that a host with several addresses still gives this
+        # error instead of a combined one.
         super().__init__("not a public internet address")
 
 
 def is_public(address: Address) -> bool:
-    """Whether an address is on the public internet: not loopback, private, link-local or cloud metadata."""
+    """Return whether an address is public, and so not loopback, private, link-local or cloud metadata."""
     if isinstance(address, ipaddress.IPv6Address):
         if address.ipv4_mapped is not None:
             return is_public(address.ipv4_mapped)
@@ -51,9 +53,9 @@ def is_public(address: Address) -> bool:
 
 
 def guarded_sockets(permits: Callable[[Address], bool]) -> Callable[[tuple[Any, ...]], socket.socket]:
-    """A socket factory for aiohttp's connector, which passes the exact address that it will connect to.
+    """Build a socket factory for aiohttp that raises `PrivateAddressError` unless `permits(address)` holds.
 
-    The factory raises PrivateAddressError for addresses that are not permitted.
+    aiohttp's connector passes the factory the exact address that it will connect to.
     """
 
     def make(info: tuple[Any, ...]) -> socket.socket:

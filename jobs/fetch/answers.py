@@ -1,4 +1,4 @@
-"""Interpret a server's answer: its status, whether the picture may be used, and the type of file."""
+"""Interpret an HTTP response: its status, its opt-outs from AI training, and the type of its file."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from collections.abc import Iterable, Mapping
 from nextscale.jobs.fetch.outcome import RefusedError, TroubleError
 
 AGENT = "nextscale"
-"""Our name for servers, as sent in User-Agent; X-Robots-Tag may address it."""
+"""Our crawler's name, which is sent in User-Agent and which X-Robots-Tag headers may address."""
 
 _REFUSED = {404: "gone", 410: "gone"} | dict.fromkeys((401, 402, 403, 451), "forbidden")
 _LATER = frozenset({408, 425, 429})
 
 _NO_AI = frozenset({"noai", "noimageai", "noml", "noindex", "noimageindex", "none"})
 _WITH_VALUE = re.compile(r"\b(unavailable_after|max-snippet|max-(image|video)-preview)\s*:\s*[^\s,;]*")
-"""Directives that contain a colon themselves, so what precedes it is not an agent's name."""
+"""The pattern of X-Robots-Tag directives that contain a colon, and could be mistaken for an agent's name."""
 
 _DIRECTIVE = re.compile(r"([\w*./-]+)\s*(:?)")
 _NAME = re.compile(r"\*|[a-z][\w-]*")
 
 _VAGUE = frozenset({"", "application/octet-stream", "binary/octet-stream", "application/binary"})
-"""Content types that say nothing about the format; the bytes decide."""
+"""The content types that do not name a format. The file's first bytes decide the format instead."""
 
 _MAGIC = {
     b"\xff\xd8\xff": "jpg",
@@ -34,15 +34,15 @@ _MAGIC = {
     b"MM\0*": "tif",
 }
 HEAD_BYTES = 16
-"""Number of leading bytes that identify a file's format."""
+"""The number of leading bytes that identify a file's format."""
 
 
 def check_status(status: int, headers: Mapping[str, str]) -> None:
-    """Check that the server returns the picture.
+    """Check that an HTTP status is 200, and otherwise raise a permanent or a temporary error.
 
     Raises:
-        RefusedError: it will not return one.
-        TroubleError: it may return one later.
+        RefusedError: the failure is permanent.
+        TroubleError: a retry may succeed.
     """
     if status == 200:
         return
@@ -54,37 +54,37 @@ def check_status(status: int, headers: Mapping[str, str]) -> None:
 
 
 def header_text(headers: Mapping[str, str], name: str) -> str:
-    """A header in lower case, with anything that cannot be stored as text replaced."""
+    """Return a header's value in lower case, replacing characters that cannot be stored as UTF-8."""
     return headers.get(name, "").encode("utf-8", "replace").decode().strip().lower()
 
 
 def check_robots(tags: Iterable[str], status: int, agents: Iterable[str] = ()) -> None:
-    """Check that the X-Robots-Tag headers let us, and each of some other `agents`, use the picture.
+    """Check that no X-Robots-Tag header forbids us, or any of the other `agents`, to use the image.
 
     Raises:
-        RefusedError: `noai`.
+        RefusedError: with reason `noai`.
     """
     meant = {"*", AGENT, *map(product_token, agents)}
     for tag in tags:
         agent = "*"
         for name, colon in _DIRECTIVE.findall(_WITH_VALUE.sub("", tag.lower())):
-            if colon and name not in _NO_AI:  # an agent, for everything after it in the header
+            if colon and name not in _NO_AI:  # The name is an agent's, and applies to the rest of the header.
                 agent = product_token(name) or agent
             elif agent in meant and name in _NO_AI:
                 raise RefusedError("noai", f"X-Robots-Tag: {name}", status)
 
 
 def product_token(agent: str) -> str:
-    """What names of one crawler share (RFC 9309, section 2.2.1): `gptbot` for `GPTBot/1.0`."""
+    """Reduce a crawler's name to its product token: `GPTBot/1.0` gives `gptbot` (RFC 9309, section 2.2.1)."""
     found = _NAME.match(agent.strip().lower())
     return found[0] if found else ""
 
 
 def check_type(content_type: str, encoding: str, status: int) -> None:
-    """Check that the content may be a picture.
+    """Check that a response's content type and content encoding allow it to be an image.
 
     Raises:
-        RefusedError: `not_a_picture`.
+        RefusedError: with reason `not_a_picture`.
     """
     if encoding not in ("", "identity"):
         raise RefusedError(
@@ -96,10 +96,10 @@ def check_type(content_type: str, encoding: str, status: int) -> None:
 
 
 def suffix_of(head: bytes, status: int) -> str:
-    """The file name extension for a file's first bytes.
+    """Return the image file extension that matches a file's first bytes.
 
     Raises:
-        RefusedError: `not_a_picture`, if curation cannot read the format.
+        RefusedError: with reason `not_a_picture`, if curation cannot read the format.
     """
     if head[:4] == b"RIFF" and head[8:12] == b"WEBP":
         return "webp"
@@ -114,7 +114,7 @@ def suffix_of(head: bytes, status: int) -> str:
 
 
 def retry_after(value: str | None) -> float | None:
-    """The wait that a Retry-After header asks for, in seconds; None if it has neither a number nor a date."""
+    """Parse a Retry-After header into seconds to wait. Return None if it is neither a number nor a date."""
     text = (value or "").strip()
     if text.isascii() and text.isdigit():
         return float(text[:9])

@@ -1,4 +1,7 @@
-"""A block list of any length: text files, indexed once per machine in SQLite and searched on disk."""
+"""Look up entries in block lists of any length.
+
+A list's text files are indexed once per machine in SQLite, and the index is searched on disk.
+"""
 
 from __future__ import annotations
 
@@ -21,18 +24,23 @@ from nextscale.infra.text import wide_encoding
 from nextscale.jobs.fingerprints.places import content_of
 
 Parse = Callable[[str], list[str]]
-"""From a line without its comment to its entries. The message of its `ValueError` follows the line."""
+"""A function that parses a block list's line, without its comment, into entries.
+
+For a malformed line it raises `ValueError`, whose message is shown after the quoted line.
+"""
 
 _LONGEST_LINE = 4096
 _FORMAT = 1
-"""Raise it when a parser gives other entries."""
+"""The version of the cached index. Increase it when a parser starts to return different entries."""
 
 
 class BlockList:
-    """The entries of a file, or of all files in a folder that are not hidden; `.gz` is unpacked.
+    """An on-disk set of the entries in a block list file, or in all non-hidden files of a folder.
+
+    Files that end in `.gz` are decompressed.
 
     Raises:
-        UserError: a file is missing or damaged, or has a malformed line, which it names.
+        UserError: a file is missing or damaged, or has a malformed line. The message names the line.
     """
 
     def __init__(self, path: str, parse: Parse) -> None:
@@ -43,7 +51,7 @@ class BlockList:
         try:
             folder.mkdir(parents=True, exist_ok=True)
             with (folder / "lock").open("w") as lock:
-                fcntl.flock(lock, fcntl.LOCK_EX)  # one worker indexes, the others wait
+                fcntl.flock(lock, fcntl.LOCK_EX)  # One worker builds the index, and the others wait.
                 index = folder / f"{_FORMAT}-{content_of(path)}.sqlite"
                 if not index.exists():
                     _write_index(index, _entries(Path(path).expanduser(), parse))
@@ -59,25 +67,25 @@ class BlockList:
         return self._index.execute("select 1 from entries where entry = ?", (entry,)).fetchone() is not None
 
     def starting_with(self, prefix: str) -> Iterator[str]:
-        """What follows the prefix in the entries that have it."""
+        """Yield each entry that starts with `prefix`, with the prefix removed."""
         query = "select entry from entries where entry between ? and ?"
         return (one[len(prefix) :] for (one,) in self._index.execute(query, (prefix, f"{prefix}\U0010ffff")))
 
 
 def warn_if_empty(path: str, parse: Parse) -> None:
-    """Warn of a list without entries, as a failed download leaves one. Only its first entry is read.
+    """Warn if a block list has no entries, as after a failed download. Only the first entry is read.
 
     Raises:
-        UserError: it is malformed up to there.
+        UserError: a line before the first entry is malformed.
     """
     place = Path(path).expanduser()
-    with suppress(OSError):  # `BlockList` reports that, on the machines that need the list
+    with suppress(OSError):  # `BlockList` reports unreadable files, on the machines that need the list.
         if place.exists() and next(_entries(place, parse), None) is None:
             warn(Notice(f"{path}: the block list has no entries, so it blocks nothing. Check its download"))
 
 
 def _write_index(index: Path, entries: Iterator[str]) -> None:
-    """Publish an index in place of those of earlier versions of the list."""
+    """Write a block list's SQLite index, and delete the indexes of earlier versions of the list."""
     for old in index.parent.glob("*.sqlite"):
         old.unlink()
     unfinished = index.with_name("unfinished.sqlite")
@@ -111,7 +119,7 @@ def _lines(file: Path) -> Iterator[str]:
     opened = gzip.open if file.suffix == ".gz" else open
     try:
         with opened(file, "rb") as stream:
-            encoding = wide_encoding(stream.read(1024)) or "utf-8-sig"  # PowerShell writes UTF-16
+            encoding = wide_encoding(stream.read(1024)) or "utf-8-sig"  # PowerShell writes UTF-16.
         with opened(file, "rt", encoding=encoding, errors="replace") as stream:
             yield from iter(partial(stream.readline, _LONGEST_LINE + 1), "")
     except (gzip.BadGzipFile, EOFError, zlib.error) as error:

@@ -1,4 +1,7 @@
-"""Fetch one picture from one URL: redirects, limits, retries. Whatever a server does is an outcome."""
+"""Download one image from one URL, with redirects, limits and retries.
+
+Any behaviour of a server results in an `Outcome`, never in an exception.
+"""
 
 from __future__ import annotations
 
@@ -45,9 +48,10 @@ _ACCEPT = "image/jpeg,image/png,image/webp,image/gif,image/bmp,image/tiff,*/*;q=
 
 
 class Client:
-    """Fetch pictures within the limits of a recipe. Use as an async context manager, in one event loop.
+    """An HTTP client that downloads images within the limits of a recipe.
 
-    `permits` decides which addresses may be connected to; by default, the recipe does.
+    Use it as an async context manager, in a single event loop. `permits` decides which IP addresses may be
+    connected to. By default, the recipe's `private_addresses` decides.
 
     Raises:
         UserError: the list of blocked domains is missing or malformed.
@@ -61,7 +65,7 @@ class Client:
         self._robots = robots.Robots(self._robots_txt, limits.robots_agents)
 
     async def __aenter__(self) -> Self:
-        # Names of dead hosts take long to resolve, and each occupies a thread.
+        # The names of dead hosts take long to resolve, and each lookup occupies a thread.
         threads = ThreadPoolExecutor(self.limits.connections, "resolve")
         asyncio.get_running_loop().set_default_executor(threads)
         self._session = aiohttp.ClientSession(
@@ -80,7 +84,10 @@ class Client:
         await self._session.close()
 
     async def fetch(self, url: str, path: Path) -> Outcome:
-        """Fetch one picture into a file, which is only valid if the outcome is `kept`."""
+        """Download an image to `path`, retrying temporary failures, and return the outcome.
+
+        The file is only valid if the outcome's status is `kept`.
+        """
         attempt = 0
         while True:
             attempt += 1
@@ -88,7 +95,8 @@ class Client:
                 return await self._attempt(url, path, attempt)
             except RefusedError as refusal:
                 if (refusal.http_status or 0) >= 400 and "&amp;" in url:
-                    url = url.replace("&amp;", "&")  # copied from the HTML source of a page
+                    # The URL was probably copied from the HTML source of a page.
+                    url = url.replace("&amp;", "&")
                     continue
                 return Outcome("rejected", refusal.reason, refusal.detail, refusal.http_status, attempt)
             except TroubleError as trouble:
@@ -99,7 +107,10 @@ class Client:
             await asyncio.sleep(wait)
 
     async def _attempt(self, text: str, path: Path, attempt: int) -> Outcome:
-        """Follow one URL to its picture; the time limit covers requests, not the wait for a connection."""
+        """Make one attempt to download an image, following redirects.
+
+        The time limit covers the requests, but not the wait for a free connection.
+        """
         left = self.limits.timeout
         url, hosts = parse_url(text), []
         for _ in range(self.limits.redirects + 1):
@@ -121,13 +132,13 @@ class Client:
             raise RefusedError(_BLOCKED, f"{entry} is on the block list")
 
     def _is_final(self, outcome: Outcome) -> bool:
-        """Whether an outcome of an earlier round still holds, under today's block list."""
+        """Return whether an earlier round's outcome can be reused under the current block list."""
         if outcome.status == "kept" and self._blocked:
             return outcome.hosts is not None and not any(map(self._blocked.entry_for, outcome.hosts))
         return outcome.status != "errored" and outcome.reason != _BLOCKED
 
     async def _robots_txt(self, url: URL) -> str:
-        """Follow the URL of a robots.txt to its text, under the same guards as that of a picture."""
+        """Download a robots.txt as text, following redirects, with the same safeguards as for an image."""
         for _ in range(robots.REDIRECTS + 1):
             self._check_domain(url)
             async with self._hosts.turn(str(url.host)):
@@ -145,7 +156,7 @@ class Client:
         receive: Callable[[aiohttp.ClientResponse], Awaitable[_T]],
         **options: Any,
     ) -> _T:
-        """Make one request; return what `receive` makes of the response."""
+        """Make one GET request, record whether the host answered, and return `receive(response)`."""
         try:
             async with (
                 asyncio.timeout(seconds),
@@ -169,7 +180,8 @@ class Client:
     async def _receive(self, response: aiohttp.ClientResponse, path: Path, attempt: int) -> Outcome | URL:
         status, headers = response.status, response.headers
         if self.limits.respect_noai:
-            if header_text(headers, "TDM-Reservation") == "1":  # the W3C's opt-out from text and data mining
+            # This header is the W3C's opt-out from text and data mining.
+            if header_text(headers, "TDM-Reservation") == "1":
                 raise RefusedError("noai", "TDM-Reservation: 1", status)
             check_robots(headers.getall("X-Robots-Tag", ()), status, self.limits.robots_agents)
         if status in _REDIRECTS and "Location" in headers:
@@ -189,7 +201,7 @@ class Client:
         )
 
     async def _save(self, response: aiohttp.ClientResponse, path: Path) -> tuple[int, str, bytes]:
-        """Write the body to the file as it arrives; return its size, checksum and first bytes."""
+        """Stream the response body to a file, and return its size, its SHA-256 and its first bytes."""
         self._check_size(response.content_length or 0, response.status)
         size, head, checksum = 0, b"", hashlib.sha256()
         with path.open("wb", buffering=0) as file:
@@ -203,11 +215,14 @@ class Client:
 
     def _check_size(self, size: int, status: int) -> None:
         if size > self.limits.max_bytes:
-            # Without the size: for a body that comes in chunks, it depends on the chunks.
+            # The message omits the size, which for a chunked body would depend on the chunk boundaries.
             raise RefusedError("too_many_bytes", f"the limit is {self.limits.max_bytes}", status)
 
     def _explain(self, error: aiohttp.ClientError | OSError | UnicodeError) -> RefusedError | TroubleError:
-        """Use one message per cause; an error's own text may name a port, or whichever failure came first."""
+        """Convert a network error to a `RefusedError` or `TroubleError` with a fixed message for its cause.
+
+        The error's own text is not reproducible: it may name a port, or whichever failure came first.
+        """
         cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
         if isinstance(cause, PrivateAddressError):
             return RefusedError("private_address", str(cause))
@@ -229,25 +244,26 @@ async def _rules_or_redirect(response: aiohttp.ClientResponse) -> str | URL:
 
 
 def user_agent(contact: str = "") -> str:
-    """The User-Agent that we send to servers."""
+    """Build the User-Agent header that is sent to servers, with the user's contact if one is given."""
     about = f"; {contact}" if contact else ""
     return f"{AGENT}/{__version__} (images for training an image model{about})"
 
 
 def parse_url(text: str, base: URL | None = None) -> URL:
-    """Parse a URL that may be requested, relative to `base` if given.
+    """Parse and validate an HTTP or HTTPS URL, resolving it against `base` if that is given.
 
-    Path and query stay as written, because signatures cover them; only characters that a request cannot
-    contain are escaped, as in browsers.
+    The path and query stay as written, because URL signatures cover them. As in browsers, only characters
+    that a request cannot contain are escaped.
 
     Raises:
-        RefusedError: `bad_url`, or `bad_scheme` if it is not HTTP.
+        RefusedError: with reason `bad_url`, or `bad_scheme` if the URL is not HTTP or HTTPS.
     """
     text = text.strip()
     try:
         url = URL(text) if base is None else base.join(URL(text))
         host, _port = url.host, url.port
-        # Only names that the resolver accepts: no empty labels, none longer than 63 characters.
+        # This rejects names that the resolver would not accept: empty labels, or labels longer than 63
+        # characters.
         (url.raw_host or "").encode("idna")
         parts = urlsplit(text)
     except ValueError as error:
@@ -262,13 +278,13 @@ def parse_url(text: str, base: URL | None = None) -> URL:
 
 
 def _escaped(part: str, besides: str = "") -> str:
-    """A part of a URL with all invalid characters escaped, and no others."""
+    """Percent-encode only the invalid characters in a part of a URL, and the characters in `besides`."""
     safe = "".join(chr(code) for code in range(0x21, 0x7F) if chr(code) not in f'"#<>{besides}')
     return quote(part, safe, errors="surrogateescape")
 
 
 def _write(file: FileIO, chunk: bytes, path: Path) -> None:
-    """Write a chunk. A failing disk is not the server's fault, so it raises instead of being an outcome."""
+    """Write a chunk to a file. A disk error raises `UserError`, because it is not the URL's fault."""
     try:
         while chunk:
             chunk = chunk[file.write(chunk) :]
@@ -278,7 +294,7 @@ def _write(file: FileIO, chunk: bytes, path: Path) -> None:
 
 
 def _wait(attempt: int, asked: float | None) -> float:
-    """Seconds until the next attempt: doubled each time, or what the server asked for, with jitter."""
+    """Return the seconds to wait before a retry: the server's request or exponential backoff, with jitter."""
     if asked is not None:
         return asked + random.uniform(0, 0.25)
     return min(2.0 ** (attempt - 1), 60.0) * random.uniform(0.25, 0.75)

@@ -1,4 +1,7 @@
-"""Block lists of domains. An entry also blocks its subdomains, at every port and in every spelling."""
+"""Match hosts against block lists of domains.
+
+An entry also blocks its subdomains, at every port and in every spelling.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ _NUMERIC = re.compile(r"(?:.*\.)?(?:\d+|0x[0-9a-f]*)")
 
 
 class BlockedDomains:
-    """The hosts that a list blocks.
+    """A block list of domains and IP addresses, against which hosts can be checked.
 
     Raises:
         UserError: the list is missing or malformed.
@@ -27,7 +30,7 @@ class BlockedDomains:
         self._list = BlockList(path, domains_in)
 
     def entry_for(self, host: str) -> str | None:
-        """The entry that blocks a host, given as in `URL.raw_host`; None if there is none."""
+        """Return the list entry that blocks a host, or None. `host` is spelt as in `URL.raw_host`."""
         host = host.lower().rstrip(".")
         if address := _address(host):
             return address if address in self._list else None
@@ -37,12 +40,12 @@ class BlockedDomains:
 
 
 def domains_in(line: str) -> list[str]:
-    """The domains or addresses in a line of a plain list, a hosts file, or an ad blocker's list of domains.
+    """Parse the domains or IP addresses in a line of a plain list, a hosts file or an ad blocker's list.
 
     Raises:
-        ValueError: it has something else, such as the URL of one page.
+        ValueError: the line contains something else, such as the URL of a single page.
     """
-    if line.startswith(("!", "[Adblock")):  # comments
+    if line.startswith(("!", "[Adblock")):  # These are comments in ad blockers' lists.
         return []
     words = line.lower().split()
     if len(words) > 1 and not _address(words.pop(0)):
@@ -64,7 +67,10 @@ def _domain(word: str) -> str:
 
 
 def _address(host: str) -> str | None:
-    """One spelling of an IP address, which a resolver also takes as `127.1` or `0x7f000001`."""
+    """Return the canonical spelling of an IP address, or None if the host is not an IP address.
+
+    Resolvers also accept spellings such as `127.1` and `0x7f000001`.
+    """
     with suppress(ValueError, OSError):
         if ":" in host:
             address = ipaddress.IPv6Address(host.partition("%")[0])

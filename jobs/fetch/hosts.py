@@ -1,4 +1,4 @@
-"""Limits per host: few connections, none while it asks for a pause, and no more after too many failures."""
+"""Limit the requests to each host: cap its connections, honour its pauses, and stop after many failures."""
 
 from __future__ import annotations
 
@@ -11,14 +11,17 @@ from contextlib import asynccontextmanager
 from nextscale.jobs.fetch.outcome import TroubleError
 
 MAX_WAIT = 120.0
-"""If a host asks for a longer pause, in seconds, all of its URLs are left to a later round."""
+"""The longest pause that is waited for, in seconds.
+
+If a host requests a longer pause, all of its URLs are left to a later round.
+"""
 
 MAX_FAILURES = 100
-"""Failures in a row, without any answer in between, after which a host is also left to a later round."""
+"""The number of consecutive unanswered requests after which a host's URLs are left to a later round."""
 
 
 class Hosts:
-    """Schedule requests to hosts, in one event loop."""
+    """A scheduler that limits concurrent requests overall and per host, within one event loop."""
 
     def __init__(self, connections: int, per_host: int) -> None:
         self._connections = asyncio.Semaphore(connections)
@@ -29,13 +32,14 @@ class Hosts:
 
     @asynccontextmanager
     async def turn(self, host: str) -> AsyncIterator[None]:
-        """Wait for one of the host's connections, and hold it.
+        """Wait until a request to the host is allowed, and hold a connection slot inside the `with` block.
 
         Raises:
-            TroubleError: the host is left to a later round.
+            TroubleError: the host is down or requested a long pause, so it is left to a later round.
         """
         slots = self._hosts.setdefault(host, asyncio.Semaphore(self._per_host))
-        # The host's slot first: waiting for a slow host must not occupy a connection that others could use.
+        # The host's slot is taken first, so that waiting for a slow host does not occupy a connection that
+        # other hosts could use.
         async with slots:
             while (wait := self._wait(host)) > 0:
                 await asyncio.sleep(wait)
@@ -43,7 +47,7 @@ class Hosts:
                 yield
 
     def answered(self, host: str, asks_for: float = 0.0) -> None:
-        """Note that the host answered, and asks for `asks_for` seconds without a request."""
+        """Record that the host answered, and pause requests to it for `asks_for` seconds."""
         self._failures[host] = 0
         ready_at = asyncio.get_running_loop().time() + asks_for
         self._ready_at[host] = max(
@@ -51,7 +55,7 @@ class Hosts:
         )
 
     def failed(self, host: str) -> None:
-        """Note that the host did not answer."""
+        """Record that a request to the host got no answer."""
         self._failures[host] += 1
 
     def _wait(self, host: str) -> float:

@@ -1,7 +1,7 @@
-"""<family>/imported: call a source plug-in, once for each shard, and store the records that it yields.
+"""The job behind `<family>/imported` calls a source plug-in once per shard and stores the yielded records.
 
-The catalogue lists every record. One that is unusable is stored with its reason, and the stage that measures
-the records counts it as errored. In a mix, the shards of other parts are passed on unchanged.
+The catalogue lists every record. An unusable record is stored with its reason, and the stage that measures
+the records later counts it as errored. In a mix, the shards of other parts are passed on unchanged.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, wi
 from nextscale.jobs.sources.uncounted_records import records_of
 
 FILE_BYTES = 128 << 20
-"""A stored shard ends at this size, however few records it has: a worker holds it in memory."""
+"""The size at which a file of imported records is closed, because a worker holds the file in memory."""
 
 _LISTED = ".listed.parquet"
 _SCHEMA = pa.schema([*BASE_FIELDS, ("shard", pa.string())])
 
 
 def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
-    """Import the drop's shards; publish their records, the catalogue and the new listing.
+    """Import a drop's shards from the source plug-in, and write the records, catalogue and shard listing.
 
     Raises:
         UserError: the plug-in cannot be loaded, stops before its end, or yields only unusable records.
@@ -63,7 +63,10 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
 
 
 def _stored(output: Output, source: Source, shard: Shard, receipt: Receipt) -> Iterator[Shard]:
-    """What later stages read for a shard: each of its files, or the shard itself if it is no plug-in's."""
+    """Yield the shards that later stages read in place of an input shard: one per file of imported records.
+
+    A shard that does not come from a plug-in is yielded unchanged.
+    """
     if not isinstance(part_of(source, shard.part), PluginSource):
         yield shard
     for number, file in enumerate(file for file in receipt.files if file.path.endswith(SUFFIX)):
@@ -72,6 +75,7 @@ def _stored(output: Output, source: Source, shard: Shard, receipt: Receipt) -> I
 
 
 def _import(unit: Unit[Shard], output: Output, source: Source, family: Family) -> Receipt:
+    """Store the records that the plug-in yields for one shard, and list them for the catalogue."""
     shard, plugin = unit.payload, part_of(source, unit.payload.part)
     names: list[str] = []
     unusable: list[str] = []
@@ -103,7 +107,7 @@ def _import(unit: Unit[Shard], output: Output, source: Source, family: Family) -
 
 
 def _records(plugin: PluginSource, shard: Shard, family: Family) -> Iterator[AnyRecord]:
-    """What the plug-in yields for a shard, with the names of its part of a mix."""
+    """Call the plug-in for one shard and yield its records. In a mix, their names start with the part's."""
     prefix = f"{shard.part}/" if shard.part else ""
     with Host(plugin) as host:
         method = None if host.has("__call__") else "__iter__"
@@ -122,6 +126,7 @@ def _records(plugin: PluginSource, shard: Shard, family: Family) -> Iterator[Any
 
 
 def _in_files(records: Iterator[AnyRecord], most: int) -> Iterator[list[AnyRecord]]:
+    """Yield the records in batches, closing a batch at `most` records or at `FILE_BYTES`."""
     held: list[AnyRecord] = []
     size = 0
     for record in records:

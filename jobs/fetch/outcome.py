@@ -1,4 +1,4 @@
-"""The outcome of one URL, and the ledger: one row per URL, with everything known about it."""
+"""Define the outcome of downloading a URL, and the ledger, which is the table with one row per URL."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LEDGER_SCHEMA = pa.schema(
         *BASE_FIELDS,
         ("url", pa.string()),
         ("http_status", pa.int32()),
-        ("attempts", pa.int32()),  # over all rounds
+        ("attempts", pa.int32()),  # the total over all rounds
         ("bytes", pa.int64()),
         ("sha256", pa.string()),
         ("content_type", pa.string()),
@@ -22,21 +22,25 @@ LEDGER_SCHEMA = pa.schema(
         ("caption_problem", pa.string()),
         ("group", pa.string()),
         ("metadata", pa.string()),  # a JSON object: the source's other columns
-        ("part", pa.string()),  # for a mix
+        ("part", pa.string()),  # the name of the part, in a mix
         ("shard", pa.string()),
-        ("tar", pa.string()),  # path in this output
+        ("tar", pa.string()),  # the tar's path, relative to this output
         ("member", pa.string()),
-        ("hosts", pa.list_(pa.string())),  # that were asked for a kept picture: more than one after redirects
+        # The hosts that were contacted for a kept image. Redirects add more than one.
+        ("hosts", pa.list_(pa.string())),
     ]
 )
-"""One row per record of the raw shard. In a mix, records that are not URLs have null from `url` on."""
+"""The columns of the download ledger, which has one row per record of the raw shard.
+
+In a mix, records that are not URLs have nulls in the columns that describe a download.
+"""
 
 Row = dict[str, Any]
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """What the ledger says about one URL; if it is kept, with the picture's size, checksum and suffix."""
+    """The result of downloading one URL. A kept image also has its size, checksum and file extension."""
 
     status: Status
     reason: str | None = None
@@ -51,7 +55,7 @@ class Outcome:
 
     @classmethod
     def of_row(cls, row: Row) -> Outcome:
-        """The outcome stored in a row of the ledger."""
+        """Build the outcome that is stored in a row of the ledger."""
         names = ("status", "reason", "detail", "http_status", "attempts", "bytes", "sha256", "content_type")
         suffix = row["member"].rpartition(".")[2] if row["member"] else None
         return cls(**{name: row[name] for name in names}, suffix=suffix, hosts=row.get("hosts"))
@@ -59,7 +63,7 @@ class Outcome:
 
 @dataclass(eq=False)
 class RefusedError(Exception):
-    """There is no picture at this URL for us, and retrying will not change that."""
+    """A permanent download failure: the URL has no image that we may use, so it is not retried."""
 
     reason: str
     detail: str
@@ -68,9 +72,9 @@ class RefusedError(Exception):
 
 @dataclass(eq=False)
 class TroubleError(Exception):
-    """No answer, or a temporary failure: a retry may get the picture.
+    """A temporary download failure, such as a timeout or a busy server, which a retry may overcome.
 
-    `wait` is the wait that the server asks for, in seconds; `asked` is false if no request was sent.
+    `wait` is the pause that the server requests, in seconds. `asked` is false if no request was sent.
     """
 
     reason: str

@@ -1,4 +1,7 @@
-"""robots.txt (RFC 9309): the rules of each site, asked for once and before any of its images."""
+"""Download, cache and apply each site's robots.txt before any of its images is requested.
+
+Section numbers in this file refer to RFC 9309.
+"""
 
 from __future__ import annotations
 
@@ -17,13 +20,13 @@ from nextscale.jobs.fetch.answers import AGENT, check_status, product_token
 from nextscale.jobs.fetch.outcome import RefusedError, TroubleError
 
 REDIRECTS = 5
-"""That are followed to a robots.txt (section 2.3.1.2)."""
+"""The maximum number of redirects that are followed to a robots.txt (RFC 9309, section 2.3.1.2)."""
 
 MAX_BYTES = 500 << 10
-"""Rules after these are ignored (section 2.5)."""
+"""The number of bytes of a robots.txt that are read. Later rules are ignored (RFC 9309, section 2.5)."""
 
 _SECONDS = 24 * 3600.0
-"""For which rules are used (section 2.4)."""
+"""The number of seconds for which a site's rules are cached (RFC 9309, section 2.4)."""
 
 _SECONDS_IF_UNREACHABLE = 60.0
 _SITES = 1024
@@ -31,10 +34,10 @@ _SITES = 1024
 _RECORD = re.compile(
     r"(?:^|(?<=\r))[ \t]*(user[- ]?agent|allow|dis+al+ow)[ \t]*[: \t]([^#\r\n]*)", re.I | re.M
 )
-"""The lines that make up groups, also in common misspellings."""
+"""The pattern of the User-agent, Allow and Disallow lines of a robots.txt, including common misspellings."""
 
 _Rules = dict[str, Protego]
-"""By agent."""
+"""The parsed robots.txt rules of one site, keyed by crawler name."""
 
 
 @dataclass
@@ -43,15 +46,18 @@ class _Site:
     rules: _Rules | RefusedError | TroubleError | None = None
     until: float = 0.0
     attempt: int = 0
-    """Of the URL for which the rules were asked for."""
+    """The attempt number of the image download that last caused the robots.txt to be requested."""
 
 
 class Robots:
-    """The rules of the sites that were used last, in one event loop. A site is a scheme, a host and a port.
+    """A cache of the robots.txt rules of recently used sites, for use within one event loop.
+
+    A site is a combination of scheme, host and port.
 
     Args:
-        download: gets the text behind the URL of a robots.txt; raises `RefusedError` or `TroubleError`.
-        agents: other crawlers whose rules are obeyed as well as ours.
+        download: the function that downloads the text of a robots.txt. It raises `RefusedError` or
+            `TroubleError`.
+        agents: the names of other crawlers whose rules are obeyed in addition to ours.
     """
 
     def __init__(self, download: Callable[[URL], Awaitable[str]], agents: Sequence[str]) -> None:
@@ -59,16 +65,17 @@ class Robots:
         self._sites: OrderedDict[tuple[str, str | None, int | None], _Site] = OrderedDict()
 
     async def check(self, url: URL, attempt: int) -> None:
-        """Check that a URL may be requested.
+        """Check that the site's robots.txt allows a URL to be requested.
 
         Raises:
-            RefusedError: `robots`, or why its site may not be connected to.
-            TroubleError: the rules are unreachable, which forbids everything for now (section 2.3.1.4).
+            RefusedError: with reason `robots`, or with the reason why the site may not be connected to.
+            TroubleError: the robots.txt is unreachable, which forbids all URLs for now (section 2.3.1.4).
         """
         rules = await self._rules(url, attempt)
         if isinstance(rules, RefusedError | TroubleError):
             raise replace(rules)
-        # A rule may have the `:` and `/` of a query unescaped (section 2.2.2); Protego keeps them escaped.
+        # A rule may leave the `:` and `/` of a query unescaped (section 2.2.2), whereas Protego keeps them
+        # escaped. So both spellings are checked.
         path, mark, query = url.raw_path_qs.partition("?")
         spellings = {path + mark + query, path + mark + re.sub("(?i)%2f", "/", re.sub("(?i)%3a", ":", query))}
         for agent, own in rules.items():
@@ -94,17 +101,17 @@ class Robots:
             text = await self._download(url)
             return {agent: _rules_for(text, agent) for agent in self._agents}
         except RefusedError as refusal:
-            return replace(refusal)  # without the frames that it holds
+            return replace(refusal)  # The copy has no traceback, so it keeps no stack frames alive.
         except TroubleError as trouble:
             why = trouble.detail if trouble.http_status else "no answer"
             return replace(trouble, detail=f"robots.txt is unreachable: {why}")
 
 
 def _rules_for(text: str, agent: str) -> Protego:
-    """The rules of all groups that name an agent, else of those for `*` (section 2.2.1).
+    """Parse the robots.txt rules of all groups that name an agent, or else of `*` (section 2.2.1).
 
-    Protego only matches the paths. It would take `next` for `nextscale`, and let a record such as
-    `Crawl-delay` end a group's list of agents (section 2.2.4).
+    Protego is only used to match paths. Its own grouping would apply the rules for `next` to `nextscale`, and
+    would let a line such as `Crawl-delay` end a group's list of agents (section 2.2.4).
     """
     found: dict[str, list[str]] = {product_token(agent): [], "*": []}
     named, group, has_rules = set[str](), set[str](), False
@@ -121,7 +128,7 @@ def _rules_for(text: str, agent: str) -> Protego:
 
 
 async def read_rules(response: aiohttp.ClientResponse) -> str:
-    """The text of a robots.txt; empty if the site has none for us (section 2.3.1.3).
+    """Read the text of a robots.txt response. It is empty if the site serves none (section 2.3.1.3).
 
     Raises:
         TroubleError: the server fails, or is busy.
@@ -134,7 +141,9 @@ async def read_rules(response: aiohttp.ClientResponse) -> str:
     data = bytearray()
     while len(data) <= MAX_BYTES and (chunk := await response.content.read(MAX_BYTES + 1 - len(data))):
         data += chunk
-    if len(data) > MAX_BYTES:  # half a rule would match more than the whole one
+    # The cut-off line is dropped, because half a rule would match more than the whole.
+    if len(data) > MAX_BYTES:
         del data[max(data.rfind(b"\n"), data.rfind(b"\r"), 0) :]
-    # The parser takes a byte order mark for a part of the first line, and would lose the first group.
+    # The byte order mark is removed. The parser would take it for part of the first line, and lose the first
+    # group.
     return data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig", "replace")

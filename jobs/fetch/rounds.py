@@ -1,7 +1,8 @@
-"""Where URLs were fetched before, so that a later round only retries those that errored.
+"""Remember where URLs were downloaded before, so that a later round retries only the errored URLs.
 
-For each span of a list of URLs, the cache has a pointer to the unit that fetched it last. The pointer is
-found again whatever the round, the pace, or the drop that the span is in now.
+For each shard of a URL list, the cache holds a pointer to the unit that downloaded it last. The pointer's
+location does not depend on the round, on the download speed settings, or on the drop that the shard is now
+in.
 """
 
 from __future__ import annotations
@@ -15,13 +16,13 @@ from nextscale.jobs.sources.settings import PACE, Source, part_of
 from nextscale.jobs.sources.shards import Shard, contents
 
 _FORMAT = 1
-"""Not written while it is 1: release 0.1.1 refuses keys that it does not know."""
+"""The format version of a pointer. It is not written while it is 1, as release 0.1.1 refuses unknown keys."""
 
 
 class Pointer(BaseModel):
-    """Where a span was fetched last: the output folder, and the unit's receipt there.
+    """A cache entry with the output folder and the receipt of the latest download of a shard.
 
-    The folder is stored relative to the pointer, so that both can be moved.
+    The folder is stored relative to the pointer's file, so that both can be moved together.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -29,14 +30,18 @@ class Pointer(BaseModel):
     receipt: Receipt
 
     def uris(self, suffix: str) -> list[str]:
-        """The unit's files with a suffix, in order."""
+        """Return the URIs of the download's files whose names end in `suffix`, in order."""
         files = self.receipt.files
         return [storage.join(self.output, file.path) for file in files if file.path.endswith(suffix)]
 
 
 def pointer_uri(cache: str, asset: str, source: Source, shard: Shard) -> str:
-    """The location of a span's pointer, named by its rows and the settings that decide about a picture."""
-    ignored = dict.fromkeys((*PACE, "blocked_domains"), True)  # another list is applied to the ledger
+    """Return the URI of the cache entry that points to a shard's latest download.
+
+    The name is a hash of the shard's rows and of the settings that decide whether an image is kept.
+    """
+    # A changed block list is applied to the earlier ledger, so it needs no new download.
+    ignored = dict.fromkeys((*PACE, "blocked_domains"), True)
     settings = part_of(source, shard.part).model_dump(
         mode="json", exclude={"uri": True, "drop_shards": True, "fetch": ignored}
     )
@@ -46,7 +51,7 @@ def pointer_uri(cache: str, asset: str, source: Source, shard: Shard) -> str:
 
 
 def read_pointer(uri: str) -> Pointer | None:
-    """The pointer at a location, or None if it does not exist, or its files no longer do."""
+    """Read the pointer to an earlier download. Return None if it, or any file that it lists, is missing."""
     if not storage.exists(uri):
         return None
     data = require_json_format(storage.read_bytes(uri), _FORMAT, "the cache entry", uri)

@@ -1,7 +1,7 @@
-"""<family>/fetched: every record of a drop, and the pictures behind those that are URLs.
+"""The job behind `<family>/fetched` downloads the images that a drop lists by URL.
 
-The catalogue is the ledger: a row per record with the server's answer. The published shards hold tars with
-the original bytes; in a mix, shards that do not list URLs are passed on unchanged.
+Its catalogue is the ledger, which has one row per record with the server's answer. The output shards consist
+of tars with the images' original bytes. In a mix, shards that do not list URLs are passed on unchanged.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _MAX_BYTES = 50_000_000
 
 
 def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
-    """Fetch the drop's shards; publish the pictures, the ledger and the new listing.
+    """Download the images of a drop's shards, and write them with the ledger and a new shard listing.
 
     Raises:
         UserError: the network was down.
@@ -56,7 +56,7 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
     receipts = run_units(output, units, work, report, spec.resources, noun=noun)
     published = [file for receipt in receipts for file in receipt.files]
     ledgers = [storage.join(output.uri, file.path) for file in published if file.path.endswith(".parquet")]
-    # Units that an earlier release finished lack `hosts`.
+    # Units that an earlier release finished lack the column `hosts`.
     catalogue = pa.concat_tables(map(read_table, ledgers), promote_options="default").sort_by("source")
     links = catalogue.filter(catalogue["url"].is_valid())
     _require_network(spec, shards, links)
@@ -74,10 +74,12 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
 
 
 def _require_network(spec: JobSpec[FetchSettings], shards: list[Shard], links: pa.Table) -> None:
-    """Forget the shards in which no server answered, if too many pictures are missing.
+    """Fail the job if the network seems to have been down, and mark the affected shards as unfinished.
+
+    A shard is affected if no server answered for it, and its source has more than `max_errored` errors.
 
     Raises:
-        UserError: there are such shards; the next run requests their pictures again.
+        UserError: a shard is affected. The next run requests that shard's images again.
     """
     source = spec.settings.source
     rows = links.select(["part", "shard", "status", "http_status"]).to_pylist()
@@ -98,7 +100,7 @@ def _require_network(spec: JobSpec[FetchSettings], shards: list[Shard], links: p
 
 
 def _fetched(output: Output, shard: Shard, receipt: Receipt) -> Shard:
-    """What later stages read for a shard: its tars, or the shard itself if it does not list URLs."""
+    """Return the shard that later stages read: the downloaded tars, or the same files if it has no URLs."""
     tars = tuple(
         FileInfo(storage.join(output.uri, file.path), file.bytes, "")
         for file in receipt.files
@@ -110,9 +112,9 @@ def _fetched(output: Output, shard: Shard, receipt: Receipt) -> Shard:
 
 
 def _show(output: Output, report: Reporter, links: pa.Table, shards: list[Shard]) -> None:
-    """Show a bar chart of the outcomes, and a contact sheet of pictures chosen by a hash of their name."""
+    """Report a bar chart of the download outcomes, and a contact sheet of images chosen by a name hash."""
     pairs = Counter(zip(links["status"].to_pylist(), links["reason"].to_pylist(), strict=True))
-    # Kept ones first, then reasons by frequency.
+    # The bar for kept images comes first, followed by the reasons in order of frequency.
     ranked = sorted(pairs.items(), key=lambda item: (item[0][0] != "kept", -item[1], str(item[0])))
     outcomes: dict[str, float] = {}
     for (status, reason), number in ranked:
@@ -139,6 +141,6 @@ def _sample(links: pa.Table, shards: list[Shard]) -> Iterator[tuple[Image.Image,
             try:
                 image = decode(record.image or b"")
             except DecodeError:
-                continue  # the next stage reports what is wrong with it
+                continue  # The next stage reports what is wrong with the image.
             image.thumbnail((_SIDE, _SIDE))
             yield image, record.caption or record.source.rpartition("#")[2]

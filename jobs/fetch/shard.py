@@ -1,6 +1,6 @@
-"""Process one shard: fetch its links into tars, or list its records if they are not URLs.
+"""Download the links of one shard into tars. A shard without URLs only has its records listed.
 
-Tars are split by size in the order of the links, so the same pictures give the same bytes.
+Tars are filled in the order of the links and split by size, so the same images always give the same bytes.
 """
 
 from __future__ import annotations
@@ -35,15 +35,15 @@ _ANY_SIZE = 1 << 62
 def fetch_shard(
     unit: Unit[Shard], output: Output, source: Source, family: Family, cache: str | None
 ) -> Receipt:
-    """Publish the ledger of one shard, and the tars of its pictures if they are URLs.
+    """Download a shard's images into tars, and write its ledger. A shard without URLs gets only a ledger.
 
     Raises:
-        UserError: a column of the list is missing.
+        UserError: the URL list lacks a required column.
     """
     shard = unit.payload
     one = part_of(source, shard.part)
     if not isinstance(one, UrlSource):
-        # With a limit of 0 bytes, records come without their pictures, which later stages read.
+        # With a limit of 0 bytes, records come without their images, which later stages read.
         listed = [Link(record.source) for record in read_pictures(source, shard, 0)]
         rows: list[Row] = [
             {"sample_id": _sample_id(family, link, None), "source": link.source, "status": "kept"}
@@ -53,7 +53,7 @@ def fetch_shard(
     place = pointer_uri(cache, f"{family}/fetched", source, shard) if cache else None
     pointer = read_pointer(place) if place else None
     if pointer and pointer.output == output.uri:
-        return pointer.receipt  # killed between its last file and its receipt
+        return pointer.receipt  # An earlier run was killed after it wrote the files, but before the receipt.
     tars = TarWriter(output, unit.name)
     with TemporaryDirectory(prefix="nextscale-fetch-") as folder:
         links = read_links(source, shard)
@@ -73,10 +73,10 @@ async def _fetch(
     family: Family,
     folder: Path,
 ) -> list[Row]:
-    """Fetch links into the tars; return their ledger rows, in order.
+    """Download the links into tars, and return their ledger rows in order.
 
-    `pointer` leads to what was fetched before, of which only the links that errored, or that another
-    block list affects, are tried again.
+    `pointer` refers to an earlier download of the same links, whose results are reused. A link is only
+    requested again if it errored, or if a changed block list affects it.
     """
     ledgers = pointer.uris(".parquet") if pointer else []
     before: dict[str, Row] = {row["source"]: row for uri in ledgers for row in read_table(uri).to_pylist()}
@@ -84,7 +84,10 @@ async def _fetch(
     pictures = iter_pictures(Shard("", old_tars), _ANY_SIZE, None)
 
     def known(link: Link) -> Outcome | None:
-        """The outcome if it is certain: the link has no URL, or its picture was fetched or refused before."""
+        """Return a link's outcome if it needs no request, or else None.
+
+        No request is needed if the link has no URL, or if an earlier round kept or rejected its image.
+        """
         if link.reason is not None:
             status: Status = "errored" if link.reason == SOURCE_CHANGED else "rejected"
             return Outcome(status, link.reason, link.detail)
@@ -100,7 +103,8 @@ async def _fetch(
             if not one.known and link.source in before:
                 outcome = replace(outcome, attempts=outcome.attempts + before[link.source]["attempts"])
             if outcome.status == "kept" and one.known:
-                # Tars are in the order of links; those of domains that are now blocked are skipped.
+                # The old tars are in the order of the links. Images of domains that are now blocked are
+                # skipped.
                 picture = next(record.image for record in pictures if record.source == link.source)
             elif outcome.status == "kept":
                 picture = one.path.read_bytes()
@@ -115,7 +119,7 @@ async def _fetch(
 
 
 def _sample_id(family: Family, link: Link, picture: bytes | None) -> int:
-    """A hash of caption and picture, or of caption and name if there is no picture."""
+    """Compute a link's sample id from its caption and image, or its caption and name if it has no image."""
     caption = (link.caption or "").encode()
     return sample_id(family, [caption, picture] if picture else [caption, b"", link.source.encode()])
 
@@ -129,11 +133,14 @@ def _publish(output: Output, shard: Shard, rows: list[Row], tars: Sequence[FileE
 
 
 TAR_BYTES = 128 << 20
-"""Picture bytes per tar, which a worker holds in memory until the tar is published."""
+"""The maximum number of image bytes per tar. A worker holds a tar in memory until it is written."""
 
 
 class TarWriter:
-    """Collect pictures and publish a tar whenever one is full; if there are no pictures, an empty tar."""
+    """A writer that collects downloaded images and writes a tar whenever one is full.
+
+    A shard without any images gets one empty tar.
+    """
 
     def __init__(self, output: Output, unit: str, tar_bytes: int = TAR_BYTES) -> None:
         self._output = output
@@ -144,7 +151,7 @@ class TarWriter:
         self.files: list[FileEntry] = []
 
     async def add(self, link: Link, suffix: str, picture: bytes) -> Row:
-        """Append a picture; return its location as `tar` and `member`."""
+        """Append an image to the current tar, and return its location as the columns `tar` and `member`."""
         if self._members and self._held + len(picture) > self._tar_bytes:
             await self.publish()
         members = picture_members(f"{self._pictures:09d}", suffix, link, picture)
@@ -154,7 +161,7 @@ class TarWriter:
         return {"tar": self._path(), "member": list(members)[-1]}
 
     async def publish(self) -> None:
-        """Publish the current tar and start the next, in a thread so that fetching continues meanwhile."""
+        """Write the current tar and start the next. Writing is done in a thread, so downloads continue."""
         self.files.append(await asyncio.to_thread(self._write, self._path(), self._members))
         self._members, self._held = {}, 0
 

@@ -1,4 +1,4 @@
-"""Fetch many pictures at once and return them in listing order, with bounded memory and disk space."""
+"""Download many images concurrently and yield them in list order, with bounded memory and disk space."""
 
 from __future__ import annotations
 
@@ -13,15 +13,21 @@ from nextscale.jobs.fetch.outcome import Outcome
 from nextscale.jobs.sources.fetched import Link
 
 HELD_BYTES = 2 << 30
-"""Limit for pictures on disk that wait for an earlier one; beyond it, no new ones start until it arrives."""
+"""The maximum number of downloaded bytes that may wait on disk for an earlier link to finish.
+
+Above this limit, no new downloads start until the earlier link has finished.
+"""
 
 _AHEAD = 8
-"""Links in progress per connection, so that a slow host does not keep others waiting."""
+"""The number of links in progress per connection, so that a slow host does not keep other hosts waiting."""
 
 
 @dataclass(frozen=True)
 class Fetched:
-    """A link and its outcome. If the outcome was not known before, the download is in the file at `path`."""
+    """A link with the outcome of its download.
+
+    `known` is true if no request was needed. Otherwise, the downloaded file is at `path`.
+    """
 
     link: Link
     outcome: Outcome
@@ -32,13 +38,13 @@ class Fetched:
 async def fetch_in_order(
     client: Client, links: Iterable[Link], known: Callable[[Link], Outcome | None], folder: Path
 ) -> AsyncIterator[Fetched]:
-    """Fetch every link whose outcome is not known yet.
+    """Download the links concurrently, and yield every link with its outcome in input order.
 
     Args:
-        client: does the fetching.
-        links: what to fetch, in the order of the results.
-        known: returns the outcome of a link that needs no fetching.
-        folder: for pictures that wait; the caller deletes the file of each picture it takes.
+        client: the client that makes the requests.
+        links: the links to download.
+        known: a function that returns the outcome of a link that needs no download, or else None.
+        folder: the folder for the downloaded files. The caller must delete each file after using it.
     """
     slots = asyncio.Semaphore(client.limits.connections * _AHEAD)
     begun: deque[asyncio.Task[Fetched]] = deque()

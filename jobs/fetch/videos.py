@@ -1,6 +1,6 @@
-"""Fetch videos from YouTube and other sites with yt-dlp, which is an optional dependency.
+"""Download videos from YouTube and other sites with yt-dlp, which is an optional dependency.
 
-Only the address in the recipe decides which servers are asked; lists of videos fill in ids.
+Only the URL template in the recipe decides which servers are contacted. Video lists only fill in the ids.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.sources import VideoRecord
 
 MAX_HEIGHT = 1080
-"""Larger variants of a video are not fetched if there is a choice."""
+"""The maximum height in pixels of the video variant to download, if the site offers a choice."""
 
 _SECONDS = 30
 _ATTEMPTS = 3
@@ -28,7 +28,7 @@ _ATTEMPTS = 3
 _FULL = (errno.ENOSPC, errno.EDQUOT)
 
 _REFUSED = re.compile(r"not a bot|captcha|rate.?limit|try again later", re.IGNORECASE)
-"""What sites tell a machine that asks too often: they have the video, but not for it and not now."""
+"""The pattern of the error messages with which sites rate-limit a client. Such failures are temporary."""
 
 _SILENT = logging.getLogger(f"{__name__}.yt_dlp")
 _SILENT.addHandler(logging.NullHandler())
@@ -36,9 +36,10 @@ _SILENT.propagate = False
 
 
 def fetch_video(record: VideoRecord, folder: Path, max_bytes: int) -> VideoRecord:
-    """The record with its video, fetched into a folder unless it is already there.
+    """Download a record's video into a folder unless it is already there, and return the updated record.
 
-    If that fails, its reason is `unavailable`, `too_many_bytes`, or `not_fetched` if a retry may succeed.
+    On success, the record's `video` is the file's path. On failure, its `reason` is `unavailable`,
+    `too_many_bytes`, or `not_fetched` if a retry may succeed.
 
     Raises:
         UserError: yt-dlp is not installed, or the disk is full.
@@ -53,9 +54,10 @@ def fetch_video(record: VideoRecord, folder: Path, max_bytes: int) -> VideoRecor
 
 @lru_cache(maxsize=64)
 def _fetch(url: str, place: Path, max_bytes: int) -> tuple[str, str] | None:
-    """Fetch a video unless it is there; if that fails, the reason and its detail.
+    """Download a video unless its file exists. Return None on success, or the failure's reason and detail.
 
-    Cached, as many clips are of one video, and sites refuse to answer those who ask too often.
+    The result is cached, because many clips come from the same video and sites block clients that ask too
+    often.
     """
     if place.exists():
         return None
@@ -68,7 +70,7 @@ def _fetch(url: str, place: Path, max_bytes: int) -> tuple[str, str] | None:
 
 
 def _download(url: str, place: Path, max_bytes: int) -> tuple[str, str] | None:
-    """Download a video; if that fails, the reason and its detail."""
+    """Download a video with yt-dlp. Return None on success, or the failure's reason and detail."""
     try:
         from yt_dlp import YoutubeDL
         from yt_dlp.utils import DownloadError
@@ -76,7 +78,7 @@ def _download(url: str, place: Path, max_bytes: int) -> tuple[str, str] | None:
         fix = "Install it: pip install 'nextscale[videos]'"
         raise UserError("videos cannot be fetched without yt-dlp", url, fix) from error
     options = {
-        "format": f"bv*[height<=?{MAX_HEIGHT}]/bv*/b",  # sound is not needed
+        "format": f"bv*[height<=?{MAX_HEIGHT}]/bv*/b",  # The audio is not needed.
         "outtmpl": {"default": str(place).replace("%", "%%")},
         "max_filesize": max_bytes,
         "socket_timeout": _SECONDS,
@@ -96,13 +98,13 @@ def _download(url: str, place: Path, max_bytes: int) -> tuple[str, str] | None:
             raise UserError("the disk is full", str(place.parent), fix) from error
         detail = " ".join(str(error).removeprefix("ERROR: ").split())[:200]
         return ("not_fetched" if _is_temporary(error) else "unavailable"), detail
-    if not place.exists():  # yt-dlp only says so in its log
+    if not place.exists():  # yt-dlp skips a file that is too large, and only reports that in its log.
         return "too_many_bytes", f"the limit is {max_bytes}"
     return None
 
 
 def _is_temporary(error: BaseException) -> bool:
-    """Whether the network, the server or the number of requests is to blame, rather than the video."""
+    """Return whether a download failed because of the network, the server or a rate limit."""
     from yt_dlp.networking.exceptions import HTTPError, TransportError
 
     return _REFUSED.search(str(error)) is not None or any(
@@ -113,7 +115,7 @@ def _is_temporary(error: BaseException) -> bool:
 
 
 def _causes(error: Any) -> Iterator[BaseException]:
-    """An error of yt-dlp and everything that led to it."""
+    """Yield a yt-dlp error and all the errors that caused it, directly or indirectly."""
     seen: list[Any] = [error]
     for one in seen:
         more = (
