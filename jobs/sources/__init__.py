@@ -1,4 +1,17 @@
-"""Where raw data comes from: every source is a stream of records, including bad ones.
+"""This package lists raw datasets and reads them as streams of records. This file defines the record types.
+
+Read `read.py` first, which chooses the *reader* module for each kind of source in `settings.py`. Then read
+`discover.py`, which lists the sources of a recipe.
+
+- A *source* is a raw dataset. A *mix* combines several sources, which are its *parts*.
+- A *family* is a task type, such as `t2i` or `edit`, and has one source.
+- A *record* is one raw sample. An unusable sample is also a record, with a `reason`.
+- A *shard* is a group of records that one worker reads. A *drop* is a group of shards, and is a partition in
+  Dagster.
+- A *listing* is the stored list of a drop's shards and files. *Discovery* writes the listings.
+- A *list* is a file of the dataset that refers to images, such as `metadata.csv`.
+- A record's *location* (`place`) is its absolute URI, and its *name* is relative to the source. See
+  `places.py`.
 
 Importing this package loads no torch, ray or cv2, because discovery runs inside Dagster's sensor.
 """
@@ -12,19 +25,20 @@ from nextscale.infra.families import SOURCE_SPECS, RecordKind
 from nextscale.infra.text import decode_text
 
 MAX_CAPTION_BYTES = 1 << 20
-"""Larger caption files are not read."""
+"""The maximum size of a caption file in bytes. Larger files are not read."""
 
 UNREADABLE = "unreadable_metadata"
-"""The key in the metadata of a record whose `.json` cannot be read; its value says why."""
+"""The metadata key that marks a record whose `.json` file cannot be read. Its value says why."""
 
 
 @dataclass(frozen=True)
 class Record:
-    """One picture with a caption, or the reason why it cannot be read.
+    """A raw image with its caption, or the reason why the image cannot be read.
 
-    `source` is the record's unique name (see `places`); readers give its location instead. A record that the
-    source cannot provide has a `reason` and no image. `caption_problem` is the reason why an existing caption
-    cannot be used. Without a `reason`, a `detail` marks pictures that have one caption between them.
+    `source` is the record's unique name (see `places`). Reader modules put the record's location there
+    instead. A record that the source cannot provide has a `reason` and no image. `caption_problem` is the
+    reason why an existing caption cannot be used. In a record without a `reason`, `detail` marks images that
+    share one caption.
     """
 
     source: str
@@ -33,25 +47,28 @@ class Record:
     caption_problem: str | None = None
     truth: str | None = None
     group: str | None = None
-    """Where the picture appeared together with others: a page, an album, a folder."""
+    """The page, album or folder in which the image appeared together with other images."""
     reason: str | None = None
     detail: str | None = None
     metadata: str | None = None
-    """Everything else the source says about the picture, such as scores and its licence, as a JSON object."""
+    """The source's other data about the image, such as scores and its licence, as a JSON object."""
 
 
 @dataclass(frozen=True)
 class EditRecord:
-    """Pictures before and after an edit, and the instruction. See `Record` for source, reason and detail."""
+    """A raw image editing sample: the input images, the output image and the instruction.
+
+    See `Record` for `source`, `reason` and `detail`.
+    """
 
     source: str
     inputs: tuple[bytes, ...] = ()
     output: bytes | None = None
     instruction: str | None = None
     subset: str = ""
-    """Part of the source that is judged as a whole."""
+    """The name of the dataset's subset that the edit belongs to. Curation judges each subset as a whole."""
     task: str | None = None
-    """Kind of edit, if the source states it."""
+    """The type of edit, such as `add` or `remove`, if the source states it."""
     truth: str | None = None
     reason: str | None = None
     detail: str | None = None
@@ -62,7 +79,7 @@ Role = Literal["system", "user", "assistant"]
 
 @dataclass(frozen=True)
 class Turn:
-    """One turn of a dialogue; `<image>` marks the position of a picture."""
+    """One turn of a dialogue. In its text, `<image>` marks the position of an image."""
 
     role: Role
     text: str
@@ -70,7 +87,7 @@ class Turn:
 
 @dataclass(frozen=True)
 class DialogueRecord:
-    """A dialogue, with or without pictures. See `Record` for source, reason and detail."""
+    """A raw dialogue, with or without images. See `Record` for `source`, `reason` and `detail`."""
 
     source: str
     images: tuple[bytes, ...] = ()
@@ -82,15 +99,15 @@ class DialogueRecord:
 
 @dataclass(frozen=True)
 class VideoRecord:
-    """A video, or a clip of one: the stretch from `start` to `end`. See `Record` for the other fields."""
+    """A raw video, or the clip of a video from `start` to `end`. See `Record` for the shared fields."""
 
     source: str
     video: bytes | str | None = None
-    """Its bytes, or where its file is: videos can be larger than memory."""
+    """The video's bytes, or the location of its file, because videos can be larger than memory."""
     url: str | None = None
-    """Where to fetch the video, if the source does not have it."""
+    """The URL to download the video from, if the source does not contain the video."""
     start: float = 0.0
-    """In seconds."""
+    """The start time of the clip within the video, in seconds."""
     end: float | None = None
     caption: str | None = None
     caption_problem: str | None = None
@@ -103,7 +120,7 @@ class VideoRecord:
 
 @dataclass(frozen=True)
 class TextRecord:
-    """One text. See `Record` for source, reason and detail."""
+    """A raw text-only sample. See `Record` for `source`, `reason` and `detail`."""
 
     source: str
     text: str | None = None
@@ -114,7 +131,7 @@ class TextRecord:
 
 @dataclass(frozen=True)
 class ChatRecord(TextRecord):
-    """A text that is a dialogue. `text` has all its turns, without their roles."""
+    """A raw text-only dialogue. `text` contains the text of all turns, without their roles."""
 
     turns: tuple[Turn, ...] = ()
 
@@ -129,11 +146,11 @@ _TYPES_BY_KIND: dict[RecordKind, type[AnyRecord]] = {
     "text": TextRecord,
 }
 RECORD_TYPES = {family: _TYPES_BY_KIND[source.record_kind] for family, source in SOURCE_SPECS.items()}
-"""The type of the records of each family's source."""
+"""The record class that each family's source yields, keyed by family."""
 
 
 def caption_text(data: bytes) -> tuple[str | None, str | None]:
-    """Decode caption bytes with `decode_text`, to (text, problem), of which exactly one is set."""
+    """Decode caption bytes, and return `(text, None)`, or `(None, problem)` if they are unusable."""
     if len(data) > MAX_CAPTION_BYTES:
         return None, "caption_long"
     try:
@@ -143,7 +160,10 @@ def caption_text(data: bytes) -> tuple[str | None, str | None]:
 
 
 def json_caption(value: object) -> tuple[str | None, str | None]:
-    """A JSON caption as (text, problem), both None if it is null; of a list, the first caption counts."""
+    """Convert a JSON value to a caption, and return `(text, problem)`.
+
+    Both are None if the value is null. If the value is a list, its first caption is used.
+    """
     if isinstance(value, list):
         value = next((one for one in value if one is not None), None)
     if value is None:
@@ -152,5 +172,5 @@ def json_caption(value: object) -> tuple[str | None, str | None]:
 
 
 def is_text(value: object) -> bool:
-    """Whether a value is a string without lone surrogates, which JSON can encode."""
+    """Return whether a value is a string that UTF-8 can encode. JSON strings may hold lone surrogates."""
     return isinstance(value, str) and value.encode("utf-8", "replace").decode() == value

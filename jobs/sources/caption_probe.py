@@ -18,24 +18,26 @@ from nextscale.jobs.sources.shards import Shard, read_shards
 T = TypeVar("T")
 
 _SPREAD = 8
-"""If a listing does not show captions: how many drops are searched, and how many shards of each."""
+"""The number of drops, and of shards per drop, to sample if the listing does not show captions."""
 
 _RECORDS = 256
-"""How many records of each of these shards."""
+"""The number of records to check for captions in each sampled shard."""
 
 
 def count_captionless(source: Source, drops: Sequence[str], max_bytes: int) -> int:
-    """How many images were searched in vain: all of a folder, else a sample. 0 if one has a caption.
+    """Search a source for a caption. Return 0 if there may be one, or else the number of images checked.
+
+    All images of a folder source are checked. Other sources are sampled.
 
     Args:
-        source: the recipe's.
-        drops: the folders of its listings.
-        max_bytes: larger images are not read.
+        source: the recipe's source.
+        drops: the output folders of the source's listings.
+        max_bytes: the size above which an image is not read.
     """
-    if next(roots(source), None) is None:  # generated images come with captions
+    if next(roots(source), None) is None:  # Generated images always have captions.
         return 0
     searched = 0
-    # The stage that reads the source reports its faults better, and survives more of them.
+    # Errors are left to the stage that reads the source, which reports them better and survives more of them.
     with suppress(Exception):
         for may_have_one in _search(source, drops, max_bytes):
             if may_have_one:
@@ -46,13 +48,16 @@ def count_captionless(source: Source, drops: Sequence[str], max_bytes: int) -> i
 
 
 def _search(source: Source, drops: Sequence[str], max_bytes: int) -> Iterator[bool]:
+    """Yield, for each image that is checked, whether it may have a caption."""
     if isinstance(source, FolderSource):
         yield from (one for drop in drops for shard in read_shards(drop) for one in _listed(shard))
         return
-    for drop in drops if isinstance(source, Mix) else _some(drops):  # a part of a mix may be in one drop
+    # A part of a mix may lie in a single drop, so all drops of a mix are searched.
+    for drop in drops if isinstance(source, Mix) else _some(drops):
         shards = read_shards(drop)
         for part in dict.fromkeys(shard.part for shard in shards):
-            if isinstance(part_of(source, part), UrlSource | PluginSource):  # nothing to read yet
+            # These sources have no records to read until they are downloaded or imported.
+            if isinstance(part_of(source, part), UrlSource | PluginSource):
                 yield True
             for shard in _some([one for one in shards if one.part == part]):
                 records = islice(read_pictures(source, shard, max_bytes), _RECORDS)

@@ -1,8 +1,8 @@
 """Keep reading a shard whose files have changed or vanished since they were listed.
 
-The records that this affects get the reason `source_changed`. It says nothing about their content, so they
-count as errored, and the next run reads them again. A source that has vanished as a whole, as an unmounted
-share does, is still an error.
+The affected records get the reason `source_changed`. That says nothing about their content, so they count as
+errored, and the next run reads them again. A source that has vanished as a whole, such as an unmounted
+network share, is still an error.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ CHANGED_DETAIL = "its file changed or vanished during the run"
 
 
 def make_changed_record(kind: Callable[..., R], source: str) -> R:
-    """Return a record of the given type that stands for one whose file has changed."""
+    """Build a placeholder record of type `kind`, with the reason `source_changed`."""
     return kind(source, reason=SOURCE_CHANGED, detail=CHANGED_DETAIL)
 
 
@@ -38,16 +38,17 @@ def is_missing_file(error: BaseException) -> bool:
 
 
 def has_changed(file: FileInfo, *, compare_time: bool = True) -> bool:
-    """Return whether a local file, given by location, is gone or has another size or time than is listed.
+    """Return whether a local file is gone, or differs from its listing in size or modification time.
 
-    Objects in a store are not checked: they are never half written, and each check would cost a request.
+    `file.uri` must be a location, not a name. Objects in a store are not checked: they are never half
+    written, and each check would cost a request.
     """
     if storage.is_remote(file.uri):
         return False
     try:
         status = os.stat(file.uri)
     except (FileNotFoundError, NotADirectoryError):
-        # Members of archives and rows of lists are listed too, although they are no files.
+        # Members of archives and rows of lists are listed too, although they are not files.
         is_member = os.path.isfile(file.uri.rpartition("#")[0])
         return not is_member and "reason" not in facts_of(file)
     modified = parse_version(file.version)[0] if compare_time else None
@@ -61,11 +62,11 @@ def tolerate_changes(
 
     Args:
         records: the records as the reader finds them now.
-        kind: their type.
-        shard: the listed shard, with its files by location.
+        kind: the class of the records.
+        shard: the listed shard, with its files identified by location.
         root: the source's folder.
         is_whole: whether all records of the shard were requested. The result then has as many records as the
-            listing has counted. If it has counted none, one more record marks a file that has changed.
+            listing has counted. If the listing has no count, one extra record marks a file that has changed.
 
     Raises:
         UserError: the whole source has vanished.

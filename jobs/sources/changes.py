@@ -1,4 +1,4 @@
-"""How a source differs from its last listing, without publishing a new one."""
+"""Compare a source's current files with its last listing, without writing a new listing."""
 
 from __future__ import annotations
 
@@ -16,14 +16,17 @@ _Files = dict[str, object]
 
 @dataclass(frozen=True)
 class Changes:
-    """Files by name. One counts as changed if its size, or what a list says about it, is another: times
-    change with every copy. It also counts as changed if its stamp shows that it was replaced."""
+    """The names of the files that were added to, removed from or changed in a source since its last listing.
+
+    A file counts as changed if its size differs, if a list says something different about it, or if its stamp
+    shows that it was replaced. Modification times are ignored, because they change with every copy.
+    """
 
     added: frozenset[str]
     removed: frozenset[str]
     changed: frozenset[str]
     listings: frozenset[str]
-    """The folders of the listings that a run would replace."""
+    """The output folders of the listings that the next run would replace."""
 
     def __bool__(self) -> bool:
         return bool(self.added or self.removed or self.changed)
@@ -34,10 +37,10 @@ class Changes:
 
 
 def changes_of(recipe: Recipe, home: str, family: Family) -> Changes:
-    """List a family's source again, and compare.
+    """List a family's source again, and return how its files differ from the stored listings.
 
     Raises:
-        UserError: it has nothing to read, or cannot be reached.
+        UserError: the source has nothing to read, or cannot be reached.
     """
     folders = raw_outputs(recipe, home, family)
     then = {drop: _files(read_shards(folder)) for drop, folder in folders.items()}

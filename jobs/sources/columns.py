@@ -9,15 +9,17 @@ from nextscale.infra.errors import UserError
 
 
 def column_key(name: str) -> str:
-    """What spellings of a name share: `videoID`, `Video ID` and `video_id` give the same."""
+    """Normalise a column name, so that `videoID`, `Video ID` and `video_id` all give the same key."""
     return re.sub(r"[\W_]+", "", name.casefold())
 
 
 def find_column(columns: Sequence[str], names: Iterable[str], uri: str) -> str | None:
-    """The column with the first of the names that there is: as written, or else in any spelling.
+    """Return the column that matches the earliest of `names`, or None if no name matches.
+
+    An exact match is preferred. Otherwise, case, spaces and punctuation are ignored.
 
     Raises:
-        UserError: several columns have that name.
+        UserError: several columns match that name.
     """
     for name in names:
         found = [column for column in columns if column == name]
@@ -30,6 +32,6 @@ def find_column(columns: Sequence[str], names: Iterable[str], uri: str) -> str |
 
 
 def listed(columns: Iterable[str]) -> str:
-    """Names of columns for a message, of limited length and without control characters."""
+    """Join column names for an error message, escaping control characters and limiting the length."""
     text = ", ".join(name if name.isprintable() and name else repr(name) for name in columns)
     return (text if len(text) <= 400 else f"{text[:400]}...") or "none"

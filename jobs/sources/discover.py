@@ -1,12 +1,15 @@
-"""Discovery: list every family's source, split it into drops, and publish each drop's listing.
+"""Discovery lists every family's source, splits it into drops, and writes each drop's listing.
 
-A drop is the partition users see; its shards are the units of work. A listing names every file with its size
-and a version that changes when the file does, so a drop with a changed file gets a new fingerprint and the
-others keep theirs. Shards are numbered over all files in name order: if a file is added or removed among
-others, the shards after it change; their records' results are then reused (`runtime.earlier`).
-A source's current listing is named in `raw/<family>/current/<source>.json`, and what became of each of its
-files is in `raw/<family>/inventory/<source>.parquet`. The tables in `raw/<family>/stamps/` reveal local files
-that were replaced by others of the same size and time (see `stamps`).
+A drop is the partition that users see, and its shards are the units of work. A listing names every file with
+its size and with a version that changes when the file does. So a drop with a changed file gets a new
+fingerprint, and the other drops keep theirs. Shards are numbered over all files in name order. If a file is
+added or removed, all later shards therefore change, and the results of their records are reused
+(`runtime.earlier`).
+
+`raw/<family>/current/<source>.json` names a source's current listings.
+`raw/<family>/inventory/<source>.parquet` records whether each file is used. The tables in
+`raw/<family>/stamps/` reveal local files that were replaced by other files of the same size and time (see
+`stamps`).
 """
 
 from __future__ import annotations
@@ -42,36 +45,38 @@ from nextscale.jobs.sources.survey.setting import Setting
 VERSION = "2"
 
 _HAS_SIDECARS = "lists_sidecars"
-"""In the metadata of a listing since 0.3.0."""
+"""The manifest metadata key that marks listings which include `.json` sidecar files, as since 0.3.0."""
 
 _ATTEMPTS = 5
-"""How often a source is listed if a file vanishes before the reader has opened it."""
+"""The maximum number of attempts to list a source whose files vanish before the reader opens them."""
 
 _LOG = logging.getLogger(__name__)
 
 
 class NoDataYetError(UserError):
-    """A source exists but has no records, and the home has never found any in it."""
+    """The error for a source that exists but has no records, and never had any in this home."""
 
 
 @dataclass
 class _Found:
-    """All parts of a source together; generated ones have only shards."""
+    """The shards and file inventory of all parts of a source. Generated parts contribute only shards."""
 
     shards: list[Shard] = field(default_factory=list)
     entries: list[Entry] = field(default_factory=list)
     summaries: list[Summary] = field(default_factory=list)
     uris: list[str] = field(default_factory=list)
-    """Of the parts that have a summary."""
+    """The URI of each part that has a summary, in the order of `summaries`."""
 
 
 def raw_asset(family: str) -> str:
-    """The asset key of a family's raw data."""
+    """Return the asset key of a family's raw data, `raw/<family>`."""
     return f"raw/{family}"
 
 
 def discover(recipe: Recipe, home: str, families: Container[Family] | None = None) -> dict[Family, list[str]]:
-    """Publish the listing of every drop of all sources, or of some families'; return the drops' names.
+    """List the recipe's sources, write each drop's listing to the home, and return the drop names by family.
+
+    If `families` is given, only those families' sources are listed.
 
     Raises:
         NoDataYetError: a source is empty, and the home has never listed it.
@@ -90,7 +95,7 @@ def discover(recipe: Recipe, home: str, families: Container[Family] | None = Non
         stored = {file.uri for file in storage.list_files(storage.join(home, raw_asset(family)))}
         current = {drop: _publish(home, family, source, drop, some, stored) for drop, some in drops.items()}
         text = json.dumps(current, indent=1, sort_keys=True)
-        # Reading also refuses a newer release's, which must stay.
+        # Reading the file first also raises if a newer release wrote it, so it is not overwritten.
         if _read_current(place := _current_uri(home, family, source)) != text.encode():
             storage.publish_bytes(place, text.encode())
         if result.summaries:
@@ -100,16 +105,16 @@ def discover(recipe: Recipe, home: str, families: Container[Family] | None = Non
 
 
 def list_drops(recipe: Recipe, home: str, family: Family) -> dict[str, list[Shard]]:
-    """The shards of each drop that `discover` would publish now; it writes and logs nothing."""
+    """Return the shards of each drop as `discover` would list them now, without writing or logging."""
     found = _list(_owner(recipe, family), recipe.sources.given()[family], home, _settings(recipe))
     return _drops(recipe, home, family, found.shards)
 
 
 def raw_output(recipe: Recipe, home: str, family: Family, drop: str) -> str:
-    """The folder of a drop's current listing.
+    """Return the output folder of a drop's current listing.
 
     Raises:
-        UserError: the drop is not in the source's last discovery.
+        UserError: the source's last discovery did not find the drop.
     """
     asset, found = raw_asset(family), raw_outputs(recipe, home, family)
     if drop not in found:
@@ -118,7 +123,7 @@ def raw_output(recipe: Recipe, home: str, family: Family, drop: str) -> str:
 
 
 def raw_outputs(recipe: Recipe, home: str, family: Family) -> dict[str, str]:
-    """The drops of a source's last discovery, each with the folder of its listing."""
+    """Return the output folder of each drop's listing as of the last discovery, keyed by drop name."""
     current = json.loads(_read_current(_current_uri(home, family, recipe.sources.given()[family])))
     return {drop: storage.join(home, raw_asset(family), drop, name) for drop, name in current.items()}
 
@@ -130,18 +135,18 @@ def identify_listing(recipe: Recipe, family: Family) -> str:
 
 
 def list_shards(family: str, source: Source) -> list[Shard]:
-    """The shards of a family's source, in order, with files identified by name (see `places`).
+    """List a family's source, and return its shards in order, with files identified by name (see `places`).
 
     Raises:
-        UserError: there is nothing to read.
+        UserError: the source has nothing to read.
     """
     return _told(_list(family, source)).shards
 
 
 def inventory_of(recipe: Recipe, home: str, family: Family) -> tuple[str, list[Summary]]:
-    """Where the table of a source's files is, and a summary for each of its parts, as last discovered.
+    """Return the URI of a source's file inventory, and a summary per part, as of the last discovery.
 
-    There is no summary of generated records, nor before this release has listed the source.
+    Generated parts have no summary. Neither has a source that only an earlier release has listed.
     """
     source = recipe.sources.given()[family]
     uri = _inventory_uri(home, family, source)
@@ -149,13 +154,13 @@ def inventory_of(recipe: Recipe, home: str, family: Family) -> tuple[str, list[S
 
 
 def inventories(recipe: Recipe, home: str) -> dict[Family, tuple[str, list[Summary]]]:
-    """`inventory_of` for each family that has a source of its own."""
+    """Return the inventory URI and summaries of each family that has its own source; see `inventory_of`."""
     own = (family for family in recipe.sources.given() if _owner(recipe, family) == family)
     return {family: inventory_of(recipe, home, family) for family in own}
 
 
 def _owner(recipe: Recipe, family: Family) -> Family:
-    """The family under which the recipe describes a family's source."""
+    """Return the family whose recipe key defines a family's source. `subject` may reuse `t2i`'s source."""
     return "t2i" if family == "subject" and recipe.sources.subject == "t2i" else family
 
 
@@ -171,10 +176,11 @@ def _settings(recipe: Recipe) -> list[Setting]:
 
 
 def _drops(recipe: Recipe, home: str, family: Family, shards: list[Shard]) -> dict[str, list[Shard]]:
-    """Split shards into drops.
+    """Group a source's shards into drops, keyed by drop name.
 
-    Before 0.3.0, neither the `.json` beside an image nor a table without captions was listed. Unless a score
-    needs the metadata, such a drop stays as it is until its images change: it may have been trained on.
+    Releases before 0.3.0 listed neither the `.json` beside an image nor a table without captions. A drop that
+    they listed may have been trained on, so it keeps that listing until its images change, unless a score
+    needs the metadata.
     """
     source = recipe.sources.given()[family]
     size, current = source.drop_shards, raw_outputs(recipe, home, family)
@@ -200,7 +206,7 @@ def _without_metadata(source: Source, shard: Shard) -> Shard:
 
 
 def _name(family: Family, source: Source, shards: list[Shard]) -> str:
-    """The fingerprint of a drop's listing."""
+    """Compute the fingerprint of a drop's listing from the source's settings and the listed files."""
     listed = [
         f"{shard.name} {shard.start} {shard.records} {file.uri} {file.bytes} {file.version}"
         for shard in shards
@@ -217,7 +223,7 @@ def _list(
     *,
     record: bool = False,
 ) -> _Found:
-    """List all parts of a source. With `record`, the stamps of its files are stored in the home."""
+    """List the shards and files of all parts of a source. With `record`, store file stamps in the home."""
     found = _Found()
     for part, one in _parts(source).items():
         if isinstance(one, Listed):
@@ -264,6 +270,7 @@ def _named(shard: Shard, root: Root) -> Shard:
 
 
 def _told(found: _Found) -> _Found:
+    """Log the inventory summary and any warning for each part of a source, and return `found`."""
     for uri, summary in zip(found.uris, found.summaries, strict=True):
         _log_once(logging.INFO, "\n  ".join([f"{printable(uri)}: {summary.counts}", *summary.details()]))
         if summary.warning:
@@ -273,14 +280,14 @@ def _told(found: _Found) -> _Found:
 
 @lru_cache(maxsize=1 << 10)
 def _log_once(level: int, text: str) -> None:
-    """The sensor discovers every minute."""
+    """Log a message only the first time that it occurs, because the sensor runs discovery every minute."""
     _LOG.log(level, "%s", text)
 
 
 def _publish(
     home: str, family: Family, source: Source, drop: str, shards: list[Shard], stored: Container[str]
 ) -> str:
-    """Publish one drop's listing, unless it is among the `stored` files; return its fingerprint."""
+    """Write one drop's listing unless its manifest is in `stored`, and return the listing's fingerprint."""
     asset, name = raw_asset(family), _name(family, source, shards)
     output = Output(storage.join(home, asset, drop, name))
     if storage.join(output.uri, MANIFEST) not in stored:

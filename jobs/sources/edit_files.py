@@ -1,7 +1,7 @@
-"""Edits that an index file lists by the paths of their pictures, which are in folders or tars below a source.
+"""Read edits that an index file lists by the paths of their images, which lie in folders or tars.
 
-Paths in an index are untrusted: they are looked up among the files listed below the source, so they cannot
-leave it, and links that lead elsewhere are not followed.
+Paths in an index are untrusted. They are only looked up among the files listed below the source, so they
+cannot leave it. Links that lead out of the source are not followed.
 """
 
 from __future__ import annotations
@@ -26,19 +26,20 @@ from nextscale.jobs.sources.json_array import DamagedError, Element, iter_elemen
 from nextscale.jobs.sources.shards import Shard, in_parts
 
 Files = Mapping[str, FileInfo]
-"""Listed files by their path below the source."""
+"""The listed files of a source, keyed by their path relative to the source's folder."""
 
 MAX_PICTURES = 16
-"""Limit of pictures per edit, which are in memory together; if an edit has more, none are read."""
+"""The maximum number of images per edit, since they are in memory together. A larger edit is not read."""
 
 _MEMBER = re.compile(r"(?P<tar>.*\.tar[^/#]*)#(?P<name>.*):(?P<offset>\d+)", re.DOTALL | re.IGNORECASE)
 
 
 @dataclass(frozen=True)
 class Entry:
-    """An edit as listed in an index. Pictures are paths below the source, in order, with the output last.
+    """An edit as an index file lists it, before its images are read.
 
-    `start` is the position from which to read the index to find the edit again.
+    `pictures` are paths relative to the source, in order, with the output image last. `start` is the position
+    from which to read the index to find this edit again.
     """
 
     start: int
@@ -52,22 +53,22 @@ class Entry:
 
 
 def by_path(uri: str, files: Iterable[FileInfo]) -> dict[str, FileInfo]:
-    """Files by their path below a source."""
+    """Return a dictionary of the files, keyed by their path relative to the source at `uri`."""
     return {str(relative(uri, file)): file for file in files}
 
 
 def relative(uri: str, file: FileInfo) -> PurePosixPath:
-    """The path of a file below its source; for a file in a tar, as if it were unpacked next to the tar."""
+    """Return a file's path relative to its source. A tar member is placed as if unpacked next to its tar."""
     match = _MEMBER.fullmatch(file.uri)
     path = f"{match['tar'].rpartition('/')[0]}/{match['name']}" if match else file.uri
     return PurePosixPath(path.removeprefix(storage.absolute(uri).rstrip("/") + "/"))
 
 
 def below(*parts: object) -> str:
-    """Join the parts of a path named in a file to a path below the source.
+    """Join untrusted path components into a relative path that stays inside the source.
 
     Raises:
-        ValueError: a part is not text, or leads out of the source.
+        ValueError: a component is not text, or leads out of the source.
     """
     for part in parts:
         if not isinstance(part, str) or not part or not is_text(part) or "\0" in part or "://" in part:
@@ -78,14 +79,14 @@ def below(*parts: object) -> str:
 
 
 def from_root(uri: str, name: str) -> str | None:
-    """The path below a source that an absolute path leads to; None if it is relative or leads elsewhere."""
+    """Make an absolute path relative to the source. Return None if it is relative or outside the source."""
     root = storage.absolute(uri).rstrip("/")
     roots = (root,) if storage.is_remote(uri) or not name.startswith("/") else (root, os.path.realpath(root))
     return next((name[len(one) + 1 :] or "." for one in roots if f"{name}/".startswith(f"{one}/")), None)
 
 
 def find_file(path: str, files: Files) -> FileInfo | None:
-    """The file at a path, which may be written as on Windows, or with accents as a Mac writes them."""
+    """Look up a listed file by path, also accepting Windows backslashes and macOS's decomposed accents."""
     if path in files:
         return files[path]
     plain = str(PurePosixPath(path.replace("\\", "/")))
@@ -94,7 +95,7 @@ def find_file(path: str, files: Files) -> FileInfo | None:
 
 
 def leaves(uri: str, file: FileInfo) -> bool:
-    """Whether a listed file is a link that leads out of its source."""
+    """Return whether a listed file is a symbolic link that leads out of its source."""
     if storage.is_remote(uri):
         return False
     match = _MEMBER.fullmatch(file.uri)
@@ -106,10 +107,10 @@ def leaves(uri: str, file: FileInfo) -> bool:
 
 
 def require_inside(uri: str, index: FileInfo) -> FileInfo:
-    """Return an index file if it is inside its source.
+    """Check that an index file is not a link out of its source, and return the file.
 
     Raises:
-        UserError: it is a link that leads out of the source.
+        UserError: the file is a link that leads out of the source.
     """
     if leaves(uri, index):
         raise UserError(
@@ -119,12 +120,12 @@ def require_inside(uri: str, index: FileInfo) -> FileInfo:
 
 
 def member(tar: FileInfo, name: str, offset: int, size: int) -> FileInfo:
-    """A file in a tar, identified by the offset of its content."""
+    """Build the `FileInfo` for a tar member. Its URI includes the byte offset of the member's content."""
     return FileInfo(f"{tar.uri}#{name}:{offset}", size, tar.version)
 
 
 def with_pictures(entry: Entry, folder: str, names: Iterable[object], instruction: Any) -> Entry:
-    """The entry with pictures and instruction, or with the reason if a name is no path below the source."""
+    """Return an entry with its image paths and instruction set, or with `bad_path` if a path is invalid."""
     try:
         pictures = tuple(below(folder, name) for name in names)
     except ValueError as error:
@@ -135,13 +136,13 @@ def with_pictures(entry: Entry, folder: str, names: Iterable[object], instructio
 def cut(
     indexes: Iterable[tuple[tuple[FileInfo, ...], Iterable[Entry]]], files: Files, shard_records: int
 ) -> list[Shard]:
-    """Shards of about `shard_records` entries: the index files, then the pictures that the entries name.
+    """Split index entries into shards. Each shard lists its index files, followed by its entries' images.
 
     Args:
-        indexes: index files that are read together, and their entries; those with the same `start` stay
-            together.
+        indexes: pairs of index files that are read together, and their entries. Entries with the same `start`
+            stay in one shard.
         files: all files of the source.
-        shard_records: entries per shard.
+        shard_records: the approximate number of entries per shard.
     """
     shards: list[Shard] = []
     for index, entries in indexes:
@@ -155,7 +156,10 @@ def cut(
 def read_entries(
     uri: str, shard: Shard, entries: Iterable[Entry], max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[EditRecord]:
-    """The records of a shard, given the entries from its start on."""
+    """Read the images of a shard's entries, and yield the edit records.
+
+    `entries` must begin at the shard's start.
+    """
     files = by_path(uri, shard.files)
     for entry in islice(entries, shard.records):
         if wanted is not None and entry.place not in wanted:
@@ -176,7 +180,7 @@ def read_entries(
 def read_files(
     entry: Entry, uri: str, files: Files, max_bytes: int
 ) -> tuple[list[bytes], str | None, str | None]:
-    """The pictures of an entry, or none of them and the reason and detail."""
+    """Read the images of an entry, and return `(images, reason, detail)`. A failure gives no images."""
     reason, detail = (entry.reason, entry.detail) if entry.reason else _problem(entry, uri, files, max_bytes)
     found = [] if reason else list(filter(None, (find_file(path, files) for path in entry.pictures)))
     try:
@@ -191,16 +195,20 @@ def read_files(
 
 
 def folder_of_shard(uri: str, shard: Shard, entries: Iterable[Entry]) -> str:
-    """The folder in which listing found the pictures of a shard, given its entries without any folder."""
+    """Return the folder that a shard's image paths are relative to, inferred from the shard's listed files.
+
+    `entries` must have their paths as the index spells them, without any folder prepended.
+    """
     paths = list(by_path(uri, shard.files[1:]))
     names = [name for entry in islice(entries, shard.records) for name in entry.pictures]
     return next(iter(find_folders({"": names}, paths, share=0)[""]), ".")
 
 
 def json_entries(json: FileInfo, start: int, make: Callable[[Element, str], Entry]) -> Iterator[Entry]:
-    """The records of a JSON array, from the one at byte `start` on; 0 is the start of the file.
+    """Yield an entry for each element of a JSON array file, from the element at byte `start` on.
 
-    Damage gives one `not_json` record and ends the file. `make` receives an element and its location.
+    A `start` of 0 reads the whole file. `make` builds an entry from an element and its location. If the file
+    is damaged, a final entry has the reason `not_json`.
     """
     offset = start
     with storage.open_input(json.uri) as stream:
@@ -214,7 +222,10 @@ def json_entries(json: FileInfo, start: int, make: Callable[[Element, str], Entr
 
 
 def _problem(entry: Entry, uri: str, files: Files, max_bytes: int) -> tuple[str | None, str | None]:
-    """Why the pictures of an entry cannot be read; checked before reading any."""
+    """Return the reason and detail why an entry's images cannot be read, without reading any of them.
+
+    Both are None if there is no problem.
+    """
     if len(entry.pictures) > MAX_PICTURES:
         return (
             "too_many_pictures",

@@ -1,4 +1,8 @@
-"""Files about which a listing stores more than name and size, so that no unit of work reads an index."""
+"""Attach extra metadata, such as a caption, to the files in a listing.
+
+This metadata is called *facts*. It is stored with the listing, so that no worker has to read a dataset's list
+files or zip directories again.
+"""
 
 from __future__ import annotations
 
@@ -11,41 +15,54 @@ from nextscale.infra.storage import FileInfo
 
 
 class Facts(TypedDict, total=False):
-    """Fields of the file's record (see `Record`), and where its bytes are. Locations must not occur."""
+    """The extra metadata that a listing stores for a file: fields of its `Record`, and its zip position.
+
+    Values must not contain absolute locations, because they enter the listing's fingerprint, which must stay
+    the same when the source is moved.
+    """
 
     caption: str | None
     caption_problem: str | None
     metadata: str | None
     columns: str
-    """Metadata from a table that gives no captions."""
+    """The file's metadata from a table that provides no captions, as a JSON object."""
     reason: str
     detail: str
-    """Part of the listing's fingerprint: rewording one makes the drops that have it stale."""
+    """The explanation of `reason`.
+
+    It enters the listing's fingerprint, so rewording it makes the drops that contain it stale.
+    """
     zip: list[Any]
-    """For a member of a zip file: see `layouts.zips`."""
+    """The name, offset, compressed size, method and CRC of a zip member; see `layouts.zips`."""
 
 
 @dataclass(frozen=True)
 class Entry(FileInfo):
-    """A file with `Facts`, as JSON. One with a `reason` need not exist: it may stand for a row of a list."""
+    """A listed file together with its `Facts`, which are stored as JSON.
+
+    An entry with a `reason` need not be an existing file: it may stand for a bad row of a list.
+    """
 
     facts: str
 
 
 def with_facts(file: FileInfo, **more: Unpack[Facts]) -> Entry:
-    """A file with more facts. Its version covers them, so that an edited caption changes the listing."""
+    """Return a listed file with additional facts, and with a new version that covers them.
+
+    An edited caption therefore changes the listing.
+    """
     facts = json.dumps(facts_of(file) | more, ensure_ascii=False, sort_keys=True, separators=(",", ":"))
     return Entry(file.uri, file.bytes, digest([file.version, facts])[:32], facts)
 
 
 def with_columns(file: FileInfo, columns: str) -> Entry:
-    """A file with that fact, which `without_columns` takes away again."""
+    """Return a listed file with the fact `columns` added, in a way that `without_columns` can undo."""
     entry = with_facts(file, columns=columns)
     return replace(entry, version=f"{file.version}+{entry.version}")
 
 
 def without_columns(file: FileInfo) -> FileInfo:
-    """The file as it was listed before 0.3.0."""
+    """Return a listed file without the fact `columns`, exactly as releases before 0.3.0 listed it."""
     facts, bare = facts_of(file), FileInfo(file.uri, file.bytes, file.version.rpartition("+")[0])
     if facts.pop("columns", None) is None:
         return file
@@ -53,5 +70,5 @@ def without_columns(file: FileInfo) -> FileInfo:
 
 
 def facts_of(file: FileInfo) -> Facts:
-    """What the listing says about a file; nothing for most."""
+    """Return the extra metadata that the listing stores for a file. It is empty for most files."""
     return cast(Facts, json.loads(file.facts)) if isinstance(file, Entry) else {}

@@ -1,7 +1,7 @@
-"""Pictures given as URLs: the links a source lists, and the tars that fetching makes from them.
+"""Define the links of a URL list, and write and read the tars that hold their downloaded images.
 
-The tars are in WebDataset format: for each picture, a JSON with its caption and everything the source says
-about it, then the original bytes. The JSON comes first, so that pictures that are not needed are never read.
+The tars are in WebDataset format. Each image has a JSON member with its caption and metadata, followed by its
+original bytes. The JSON comes first, so that images that are not needed are never read.
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ from nextscale.jobs.sources.values import canonical
 
 @dataclass(frozen=True)
 class Link:
-    """One picture as a source lists it; see `Record`. An unusable link has a `reason` and no URL."""
+    """An image URL from a source's list, with its caption and metadata; see `Record` for the fields.
+
+    An unusable link has a `reason` and no URL.
+    """
 
     source: str
     url: str | None = None
@@ -34,7 +37,7 @@ class Link:
 
 
 def picture_members(key: str, suffix: str, link: Link, picture: bytes) -> dict[str, bytes]:
-    """The tar members of one picture, in order: its JSON, then its bytes."""
+    """Build the two tar members of a downloaded image, keyed by name: its JSON, then its bytes."""
     entry = {name: value for name, value in asdict(link).items() if value is not None}
     if link.metadata is not None:
         entry["metadata"] = json.loads(link.metadata)
@@ -42,7 +45,7 @@ def picture_members(key: str, suffix: str, link: Link, picture: bytes) -> dict[s
 
 
 def pictures_tar(members: Mapping[str, bytes]) -> bytes:
-    """A reproducible tar: members in the given order, with fixed times, owners and modes."""
+    """Build a reproducible tar, with the members in the given order and fixed times, owners and modes."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.USTAR_FORMAT) as tar:
         for name, data in members.items():
@@ -54,7 +57,7 @@ def pictures_tar(members: Mapping[str, bytes]) -> bytes:
 
 
 def iter_pictures(shard: Shard, max_bytes: int, wanted: frozenset[str] | None) -> Iterator[Record]:
-    """The records of a shard whose files are such tars; only those in `wanted`, if given, are read."""
+    """Yield the image records in a shard's tars of downloads, restricted to `wanted` if that is given."""
     for file in shard.files:
         assert file.uri.endswith(".tar"), f"{file.uri} lists URLs; its images are in <family>/fetched"
         with storage.open_input(file.uri) as stream, tarfile.open(fileobj=stream, mode="r:") as tar:

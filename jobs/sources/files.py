@@ -1,7 +1,8 @@
-"""Read untrusted files, compressed or not, and tell damaged content from temporary trouble.
+"""Open untrusted and possibly compressed files, and distinguish damaged content from temporary failures.
 
-Damage belongs to the file and becomes records with reasons. A failing disk, network or store says nothing
-about the file: recorded as damage, it would stay in the listing for good, so it ends the run instead.
+Damage belongs to the file, so it becomes records with reasons. A failing disk, network or store says nothing
+about the file. If such a failure were recorded as damage, it would stay in the listing for good, so it ends
+the run instead.
 """
 
 from __future__ import annotations
@@ -20,15 +21,15 @@ import pyarrow as pa
 from nextscale.infra.errors import one_line
 
 UNREADABLE = (pa.ArrowException, OSError)
-"""What reading a table raises, whether it is damaged or there is trouble."""
+"""The exceptions that reading a table can raise, for damaged files and for temporary failures alike."""
 
 DAMAGE = (OSError, EOFError, lzma.LZMAError)
-"""What decompressing a damaged file raises."""
+"""The exceptions that decompressing a damaged file can raise."""
 
 _OF_THE_BYTES = (
-    ValueError,  # also ArrowInvalid, and errors of encodings and JSON
+    ValueError,  # This includes ArrowInvalid, and encoding and JSON errors.
     EOFError,
-    NotImplementedError,  # an unknown compression or encoding
+    NotImplementedError,  # This is raised for an unknown compression or encoding.
     RecursionError,
     csv.Error,
     lzma.LZMAError,
@@ -47,7 +48,7 @@ _CODECS = {
     rb"\x28\xb5\x2f\xfd": "zstd",
     rb"\xfd7zXZ\x00": "xz",
 }
-"""The compression of a file, by its first bytes, as names are often uninformative or wrong."""
+"""The compression codec for each pattern of first bytes. File names are often uninformative or wrong."""
 
 _HEAD_BYTES = 10
 
@@ -55,16 +56,17 @@ _JSONL = re.compile(r".*\.(jsonl|ndjson)(\.(gz|zst|zstd|bz2|xz))?", re.IGNORECAS
 
 
 def why_damaged(error: Exception, where: str) -> str:
-    """Describe the damage to a file in one line.
+    """Return a one-line description of a read error if it means damaged content, and re-raise it otherwise.
 
     Args:
-        error: whatever reading raised.
-        where: such as `from line 7 on`.
+        error: the exception that reading raised.
+        where: the position of the damage, such as `from line 7 on`.
 
     Raises:
-        Exception: the error itself, unless it is known to come from the bytes of the file.
+        Exception: `error` itself, unless it is known to be caused by the bytes of the file.
     """
-    # Arrow and bz2 raise plain OSErrors. A disk's have a number, and `storage` raises none for a store.
+    # Arrow and bz2 report damage as plain OSErrors. A disk's errors have an errno, and `storage` never raises
+    # OSError for an object store.
     is_plain = type(error) is OSError and error.errno is None
     if not is_plain and not isinstance(error, _OF_THE_BYTES):
         raise error
@@ -72,14 +74,14 @@ def why_damaged(error: Exception, where: str) -> str:
 
 
 def codec_of(stream: IO[bytes]) -> str | None:
-    """The compression of a file, or None; the stream is left at its start."""
+    """Return the compression codec of a stream, or None if it is uncompressed. The stream is rewound."""
     head = stream.read(_HEAD_BYTES)
     stream.seek(0)
     return next((codec for magic, codec in _CODECS.items() if re.match(magic, head)), None)
 
 
 def unpacked(stream: IO[bytes]) -> IO[bytes]:
-    """The decompressed content of a file, from its start. Damage raises one of `DAMAGE`."""
+    """Return a stream of a file's decompressed content. Reading damaged data raises an error in `DAMAGE`."""
     codec = codec_of(stream)
     if codec is None:
         return stream
@@ -89,5 +91,5 @@ def unpacked(stream: IO[bytes]) -> IO[bytes]:
 
 
 def is_jsonl(uri: str) -> bool:
-    """Whether a file has the name of a JSON lines file, compressed or not."""
+    """Return whether a file name has a JSON lines extension, optionally followed by that of a compression."""
     return _JSONL.fullmatch(uri) is not None

@@ -1,7 +1,8 @@
-"""A folder of pictures with captions: in a `.txt` or `.json` of the same name, a list, or a folder's name.
+"""Read a folder of images with captions.
 
-Every picture is a record, whatever its extension (see `names`), also inside zip files; a `.txt` without a
-picture is not. What lists say is stored with the listing (see `layouts.lists`).
+A caption comes from a `.txt` or `.json` file of the same name, from a list, or from the folder's name. Every
+image is a record, whatever its extension (see `names`), and also inside zip files. A `.txt` without an image
+is not a record. Captions from lists are stored with the listing (see `layouts.lists`).
 """
 
 from __future__ import annotations
@@ -41,16 +42,16 @@ def list_shards(
     kind: frozenset[str] = PICTURES,
     full: float = math.inf,
 ) -> list[Shard]:
-    """Split files into shards of about `shard_records` pictures; files that share a name stay together.
+    """Split files into shards of about `shard_records` images. Files that share a name stay together.
 
     Args:
         source: the recipe's source.
-        files: everything below its folder.
-        kind: PICTURES or VIDEOS.
-        full: bytes of the pictures from which a shard takes no more of them.
+        files: all files below the source's folder.
+        kind: the extensions of the media to read, `PICTURES` or `VIDEOS`.
+        full: the total size of media, in bytes, at which a shard is closed early.
 
     Raises:
-        UserError: a list is ambiguous, or does not fit the settings.
+        UserError: a list is ambiguous, or does not match the settings.
     """
     listing = Listing()
     members: list[FileInfo] = []
@@ -70,7 +71,7 @@ def list_shards(
 def read(
     source: FolderSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[Record]:
-    """The records of a shard; only those in `wanted`, if given, are read."""
+    """Yield a shard's records with their image bytes, restricted to `wanted` if that is given."""
     files = {file.uri: file for file in shard.files}
     for record in describe(shard, max_bytes, wanted, caption_key=source.caption_key):
         yield with_content(record, files[record.source])
@@ -83,13 +84,13 @@ def describe(
     kind: frozenset[str] = PICTURES,
     caption_key: str | None = None,
 ) -> Iterator[Record]:
-    """The records of a shard with their captions, but without their pictures.
+    """Yield a shard's records with their captions and metadata, but without reading their images.
 
-    Pictures that differ in their extension and share a caption file say so in `detail`: of those that pass
-    the filters, only the first is kept.
+    Images that differ only in their extension and share a caption file are marked in `detail`. Curation keeps
+    only the first of them that passes the filters.
 
     Raises:
-        UserError: a caption is a Git LFS pointer.
+        UserError: a caption file is a Git LFS pointer.
     """
     for group in groups_of(shard.files, kind):
         for file in group.media:
@@ -100,9 +101,10 @@ def describe(
 def _describe_file(
     file: FileInfo, group: Group, max_bytes: int, caption_key: str | None, *, is_reread: bool
 ) -> Record:
-    """Return the record of one file, or the reason `source_changed` if its files are no longer as listed.
+    """Build one file's record without its image, or a `source_changed` record if its files have changed.
 
-    A stage that reads a record again has stored its caption, and compares the content itself.
+    The check is skipped if `is_reread`. A stage that reads a record again has stored its caption, and
+    compares the content itself.
     """
     sidecar = group.sidecar_of(file)
     try:
@@ -138,7 +140,10 @@ def _record(file: FileInfo, group: Group, max_bytes: int) -> Record:
 
 
 def _with_sidecar(record: Record, file: FileInfo, caption_key: str | None) -> Record:
-    """A record with the metadata in its `.json`. Its caption file comes first, unless a key is named."""
+    """Add the metadata from an image's `.json` sidecar to its record, and possibly the sidecar's caption.
+
+    An existing caption takes precedence over the sidecar's, unless `caption_key` is set.
+    """
     try:
         values = parse_sidecar(read_file(file, MAX_CAPTION_BYTES + 1))
     except DamagedZipError:
@@ -155,7 +160,8 @@ def _with_sidecar(record: Record, file: FileInfo, caption_key: str | None) -> Re
 
 def _with_caption(record: Record, file: FileInfo) -> Record:
     try:
-        data = read_file(file, MAX_CAPTION_BYTES + 1)  # of a file that is too long, just enough to tell
+        # One byte over the limit is enough to detect a file that is too long.
+        data = read_file(file, MAX_CAPTION_BYTES + 1)
     except DamagedZipError:
         return replace(record, caption_problem="caption_invalid")
     if data.startswith(POINTER) and not name_in_archive(file):

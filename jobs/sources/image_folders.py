@@ -6,18 +6,18 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping
 
 SAMPLE_ENTRIES = 200
-"""How many entries of a list it takes to tell."""
+"""The number of a list's entries that are sampled to find the folder of its images."""
 
 
 def find_folders(
     lists: Mapping[str, Collection[str]], paths: Iterable[str], share: float = 0.5
 ) -> dict[str, list[str]]:
-    """For each list, the folders that have the images that it names, the fullest first.
+    """Return, for each list, the folders that its image paths may be relative to, best match first.
 
     Args:
-        lists: some relative paths from each list.
-        paths: of all files below the source, which itself is the folder `.`.
-        share: of a list's images that a folder must have.
+        lists: a sample of the relative image paths in each list, keyed by the list's name.
+        paths: the paths of all files relative to the source. The source itself is the folder `.`.
+        share: the minimum fraction of a list's images that a folder must contain.
     """
     named: dict[str, set[str]] = defaultdict(set)
     for name, images in lists.items():

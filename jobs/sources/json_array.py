@@ -8,7 +8,10 @@ from dataclasses import dataclass
 from typing import IO, Any
 
 MAX_ELEMENT_BYTES = 8 << 20
-"""A longer element counts as damage and ends the file, so at most this plus one block is in memory."""
+"""The maximum size of one array element. A longer element counts as damage, and ends the file.
+
+So at most this many bytes plus one block are in memory.
+"""
 
 _BLOCK = 1 << 20
 _SPACE = " \t\r\n"
@@ -17,7 +20,7 @@ _DECODER = json.JSONDecoder()
 
 @dataclass(eq=False)
 class DamagedError(Exception):
-    """The rest of the file is not a valid JSON array; `offset` is where reading stopped."""
+    """The error for a file that is not a valid JSON array. `offset` is the byte where reading stopped."""
 
     problem: str
     offset: int
@@ -25,18 +28,20 @@ class DamagedError(Exception):
 
 @dataclass(frozen=True)
 class Element:
-    """One element: its byte offset in the file, and its value."""
+    """A parsed element of a JSON array, with its byte offset in the file."""
 
     offset: int
     value: Any
 
 
 def iter_elements(stream: IO[bytes], start: int = 0) -> Iterator[Element]:
-    """The elements of the array in a file, in order, from the one at byte `start` on; 0 means all.
+    """Yield the elements of a JSON array file in order, from the element at byte `start` on.
+
+    A `start` of 0 reads the whole array.
 
     Raises:
-        DamagedError: the file is not an array, is cut off, goes on after the array, or has an element beyond
-            `MAX_ELEMENT_BYTES`.
+        DamagedError: the file is not an array, is cut off, has data after the array, or has an element larger
+            than `MAX_ELEMENT_BYTES`.
     """
     stream.seek(start)
     text = _Text(stream, start)
@@ -55,10 +60,10 @@ def iter_elements(stream: IO[bytes], start: int = 0) -> Iterator[Element]:
 
 
 def iter_json_texts(stream: IO[bytes]) -> Iterator[bytes]:
-    """The text of each value in a stream of JSON values; of an array, that of each element.
+    """Yield the unparsed bytes of each JSON value in a stream. A top-level array yields each element.
 
     Raises:
-        DamagedError: the rest of the stream is no JSON.
+        DamagedError: the rest of the stream is not JSON.
     """
     text = _Text(stream, 0)
     while character := text.skip_to():
@@ -70,7 +75,7 @@ def iter_json_texts(stream: IO[bytes]) -> Iterator[bytes]:
 
 
 def _elements(text: _Text) -> Iterator[tuple[int, bytes]]:
-    """The offset and text of each element from the position on, which ends up after the array."""
+    """Yield the byte offset and unparsed bytes of each remaining array element, then move past the `]`."""
     while (character := text.skip_to()) != "]":
         if not character:
             raise DamagedError("truncated", text.offset)
@@ -83,10 +88,10 @@ def _elements(text: _Text) -> Iterator[tuple[int, bytes]]:
 
 
 class _Text:
-    """The part of a file being parsed, with one character per byte.
+    """A sliding buffer over a JSON file that is being parsed, with one character per byte.
 
     Bytes are decoded as Latin-1, so that positions are byte offsets. Non-ASCII UTF-8 only occurs inside
-    strings, and is decoded correctly when a value is taken.
+    strings, and is decoded correctly when a value is parsed.
     """
 
     def __init__(self, stream: IO[bytes], start: int) -> None:
@@ -97,11 +102,11 @@ class _Text:
 
     @property
     def offset(self) -> int:
-        """The byte offset of the position in the file."""
+        """The current parsing position, as a byte offset in the file."""
         return self._start + self.position
 
     def skip_to(self) -> str:
-        """Advance to the next non-space character and return it; empty at the end of the file."""
+        """Advance to the next non-space character and return it. The end of the file gives no character."""
         while True:
             while self.position < len(self._buffer):
                 character = self._buffer[self.position]
@@ -112,7 +117,7 @@ class _Text:
                 return ""
 
     def take_value(self) -> bytes:
-        """Return the text of the value at the position and advance past it."""
+        """Return the unparsed bytes of the JSON value at the current position, and advance past it."""
         while True:
             try:
                 _, end = _DECODER.raw_decode(self._buffer, self.position)
@@ -132,7 +137,7 @@ class _Text:
         return data
 
     def _more(self) -> bool:
-        """Read the next block and discard everything before the position."""
+        """Read the next block, discarding the parsed text. Return False at the end of the file."""
         block = self._stream.read(_BLOCK)
         self._buffer = self._buffer[self.position :] + block.decode("latin-1")
         self._start += self.position

@@ -1,8 +1,9 @@
-"""Pictures listed in `.jsonl` files, also `.zst` and `.gz`, with a path, a caption and more per line.
+"""Read images that are listed in `.jsonl` files, with a path, a caption and metadata on each line.
 
-A path is relative to the folder of the file that lists it and cannot leave that folder: not with `..`, not
-as a URL, not through a link on the disk. It may be absolute if it lies in the source, and in Hugging Face's
-cache, where every file is a link, it may lead to the dataset's own blobs.
+The files may be compressed (`.zst`, `.gz`). A path is relative to the folder of the file that lists it. It
+cannot leave that folder, whether with `..`, as a URL or through a link on the disk. There are two exceptions.
+A path may be absolute if it lies in the source. In Hugging Face's cache, where every file is a link, it may
+lead to the dataset's own blobs.
 """
 
 from __future__ import annotations
@@ -38,10 +39,12 @@ _SNAPSHOT = re.compile(r"(?P<repository>.*)/snapshots/[^/]+(/.*)?", re.DOTALL)
 
 
 def list_shards(source: JsonlSource, files: Sequence[FileInfo]) -> list[Shard]:
-    """One shard per list. Its version also covers all files below its folder, as it may name them.
+    """Return one shard per `.jsonl` file.
+
+    A file's version also covers all files below its folder, because its lines may refer to them.
 
     Raises:
-        UserError: no line has the `image_key`, or a named file is a Git LFS pointer.
+        UserError: no line has the `image_key`, or a listed image is a Git LFS pointer.
     """
     lists = [file for file in files if is_jsonl(file.uri)]
     refuse_pointers(lists)
@@ -66,7 +69,7 @@ def list_shards(source: JsonlSource, files: Sequence[FileInfo]) -> list[Shard]:
 
 
 class _Survey:
-    """The keys that the lists of a source have, and the locations of the files that they name."""
+    """A collector for the keys in a source's `.jsonl` files, and the locations of the images they list."""
 
     def __init__(self, source: JsonlSource, files: Sequence[FileInfo]) -> None:
         self._source, self._root = source, storage.absolute(source.uri).rstrip("/")
@@ -75,9 +78,9 @@ class _Survey:
         self.named: set[str] = set()
 
     def add(self, file: FileInfo) -> list[str]:
-        """Read a list; returns what its version must cover besides the files below its folder."""
+        """Scan a `.jsonl` file, and return what its version must cover besides the files below its folder."""
         folder = _folder(file.uri)
-        # Release 0.1.1 refused these links, so its homes must see a change.
+        # Release 0.1.1 refused links to blobs, so the version must differ from the one in its homes.
         more = ["blobs"] if _blobs(folder) else []
         for row in self._rows(file):
             self._keys |= dict.fromkeys(row)
@@ -91,7 +94,10 @@ class _Survey:
         return more
 
     def check_keys(self) -> list[str]:
-        """Refuse an `image_key` that no line has. For `caption_key` a note is enough: a model may caption."""
+        """Raise a `UserError` if no line has `image_key`, and return a note if no line has `caption_key`.
+
+        Missing captions are not an error, because a model may generate them.
+        """
         source, keys = self._source, [key.encode(errors="replace").decode() for key in self._keys]
         wrong = [name for name in ("image_key", "caption_key") if keys and getattr(source, name) not in keys]
         missing = " or ".join(repr(getattr(source, name)) for name in wrong)
@@ -116,7 +122,7 @@ class _Survey:
 def read(
     source: JsonlSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[Record]:
-    """The records of a file, line by line. Damage gives one `damaged` record and ends the file."""
+    """Yield a record per line of the shard's file. A damaged file ends with one `damaged` record."""
     uri = shard.files[0].uri
     for number, line in enumerate(_lines(uri)):
         damaged = isinstance(line, OSError)
@@ -130,7 +136,7 @@ def read(
 
 
 def _lines(uri: str) -> Iterator[bytes | OSError | None]:
-    """The lines of the file, followed by the error if it is damaged."""
+    """Yield the lines of a JSON lines file. If reading fails, yield the error as the last item."""
     try:
         yield from iter_lines(uri, _LINE_BYTES)
     except OSError as error:
@@ -148,7 +154,8 @@ def _record(source: JsonlSource, place: str, line: bytes | None, max_bytes: int)
     if not isinstance(row, dict):
         return Record(place, reason="not_json", detail="the line is not a JSON object")
     path = row.pop(source.image_key, None)
-    # JSON can encode lone surrogates, which are not text; a key that has some is a different key.
+    # JSON can encode lone surrogates, which `json_value` replaces. A key that matches only after that
+    # replacement is a different key.
     replaced = row.pop(source.caption_key, None) is not None and source.caption_key not in said
     caption, problem = (None, "caption_invalid") if replaced else json_caption(said.get(source.caption_key))
     root = storage.absolute(source.uri).rstrip("/")
@@ -163,7 +170,10 @@ def _folder(uri: str) -> str:
 def read_named(
     root: str, folder: str, path: Any, max_bytes: int
 ) -> tuple[bytes | None, str | None, str | None]:
-    """The bytes of the picture that a list in a folder names, or the reason and detail if there are none."""
+    """Read the image at a path taken from a list in `folder`, and return `(bytes, reason, detail)`.
+
+    The bytes are None if the image cannot be read. Otherwise, the reason and the detail are None.
+    """
     if not isinstance(path, str) or not path:
         return None, "no_image", "the line has no path"
     try:
@@ -181,10 +191,12 @@ def read_named(
 
 
 def _places(root: str, folder: str, path: str) -> Iterator[str]:
-    """Where a path leads: as written, and as other systems write it, with `\\` or with separate accents.
+    """Yield the candidate locations for a listed path, in each of its possible spellings.
+
+    These are the path as written, with Windows backslashes replaced, and with composed or decomposed accents.
 
     Raises:
-        ValueError: it is an address, or leads out.
+        ValueError: the path is a URL, or leads out of the source.
     """
     if storage.is_absolute(path):
         tops = (root,) if storage.is_remote(root) else (root, os.path.realpath(root))
@@ -202,13 +214,13 @@ def _normal(place: str) -> str:
 
 
 def _blobs(folder: str) -> str | None:
-    """Where the files really are, if a folder is in a snapshot of Hugging Face's cache."""
+    """Return the `blobs` folder if `folder` is in a snapshot of Hugging Face's cache, or else None."""
     found = None if storage.is_remote(folder) else _SNAPSHOT.fullmatch(os.path.realpath(folder))
     return f"{found['repository']}/blobs" if found and os.path.isdir(f"{found['repository']}/blobs") else None
 
 
 def _inside(folder: str, uri: str) -> str:
-    """The real path of a picture.
+    """Resolve the links in an image's path, and check that the real path stays inside `folder`.
 
     Raises:
         ValueError: a link on the disk leads out of the folder, or the path is invalid.

@@ -1,4 +1,4 @@
-"""Choose the tables of a source whose columns are known."""
+"""Select the CSV or TSV files of a dataset that has a fixed schema, such as RealEdit or Koala-36M."""
 
 from __future__ import annotations
 
@@ -16,21 +16,24 @@ _WORKBOOK = re.compile(r".*\.(xlsx?|xlsm|ods|numbers)", re.IGNORECASE | re.DOTAL
 
 
 class MissingColumnError(UserError):
-    """A table lacks a column that the source needs."""
+    """The error for a table that lacks a column which its source requires."""
 
 
 def choose_tables(
     uri: str, files: Sequence[FileInfo], open_checked: Callable[[FileInfo], Table]
 ) -> tuple[list[FileInfo], Listing]:
-    """The tables of a source, and a listing without shards that says what was found and what is ignored.
+    """Select the delimited tables of a source that have the required columns and at least one row.
 
     Args:
         uri: the source's folder.
-        files: all files below it.
-        open_checked: opens a table, and raises `MissingColumnError` if it lacks a column.
+        files: all files below the folder.
+        open_checked: a function that opens a table, and raises `MissingColumnError` if it lacks a column.
+
+    Returns:
+        The selected files, and a listing without shards that holds the notes and the ignored files.
 
     Raises:
-        UserError: a `.csv` file lacks a column, or no table has the columns and a row.
+        UserError: a `.csv` file lacks a column, or no table has both the columns and a row.
     """
     listing = Listing(ignored=packed_copies(files))
     listing.ignored |= {

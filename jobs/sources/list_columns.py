@@ -1,4 +1,4 @@
-"""Guess which columns of a list have the paths and the captions, from their names and some rows."""
+"""Guess which columns of a list hold the paths and the captions, from their names and some rows."""
 
 from __future__ import annotations
 
@@ -26,21 +26,24 @@ _NO_CAPTIONS = re.compile(
     r"licen[cs]e|author|artist|credit|copyright|camera|lens|source|negative|reason|error"
 )
 _WORD = re.compile(r"(?<!\S)[^\W\d_]+(?=[,.!?]?(?!\S))|[\u0e00-\u0e7f\u3040-\u9fff]")
-"""Scripts without blanks count by characters."""
+"""The pattern of one word. In scripts without spaces, each character counts as a word."""
 
 
 def columns_of(rows: Rows) -> list[str]:
-    """The names of all columns, in order."""
+    """Return the names of all columns that occur in the rows, in order of first appearance."""
     return list(dict.fromkeys(name for row in rows for name in row))
 
 
 def texts_in(value: Any) -> list[str]:
-    """The texts in a cell that are not blank: it may hold one, or a list of them."""
+    """Return the non-blank strings in a cell, which may hold a single value or a list."""
     return [one for one in (value if isinstance(value, list) else [value]) if _is_filled(one)]
 
 
 def path_columns(rows: Rows, kind: frozenset[str]) -> list[str]:
-    """The columns in which most values are paths with the extensions of a kind, PICTURES or VIDEOS."""
+    """Return the columns in which most values are file paths with an extension in `kind`.
+
+    `kind` is `PICTURES` or `VIDEOS`.
+    """
 
     def is_path(text: str) -> bool:
         is_url = text.lstrip().lower().startswith(("http://", "https://"))
@@ -50,12 +53,12 @@ def path_columns(rows: Rows, kind: frozenset[str]) -> list[str]:
 
 
 def name_columns(rows: Rows) -> list[str]:
-    """The columns that are called as if they had paths, which may then lack their extensions."""
+    """Return the columns whose names suggest file paths, even if their values have no extensions."""
     return [name for name in columns_of(rows) if column_key(name) in _PATH_KEYS]
 
 
 def likeliest_paths(columns: Sequence[str]) -> list[str]:
-    """Those of some columns of paths that their names speak for most; several if it is a tie."""
+    """Return the candidate column whose name most suggests file paths, or several columns in a tie."""
     keys = {name: column_key(name) for name in columns}
     return _first_of(
         [name for name, key in keys.items() if key == "filename"],
@@ -66,7 +69,7 @@ def likeliest_paths(columns: Sequence[str]) -> list[str]:
 
 
 def named_captions(rows: Rows, without: Iterable[str] = ()) -> list[str]:
-    """The likeliest columns of captions among those that are called so; several if it is a tie."""
+    """Return the text column whose name most suggests captions, several in a tie, or none."""
     keys = {name: column_key(name) for name in _text_columns(rows, without)}
     return _first_of(
         [name for name, key in keys.items() if key in _CAPTIONS],
@@ -75,10 +78,14 @@ def named_captions(rows: Rows, without: Iterable[str] = ()) -> list[str]:
 
 
 def likeliest_captions(rows: Rows, without: Iterable[str]) -> list[str]:
-    """The same; failing that, the columns of phrases. Labels, names and credits are no captions."""
+    """Return the most likely caption columns, chosen by name, or else by holding phrases of several words.
+
+    Columns of labels, names or credits are not chosen.
+    """
 
     def has_phrases(name: str) -> bool:
-        least = 2 if name.isdigit() else 3  # without a header, no name could speak for a column
+        # Without a header, column names give no evidence, so shorter phrases are accepted.
+        least = 2 if name.isdigit() else 3
         return _mostly(lambda text: len(_WORD.findall(text)) >= least, rows, name)
 
     return named_captions(rows, without) or list(filter(has_phrases, _text_columns(rows, without)))

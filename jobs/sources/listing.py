@@ -1,4 +1,4 @@
-"""What a reader found out about the files of a source, beyond its shards."""
+"""Define `Listing`, which a reader returns to report its shards and its use of the source's other files."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ from nextscale.jobs.sources.shards import Shard
 
 
 class Listing(list[Shard]):
-    """The shards of a source, with what became of its other files. Files are given by location.
+    """A list of a source's shards, with an account of its other files, which are identified by location.
 
     Attributes:
-        notes: what was recognised or guessed, a line each, such as `metadata.csv: captions in "text"`.
-        companions: files that are used although no shard holds them, such as the images that a list names.
-        ignored: files that are not used, each with the reason as a short phrase that is the same for all
-            files of its kind. Other unused files get a general reason.
+        notes: one line for each thing that the reader recognised or guessed, such as `metadata.csv: captions
+            in "text"`.
+        companions: the files that are used although no shard holds them, such as the images that a list
+            refers to.
+        ignored: the unused files, each with its reason. A reason is a short phrase that is the same for all
+            similar files. Unused files that are not in here get a general reason.
     """
 
     def __init__(

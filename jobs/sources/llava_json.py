@@ -1,8 +1,10 @@
-"""Dialogues in LLaVA's JSON: an array of `{"image": path, "conversations": [{"from": .., "value": ..}, ..]}`.
+"""Read dialogues in LLaVA's JSON format.
+
+A file is an array of `{"image": path, "conversations": [{"from": .., "value": ..}, ..]}`.
 
 LLaVA-OneVision publishes three subsets in this way, each with its images in `.tar.gz` files next to the JSON.
-Those can only be read from start to end, so such a subset is one shard, in the order of its tars. Unpacked,
-it is split into shards in the order of the JSON.
+Those tars can only be read from start to end, so such a subset is one shard, in the order of its tars. If the
+images are unpacked, the subset is split into shards in the order of the JSON.
 """
 
 from __future__ import annotations
@@ -52,10 +54,10 @@ class _Dialogue(Entry):
 
 
 def parse_turns(conversations: Any) -> tuple[Turn, ...]:
-    """The turns of a dialogue.
+    """Parse a LLaVA `conversations` list into dialogue turns.
 
     Raises:
-        ValueError: there are none, or one lacks its speaker or its text.
+        ValueError: there are no turns, or a turn lacks its speaker or its text.
     """
     if not conversations or not isinstance(conversations, list):
         raise ValueError("no turns")
@@ -70,10 +72,10 @@ def parse_turns(conversations: Any) -> tuple[Turn, ...]:
 
 
 def list_shards(uri: str, files: Sequence[FileInfo]) -> Listing:
-    """The shards of all JSON files with dialogues below a source.
+    """Find the JSON files with dialogues below a source, and split them into shards.
 
     Raises:
-        UserError: the images of one are in several folders, none of which is next to it.
+        UserError: the images of a file are found in several folders, and it is unclear which one is meant.
     """
     known, listing = by_path(uri, files), Listing()
     samples = {}
@@ -107,7 +109,7 @@ def list_shards(uri: str, files: Sequence[FileInfo]) -> Listing:
 
 
 def read(uri: str, shard: Shard, max_bytes: int, wanted: frozenset[str] | None) -> Iterator[DialogueRecord]:
-    """The dialogues of a shard. Damage in the JSON file gives one `not_json` record and ends it."""
+    """Yield the dialogues of a shard. A damaged JSON file ends with one `not_json` record."""
     index, *others = shard.files
     if not shard.records:
         entries = (one for one in _entries(uri, index, ".", 0) if wanted is None or one.place in wanted)
@@ -147,7 +149,11 @@ def _record(entry: Entry, images: Sequence[bytes], reason: str | None, detail: s
 def _from_tars(
     entries: Iterable[Entry], tars: Sequence[FileInfo], max_bytes: int
 ) -> Iterator[DialogueRecord]:
-    """Dialogues that need no image, then those whose image is in a tar, then the rest as `no_file`."""
+    """Yield dialogue records whose images are streamed from tars.
+
+    Dialogues that need no image come first, followed by the others in the order of the tars. Dialogues whose
+    image is in no tar come last, with the reason `no_file`.
+    """
     waiting: dict[str, list[Entry]] = defaultdict(list)
     for entry in entries:
         if entry.reason or not entry.pictures:
@@ -174,7 +180,10 @@ def _from_tars(
 def _members(
     tar: FileInfo, waiting: Mapping[str, object], max_bytes: int
 ) -> Iterator[tuple[str, int, bytes | None]]:
-    """The path, size and content of each awaited image; the tar may have folders above the paths."""
+    """Yield the path, size and bytes of each tar member that matches a path in `waiting`.
+
+    A member's name may have extra leading folders. The bytes are None if the member exceeds `max_bytes`.
+    """
     if not waiting:
         return
     with storage.open_input(tar.uri) as stream, open_tar(stream, "r|") as archive:

@@ -1,10 +1,11 @@
-"""Text dialogues as lists of chat messages, in JSON or Parquet: OpenAI's and TRL's format, or ShareGPT's.
+"""Read text dialogues from JSON or Parquet, in the chat format of OpenAI and TRL or in that of ShareGPT.
 
     {"messages": [{"role": "system", "content": "..."}, {"role": "user", "content": "..."}, ...]}
     {"conversations": [{"from": "human", "value": "..."}, {"from": "gpt", "value": "..."}], "system": "..."}
 
-A record's turns are an optional system turn, then the user's and the assistant's in alternation, ending with
-the assistant's. A dialogue that does not fit this without changing what is learnt is rejected.
+A record has an optional system turn, followed by alternating user and assistant turns, and ends with an
+assistant turn. A dialogue is rejected if it cannot be put in this form without changing what the model learns
+from it.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ _ROLES: dict[str, Role] = {
 
 
 def list_shards(source: MessagesSource, files: Sequence[FileInfo]) -> Listing:
-    """One shard per file. A `.json` may be anything, so it only counts if it starts with messages."""
+    """Return one shard per JSON or Parquet file. A plain `.json` is only used if it starts with messages."""
     listing, copies, keys = Listing(), packed_copies(files), _keys(source)
     for file in (file for file in files if is_json(file.uri) or parquet_files([file])):
         is_open = is_json(file.uri) and not is_jsonl(file.uri)
@@ -58,7 +59,7 @@ def list_shards(source: MessagesSource, files: Sequence[FileInfo]) -> Listing:
 def read(
     source: MessagesSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[TextRecord]:
-    """The dialogues of a file, one at a time.
+    """Yield the dialogues of a shard's file, one at a time.
 
     Raises:
         UserError: a Parquet file has no column of messages.
@@ -89,7 +90,7 @@ def _keys(source: MessagesSource) -> tuple[str, ...]:
 
 @lru_cache(maxsize=1 << 16)
 def _may_have_messages(file: FileInfo, keys: tuple[str, ...]) -> bool:
-    """Whether one of a file's first records has one of the keys. Cached for discovery."""
+    """Return whether any of a file's first records has one of `keys`. Cached, since discovery repeats."""
     try:
         for line in islice(iter_lines(file.uri, _SAMPLE_BYTES), _SAMPLE_LINES):
             if isinstance(fields := _parsed(line or ""), dict) and fields.keys() & keys:
@@ -117,13 +118,15 @@ def _record(place: str, fields: Mapping[str, Any], keys: Sequence[str], max_byte
 
 
 def _turns(fields: Mapping[str, Any], keys: Sequence[str]) -> tuple[Turn, ...]:
-    """The turns of a record. Consecutive messages of one role are joined; an unanswered end is left out.
+    """Convert a record's messages to dialogue turns.
+
+    Consecutive messages of one role are joined. Messages after the last assistant message are dropped.
 
     Raises:
-        ValueError: why they are no dialogue to train on.
+        ValueError: the messages are not a dialogue that can be trained on. The error says why.
     """
     messages = next((fields[key] for key in keys if fields.get(key)), None)
-    if isinstance(messages, str):  # tables often keep nested values as JSON
+    if isinstance(messages, str):  # Tables often store nested values as JSON strings.
         messages = _parsed(messages)
     if not isinstance(messages, list):
         raise ValueError(f"no list of messages in {keys[0]!r}")
@@ -148,10 +151,10 @@ def _turns(fields: Mapping[str, Any], keys: Sequence[str]) -> tuple[Turn, ...]:
 
 
 def _turn(message: Any) -> Turn:
-    """One message.
+    """Convert one chat message to a dialogue turn.
 
     Raises:
-        ValueError: it is not plain text of the system, the user or the assistant.
+        ValueError: the message is not plain text from the system, the user or the assistant.
     """
     if not isinstance(message, dict):
         raise ValueError("a message that is not an object")

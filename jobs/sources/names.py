@@ -1,8 +1,9 @@
-"""Tell by their names which of the files in a folder or tar are pictures, or videos.
+"""Decide from their names which files in a folder or tar are images or videos.
 
-Files that share a name, such as `a.jpg` and `a.txt`, belong together. The pictures among them are those with
-a picture's extension; if there are none, all files whose extension is not known to be something else. So
-pictures are found under any name, and so are videos. What a file really is, is decided by its content.
+Files that share a name, such as `a.jpg` and `a.txt`, belong together. The images in such a group are the
+files with an image extension. If there are none, every file whose extension is not known to be something else
+counts as an image. So images and videos are found under any name. A file's real format is decided later, from
+its content.
 """
 
 from __future__ import annotations
@@ -20,16 +21,17 @@ PICTURES = frozenset({
     "apng", "avif", "bmp", "dib", "gif", "heic", "heif", "jfi", "jfif", "jif", "jp2", "jpe", "jpeg", "jpg",
     "jxl", "pjp", "pjpeg", "png", "svg", "tif", "tiff", "webp",
 })
-"""Extensions of pictures, in lower case, including formats that cannot be read."""
+"""The lower-case file extensions of images, including formats that cannot be decoded."""
 
 VIDEOS = frozenset({
     "3g2", "3gp", "asf", "avi", "divx", "f4v", "flv", "m2t", "m2ts", "m4v", "mkv", "mov", "mp4", "mpe",
     "mpeg", "mpg", "mts", "ogv", "qt", "ts", "vob", "webm", "wmv",
 })
-"""Extensions of videos. Sound, descriptions and previews of the same name are no videos of their own."""
+"""The file extensions of videos. Audio, descriptions and previews of the same name are not separate videos.
+"""
 
 CAPTIONS = ("txt", "caption", "text")
-"""Extensions of captions; if there are several, the first counts."""
+"""The file extensions of caption files, in order of precedence."""
 
 DATA = frozenset({
     *CAPTIONS, "arrow", "ass", "cfg", "cls", "css", "csv", "db", "h5", "htm", "html", "idx", "index", "ini",
@@ -37,23 +39,24 @@ DATA = frozenset({
     "pth", "py", "pyc", "rst", "safetensors", "sh", "sha256", "sqlite", "srt", "tsv", "url", "vtt", "xml",
     "xmp", "yaml", "yml",
 })
-"""Extensions of texts, subtitles, tables, tensors and programs, which lie next to pictures and videos."""
+"""The extensions of non-media files that lie next to media: texts, subtitles, tables, tensors and programs.
+"""
 # fmt: on
 
 _ENDING = re.compile(r"\.(?!\d+$)\w{1,16}", re.ASCII)
-"""Does not match parts of names that contain dots, such as `Screenshot at 10.12.33` or `photo.0001`."""
+"""The pattern of a file extension. It does not match the end of `Screenshot at 10.12.33` or `photo.0001`."""
 _TAIL = re.compile(
     rf"(.+\.(?:{'|'.join(PICTURES | VIDEOS)}))[?&:;!@].*", re.ASCII | re.IGNORECASE | re.DOTALL
 )
-"""A name followed by the rest of a URL, as some downloaders leave it: `a.jpg?w=600` and `a.jpg:large`."""
+"""The pattern of a file name that a downloader left with a URL's tail: `a.jpg?w=600` or `a.jpg:large`."""
 
 
 @lru_cache(maxsize=1 << 10)
 def split(path: str) -> tuple[str, str]:
-    """Split a path into the name that files share and the extension in lower case, which may be empty.
+    """Split a path into the stem that related files share and the lower-case extension, which may be empty.
 
-    `a.JPG`, `a.jpg?w=600` and `a.txt` share `a`, and so do `a.jpg.txt` and `a.jpg.json`. In the name, an
-    accented letter is one character, though Macs write two.
+    `a.JPG`, `a.jpg?w=600`, `a.txt`, `a.jpg.txt` and `a.jpg.json` all have the stem `a`. The stem is
+    normalised to NFC, because macOS writes an accented letter as two characters.
     """
     folder, slash, name = normalize("NFC", path).rpartition("/")
     stem, ending = _cut(name)
@@ -63,7 +66,10 @@ def split(path: str) -> tuple[str, str]:
 
 
 def of_kind(kind: frozenset[str], files: Sequence[T], ending: Callable[[T], str]) -> list[T]:
-    """The PICTURES or VIDEOS among files that share a name."""
+    """Select the images or videos among files that share a stem. `kind` is `PICTURES` or `VIDEOS`.
+
+    If no file has an extension in `kind`, return the files that are neither known data files nor images.
+    """
     known = [file for file in files if ending(file) in kind]
     return known or [file for file in files if ending(file) not in DATA | PICTURES]
 

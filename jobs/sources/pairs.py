@@ -1,4 +1,7 @@
-"""Edits in two folders: `control/1.png` before, `target/1.jpg` after, the instruction in `target/1.txt`."""
+"""Read image edits from two folders whose files are paired by name.
+
+For example, `control/1.png` is the input, `target/1.jpg` the output, and `target/1.txt` the instruction.
+"""
 
 from __future__ import annotations
 
@@ -26,10 +29,12 @@ _MAX_TEXT_BYTES = 100_000
 
 
 def list_shards(source: PairsSource, files: Sequence[FileInfo]) -> Listing:
-    """A record for each name in either folder. An image without its partner is rejected, not left out.
+    """Split the pairs into shards, with one record for each image name in either folder.
+
+    An image without its partner becomes a rejected record, and is not left out.
 
     Raises:
-        UserError: one of the folders has no image.
+        UserError: one of the two folders has no image.
     """
     known = by_path(source.uri, files)
     groups = list(_by_name(source, known).values())
@@ -51,14 +56,14 @@ def list_shards(source: PairsSource, files: Sequence[FileInfo]) -> Listing:
 def read(
     source: PairsSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[EditRecord]:
-    """The records of a shard."""
+    """Yield the edit records of a shard, each with its two images and its instruction."""
     known = by_path(source.uri, shard.files)
     entries = (_entry(source, paths, known) for paths in _by_name(source, known).values())
     yield from read_entries(source.uri, shard, entries, max_bytes, wanted)
 
 
 def _by_name(source: PairsSource, known: Files) -> dict[str, list[str]]:
-    """The paths of images and texts, by what is left of them without either folder and the extension."""
+    """Group the image and text paths of both folders by their name without that folder and the extension."""
     found = defaultdict(list)
     for path in sorted(known):
         for folder in (source.outputs, source.inputs):

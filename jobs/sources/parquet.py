@@ -1,15 +1,18 @@
-"""Parquet files with pictures, dialogues or texts, one record per row.
+"""Read images, dialogues or texts from Parquet files, with one record per row.
 
-- Any schema: picture bytes, plain or in a struct with `bytes` or `path` as in Hugging Face datasets, and
-  captions. Other columns are kept as metadata.
-- CommonCatalog: picture bytes in `jpg` and machine-written captions in `blip2_caption`. All other columns are
-  kept as metadata: the licence, author and address of each picture.
-- LLaVA-OneVision: `image` is a struct with `bytes`, or null for dialogues without a picture. `conversations`
-  is a list of structs with `from` (`human` or `gpt`) and `value`, in which `<image>` marks the position of
-  the picture. `data_source` is the subset. `llava_json` reads the subsets that are not in Parquet.
-- MegaMath: `text`, which the files in `megamath-code` lack.
-- Triplets: like any schema. The caption is an instruction; the reasoning is kept as metadata, like all other
-  columns.
+These schemas are supported:
+
+- Any schema with images and captions. An image is plain bytes, or a struct with `bytes` or `path` as in
+  Hugging Face datasets. Other columns are kept as metadata.
+- CommonCatalog has image bytes in `jpg` and machine-written captions in `blip2_caption`. All other columns,
+  such as the licence, author and URL of each image, are kept as metadata.
+- In LLaVA-OneVision, `image` is a struct with `bytes`, or null for dialogues without an image.
+  `conversations` is a list of structs with `from` (`human` or `gpt`) and `value`, in which `<image>` marks
+  the position of the image. `data_source` is the subset. `llava_json` reads the subsets that are not in
+  Parquet.
+- MegaMath has the column `text`, except in the files of `megamath-code`.
+- Triplets of image, instruction and reasoning are read like any schema. The instruction is the caption, and
+  the reasoning is kept as metadata, like all other columns.
 
 Rows are read in small batches, so memory use does not depend on the file size.
 """
@@ -63,7 +66,7 @@ AnyTable = ParquetSource | CommonCatalogSource | LlavaOneVisionSource | MegaMath
 
 
 def list_shards(source: AnyTable, files: Sequence[FileInfo]) -> Listing:
-    """One shard per file; the records of CommonCatalog are counted.
+    """Return one shard per Parquet file. Only CommonCatalog's shards have their records counted.
 
     Raises:
         UserError: the columns of the first file are ambiguous.
@@ -89,7 +92,7 @@ def list_shards(source: AnyTable, files: Sequence[FileInfo]) -> Listing:
 def read(
     source: AnyTable, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[Record | DialogueRecord | TextRecord]:
-    """The records of a file, row by row; those lost to damage are `not_parquet`.
+    """Yield a record per row of the shard's file. Rows lost to damage have the reason `not_parquet`.
 
     Raises:
         UserError: a column is missing or has the wrong type.
@@ -118,7 +121,10 @@ def read(
 
 
 def _without_text(tables: Sequence[FileInfo]) -> dict[str, str]:
-    """The files without a column `text`, unless all are; a folder is only searched if its first is one."""
+    """Return the MegaMath files that lack the column `text`, each with the reason to ignore it.
+
+    Nothing is ignored if all files lack the column. A folder is only searched if its first file lacks it.
+    """
 
     def lacks_text(file: FileInfo) -> bool:
         return (schema := read_schema(file)) is not None and "text" not in schema.names
@@ -130,7 +136,10 @@ def _without_text(tables: Sequence[FileInfo]) -> dict[str, str]:
 
 
 def _picture_columns(source: ParquetSource, file: FileInfo) -> tuple[str, str]:
-    """The columns of images and captions: as named, in any spelling; guessed if a default is not there."""
+    """Return the names of a Parquet file's image column and caption column.
+
+    The configured names match in any spelling. A column is guessed if its default name is not found.
+    """
     schema = read_schema(file)
     if schema is None:
         return source.image_column, source.caption_column
@@ -173,7 +182,7 @@ def _columns(source: AnyTable, file: FileInfo) -> list[Column]:
 
 
 def _holds_strings(type_: pa.DataType) -> bool:
-    """Whether a column is text that metadata can keep: no bytes."""
+    """Return whether an Arrow type holds strings or only nulls. Bytes could not be kept as metadata."""
     return is_text(type_) or bool(pa.types.is_null(type_))
 
 
@@ -191,7 +200,7 @@ def _holds_turns(type_: pa.DataType) -> bool:
 def _picture(
     root: str, place: str, row: Row | Lost, max_bytes: int, columns: Sequence[Column], keep_caption: bool
 ) -> Record:
-    """The record of a picture; `keep_caption` is whether it has a caption even if there is no picture."""
+    """Build the image record for a Parquet row. With `keep_caption`, an imageless row keeps its caption."""
     if isinstance(row, Lost):
         return Record(place, reason="not_parquet", detail=row.problem)
     picture, caption = (column.name for column in columns[:2])
@@ -215,7 +224,10 @@ def _picture(
 
 
 def _path_in(cell: Any) -> str | None:
-    """The path in a struct of Hugging Face's, which `datasets` saves without bytes if the file is on disk."""
+    """Return the `path` in a Hugging Face image struct, or None if the cell has none.
+
+    `datasets` saves only the path, without the bytes, if the image is a file on disk.
+    """
     is_struct = cell.is_valid and pa.types.is_struct(cell.type) and cell.type.get_field_index("path") >= 0
     return text(cell["path"])[0] if is_struct else None
 
@@ -223,7 +235,10 @@ def _path_in(cell: Any) -> str | None:
 def _with_images(
     source: ParquetSource, shards: list[Shard], files: Sequence[FileInfo], listing: Listing
 ) -> None:
-    """If rows name image files, make the version of every table cover those."""
+    """Make each table's version cover the source's image files, if the rows refer to images by path.
+
+    `shards` and `listing` are updated in place.
+    """
     images = [file for file in files if split(file.uri)[1] in PICTURES]
     first = shards[0].files[0]
     if not images or read_schema(first) is None:

@@ -1,9 +1,9 @@
-"""Names for the files and records of a source: their paths below it, wherever it is stored.
+"""Convert between the absolute locations of a source's records and their names relative to the source.
 
-`cats/tom.jpg` is a record that is a file; `shard-0.tar#tom.jpg` and `list.parquet#000000012` are records
+`cats/tom.jpg` names a record that is a file. `shard-0.tar#tom.jpg` and `list.parquet#000000012` name records
 inside a file. In a mix, the name of the part comes first: `mine/cats/tom.jpg`. So a source that is moved,
-copied or mounted elsewhere has the same records, and everything made from them stays valid. Readers only know
-locations (`place`); the conversion between locations and names happens here.
+copied or mounted elsewhere has the same records, and all outputs made from them stay valid. Reader modules
+only use locations, which the code calls `place`.
 """
 
 from __future__ import annotations
@@ -17,33 +17,36 @@ from nextscale.infra import storage
 from nextscale.jobs.sources.settings import Listed, Mix, Source
 
 CLIP_TIMES = r"#t=(?P<start>\d+\.\d{3})-(?P<end>\d+\.\d{3})"
-"""A pattern for the end of a clip's name, which begins with the name of its video."""
+"""The pattern of the time range that follows the video's name in the name of a clip."""
 
 
 @dataclass(frozen=True)
 class Root:
-    """The location of a source, or of a part of a mix; `folder` has no trailing slash."""
+    """The folder of a source, or of a part of a mix, which converts between locations and record names.
+
+    `folder` has no trailing slash.
+    """
 
     folder: str
     part: str = ""
 
     def name(self, place: str) -> str:
-        """The name for a location below the folder; any other location is returned unchanged."""
+        """Convert a location below the folder to a record name. Other locations are returned unchanged."""
         if place == self.folder:
             return self.part or "."
         below = place.removeprefix(f"{self.folder}/")
         return place if below == place else f"{self._prefix}{below}"
 
     def has(self, name: str) -> bool:
-        """Whether a name belongs to this part."""
+        """Return whether a record name belongs to this source or part."""
         return name.startswith(self._prefix)
 
     def place(self, name: str) -> str:
-        """The inverse of `name`."""
+        """Convert a record name to its absolute location. This is the inverse of `name`."""
         return f"{self.folder}/{name.removeprefix(self._prefix)}"
 
     def names_in(self, text: str) -> str:
-        """A text with locations below the folder replaced by names."""
+        """Return a text in which all locations below the folder are replaced by record names."""
         return text.replace(f"{self.folder}/", self._prefix) if self.folder else text
 
     @property
@@ -52,7 +55,7 @@ class Root:
 
 
 def roots(source: Source) -> Iterator[Root]:
-    """Where the files of a source are; a generated source has none."""
+    """Yield the root folder of a source, or of each part of a mix. Generated sources have no folder."""
     parts = source.parts.items() if isinstance(source, Mix) else [("", source)]
     for part, one in parts:
         if isinstance(one, Listed):
@@ -60,18 +63,21 @@ def roots(source: Source) -> Iterator[Root]:
 
 
 def root_of_part(source: Source, part: str) -> Root | None:
-    """Where the files of a part are; None if it is generated."""
+    """Return the root folder of one part of a source, or None if that part has no files."""
     return next((root for root in roots(source) if root.part == part), None)
 
 
 def place_of(source: Source, name: str) -> str:
-    """The location of a record, which distinguishes it from one of the same name in another source."""
+    """Return the absolute location of a named record, which, unlike the name, is unique across sources."""
     root = next((root for root in roots(source) if root.has(name)), None)
     return root.place(name) if root else name
 
 
 def names_of(source: Source, place: str) -> list[str]:
-    """The names of the record at a location, which parts of a mix may share; generated records have none."""
+    """Return the names of the record at a location: one for each part of a mix that contains the location.
+
+    A location outside the source, such as that of a generated record, is returned as its own name.
+    """
     found = []
     for root in roots(source):
         real = replace(root, folder=_real(root.folder))
@@ -83,12 +89,12 @@ def names_of(source: Source, place: str) -> list[str]:
 
 
 def video_of(record: str) -> str:
-    """The name or location of a clip's video; that of any other record is returned unchanged."""
+    """Remove the time range from a clip's name or location to get its video. Other records are unchanged."""
     return re.sub(rf"{CLIP_TIMES}\Z", "", record)
 
 
 def _real(place: str) -> str:
-    """A location with the links in its folders resolved."""
+    """Resolve the symbolic links in a location's folders, but not in its last component."""
     if storage.is_remote(place):
         return place
     folder, name = os.path.split(place)

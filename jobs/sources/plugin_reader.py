@@ -1,6 +1,7 @@
-"""The reader of a source plug-in. It runs none of its code: it reads what `<family>/imported` has stored.
+"""Read the records of a source plug-in from the files that `<family>/imported` has stored.
 
-So listings, plans and pages never call a plug-in, and it need not yield the same records twice.
+This reader runs none of the plug-in's code. So listings, plans and the web UI never call a plug-in, and the
+plug-in need not yield the same records twice.
 """
 
 from __future__ import annotations
@@ -31,22 +32,22 @@ _TYPES = _MEDIA | {
     **dict.fromkeys(("start", "end"), pa.float64()),
     "turns": pa.list_(pa.struct([("role", pa.string()), ("text", pa.string())])),
 }
-"""By field of a record; all others are texts."""
+"""The Arrow type of each record field that is not a string."""
 
 
 def list_shards(source: PluginSource, _files: Sequence[FileInfo]) -> list[Shard]:
-    """One shard for each call of the plug-in; `start` is its number."""
+    """Return one placeholder shard for each call of the plug-in. A shard's `start` is the call's number."""
     return [Shard(f"{n:06d}", (FileInfo(f"plugin#{n}", 0, ""),), start=n) for n in range(source.shards)]
 
 
 def as_table(family: str, records: Sequence[AnyRecord]) -> pa.Table:
-    """Records as they are stored: a column for each field."""
+    """Convert records to the Arrow table in which they are stored, with one column per field."""
     columns = [(one.name, _TYPES.get(one.name, pa.string())) for one in fields(RECORD_TYPES[family])]
     return pa.Table.from_pylist(list(map(asdict, records)), pa.schema(columns, {_FAMILY: family}))
 
 
 def sizes(values: dict[str, Any]) -> list[int]:
-    """The bytes of each image, video or text in the fields of a record."""
+    """Return the size in bytes of each image, video and text among a record's field values."""
     found = [values.get(name) or () for name in _MEDIA] + [(values.get("text") or "").encode()]
     return [len(one) for some in found for one in ([some] if isinstance(some, bytes) else some)]
 
@@ -54,7 +55,7 @@ def sizes(values: dict[str, Any]) -> list[int]:
 def read(
     _source: PluginSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[AnyRecord]:
-    """The stored records of a shard; none for one that is only listed."""
+    """Yield the stored records of an imported shard. A shard that is not imported yet yields nothing."""
     for file in (file for file in shard.files if file.uri.endswith(SUFFIX)):
         with storage.open_input(file.uri) as stream:
             table = pq.ParquetFile(stream)

@@ -1,4 +1,7 @@
-"""The dictionaries that a source plug-in yields, as records. This runs in the plug-in's process."""
+"""Validate the dictionaries that a source plug-in yields, and convert them to records.
+
+This code runs in the plug-in's process.
+"""
 
 from __future__ import annotations
 
@@ -21,10 +24,10 @@ _FIELDS = {"name": "source", "before": "inputs", "after": "output"}
 
 
 def as_record(family: str, value: Any) -> AnyRecord:
-    """The record of a dictionary; its `source` is empty if it has no name.
+    """Convert a plug-in's dictionary to a record. Its `source` is empty if the dictionary has no `name`.
 
     Raises:
-        BadValueError: a key is missing or unknown, or has the wrong kind of value.
+        BadValueError: a key is missing or unknown, or its value has the wrong type.
     """
     needed, optional = SOURCE_SPECS[family].required_keys, SOURCE_SPECS[family].optional_keys
     if not isinstance(value, Mapping):
@@ -36,7 +39,7 @@ def as_record(family: str, value: Any) -> AnyRecord:
         )
     if missing := [key for key in needed if key not in given]:
         raise BadValueError(f"a dictionary without {missing[0]!r}")
-    if family == "thinking":  # as its other readers deliver triplets
+    if family == "thinking":  # This matches the form in which the family's other readers yield triplets.
         reasoning = {"reasoning": text(given.pop("reasoning"))}
         metadata = json.loads(_json(given.get("metadata", {}))) | reasoning
         given |= {"caption": given.pop("instruction"), "metadata": metadata}
@@ -45,7 +48,7 @@ def as_record(family: str, value: Any) -> AnyRecord:
 
 
 def _content(value: Any) -> bytes:
-    """The bytes of a file, given as bytes, as a path, or as a PIL image, which is stored without loss."""
+    """Return the file bytes for a value that is bytes, a path or a PIL image. An image is encoded as PNG."""
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     try:
@@ -67,7 +70,7 @@ def _png(image: Any) -> bytes:
     upright, buffer = ImageOps.exif_transpose(image), io.BytesIO()
     if upright.mode not in ("1", "L", "LA", "P", "RGB", "RGBA", "I;16"):
         upright = upright.convert("RGB")
-        upright.info.pop("icc_profile", None)  # which describes the other mode
+        upright.info.pop("icc_profile", None)  # The profile describes the mode before the conversion.
     upright.save(buffer, "PNG", compress_level=3)
     return buffer.getvalue()
 

@@ -1,8 +1,8 @@
-"""List the shards of any kind of source and read their records.
+"""Read the records of any kind of source, by dispatching to the reader module for that kind.
 
-Every kind has a module with `list_shards(source, files)`, `read(source, shard, max_bytes, wanted)`, and
-`WANTED`, which says what it looks for. These modules identify records by location, such as
-`/data/cats/tom.jpg`; the functions here return names instead (see `places`).
+Every reader module has `list_shards(source, files)`, `read(source, shard, max_bytes, wanted)`, and `WANTED`,
+which describes the files that it looks for. Reader modules identify records by location, such as
+`/data/cats/tom.jpg`. The functions here return names instead (see `places`).
 """
 
 from __future__ import annotations
@@ -51,7 +51,10 @@ _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
     "sources.texts": (kinds.TextJsonlSource, kinds.NemotronCcSource),
     "sources.messages": kinds.MessagesSource,
 }
-"""By the reader's module below `jobs`, which is imported only for a source of its kind."""
+"""The source classes that each reader module handles, keyed by the module's path below `jobs`.
+
+A module is imported only when a source needs it.
+"""
 
 R = TypeVar("R", bound=AnyRecord)
 N = TypeVar("N", bound=AnyRecord | Link)
@@ -69,12 +72,12 @@ class Reader(Protocol):
     def read(
         self, source: Any, shard: Shard, max_bytes: int, wanted: frozenset[str] | None, /
     ) -> Iterator[AnyRecord]:
-        """The records of a shard in a fixed order, including bad ones, one at a time."""
+        """Yield the records of a shard in a fixed order, including unusable records."""
         ...
 
 
 def reader_of(source: OneSource) -> Reader:
-    """The module that reads a kind of source."""
+    """Import and return the reader module for a source's kind."""
     module = next(name for name, kind in _MODULES.items() if isinstance(source, kind))
     return cast(Reader, importlib.import_module(f"nextscale.jobs.{module}"))
 
@@ -82,13 +85,13 @@ def reader_of(source: OneSource) -> Reader:
 def read_pictures(
     source: Source, shard: Shard, max_bytes: int, wanted: frozenset[str] | None = None
 ) -> Iterator[Record]:
-    """A shard's pictures with captions, in a fixed order, including bad records, one at a time.
+    """Yield a shard's images with their captions in a fixed order, including unusable records.
 
     Args:
         source: the recipe's source.
-        shard: one of its shards.
-        max_bytes: larger pictures are not read; their records have the reason `too_many_bytes`.
-        wanted: `Record.source` of the records to return; all if absent.
+        shard: one of the source's shards.
+        max_bytes: the size above which an image is not read. Its record gets the reason `too_many_bytes`.
+        wanted: the names (`Record.source`) of the records to yield. None yields all records.
     """
     return _read(Record, source, shard, max_bytes, wanted)
 
@@ -96,28 +99,28 @@ def read_pictures(
 def read_edits(
     source: Source, shard: Shard, max_bytes: int, wanted: frozenset[str] | None = None
 ) -> Iterator[EditRecord]:
-    """Edits of a shard; see `read_pictures`."""
+    """Yield the image editing records of a shard; see `read_pictures` for the arguments."""
     return _read(EditRecord, source, shard, max_bytes, wanted)
 
 
 def read_dialogues(
     source: Source, shard: Shard, max_bytes: int, wanted: frozenset[str] | None = None
 ) -> Iterator[DialogueRecord]:
-    """Dialogues of a shard; see `read_pictures`."""
+    """Yield the dialogue records of a shard; see `read_pictures` for the arguments."""
     return _read(DialogueRecord, source, shard, max_bytes, wanted)
 
 
 def read_videos(
     source: Source, shard: Shard, max_bytes: int, wanted: frozenset[str] | None = None
 ) -> Iterator[VideoRecord]:
-    """Videos of a shard; see `read_pictures`."""
+    """Yield the video records of a shard; see `read_pictures` for the arguments."""
     return _read(VideoRecord, source, shard, max_bytes, wanted)
 
 
 def read_texts(
     source: Source, shard: Shard, max_bytes: int, wanted: frozenset[str] | None = None
 ) -> Iterator[TextRecord]:
-    """Texts of a shard; see `read_pictures`. `max_bytes` applies to one text."""
+    """Yield the text records of a shard; see `read_pictures`. `max_bytes` limits the size of each text."""
     return _read(TextRecord, source, shard, max_bytes, wanted)
 
 
@@ -129,10 +132,10 @@ def read_records(
 
 
 def read_links(source: Source, shard: Shard) -> Iterator[Link]:
-    """The links of a raw shard of URLs.
+    """Yield the links of a URL list's shard, without downloading their images.
 
     Raises:
-        UserError: a column is missing.
+        UserError: a required column is missing.
     """
     one, root = part_of(source, shard.part), root_of_part(source, shard.part)
     assert root is not None, f"{one.kind} lists no URLs"
@@ -154,14 +157,15 @@ def _read(
     kind: type[R], source: Source, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[R]:
     one, root = part_of(source, shard.part), root_of_part(source, shard.part)
-    # Generated records have no location, and fetched ones got their names when their links were read.
+    # Generated records have no location, and downloaded records got their names when their links were read.
     if root is None or isinstance(one, UrlSource):
         records = reader_of(one).read(one, shard, max_bytes, wanted)
     else:
         places = None if wanted is None else frozenset(map(root.place, wanted))
         located = _at_places(shard, root)
 
-        def read() -> Iterator[AnyRecord]:  # a generator, because some readers open their file at once
+        # This is a generator because some readers open their file as soon as they are called.
+        def read() -> Iterator[AnyRecord]:
             yield from reader_of(one).read(one, located, max_bytes, places)
 
         found = tolerate_changes(read(), kind, located, root, is_whole=wanted is None)
@@ -172,12 +176,12 @@ def _read(
 
 
 def _at_places(shard: Shard, root: Root) -> Shard:
-    """A shard as readers expect it, with its files by location."""
+    """Return a shard with its file names converted to absolute locations, as reader modules expect."""
     return replace(shard, files=tuple(replace(file, uri=root.place(file.uri)) for file in shard.files))
 
 
 def _named(record: N, root: Root) -> N:
-    """A record with names instead of locations, in all of its fields."""
+    """Return a record with the locations in its `source`, `detail` and `group` converted to names."""
     named: dict[str, str] = {"source": root.name(record.source)}
     if record.detail is not None:
         named["detail"] = root.names_in(record.detail)

@@ -1,12 +1,13 @@
-"""RealEdit: tables with `input_image_name`, `instruction` and `output_image_name`, next to the pictures.
+"""Read the RealEdit dataset, which consists of CSV tables next to their images.
 
-Requests have one to five edited pictures, each of which is a separate edit: names in a cell are separated by
-`|`, or are a list in JSON or Python syntax. The columns `orig_img` and `edit_images` mean the same. A name is
-a path relative to the table's folder, or to `image_folder` of the source. Each table (`train`, `test`) is a
-subset.
+The columns are `input_image_name`, `instruction` and `output_image_name`. `orig_img` and `edit_images` are
+accepted for the first and the last. A row is one edit request with one to five edited images, each of which
+becomes a separate edit. The names in a cell are separated by `|`, or are a list in JSON or Python syntax. A
+name is a path relative to the table's folder, or to the source's `image_folder`. Each table (`train`, `test`)
+is a subset.
 
-The published tables have no images, and only URLs of the edited ones: `edited_image_1_url` to `_5_url`. Once
-downloaded, each is found under the last part of its URL.
+The published tables come without images, and have only the URLs of the edited images, in `edited_image_1_url`
+to `_5_url`. Once downloaded, each image is found under the last part of its URL.
 """
 
 from __future__ import annotations
@@ -50,11 +51,11 @@ _QUOTED = re.compile(r""""([^"]+)"|'([^']+)'""")
 
 
 def list_shards(source: RealEditSource, files: Sequence[FileInfo]) -> Listing:
-    """Split every table into shards.
+    """Split every RealEdit table of the source into shards.
 
     Raises:
-        UserError: a CSV file lacks a column or is a link that leads out of the source, or the images of the
-            tables are elsewhere.
+        UserError: a CSV file lacks a column or is a link that leads out of the source, or the tables' images
+            are not in the expected folder.
     """
     tables, listing = choose_tables(
         source.uri, files, lambda file: _open(require_inside(source.uri, file))[0]
@@ -71,13 +72,13 @@ def list_shards(source: RealEditSource, files: Sequence[FileInfo]) -> Listing:
 def read(
     source: RealEditSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[EditRecord]:
-    """The records of a shard. A row that cannot be read is one `not_csv` record."""
+    """Yield the edit records of a shard. An unreadable row gives one record with the reason `not_csv`."""
     entries = _entries(source, shard.files[0], shard.start)
     yield from read_entries(source.uri, shard, entries, max_bytes, wanted)
 
 
 def _open(index: FileInfo) -> tuple[Table, tuple[str, str, str]]:
-    """A table with its columns: the picture before the edit, the instruction, the pictures after it."""
+    """Open a table, and return it with the names of its input image, instruction and output columns."""
     table = open_table(index.uri, (*INPUTS, "instruction", *OUTPUTS))
     before, instruction, after = table.find(*INPUTS), table.find("instruction"), table.find(*OUTPUTS)
     after = after or (_URLS[0] if _URLS[0] in table.columns else None)
@@ -90,7 +91,7 @@ def _open(index: FileInfo) -> tuple[Table, tuple[str, str, str]]:
 
 
 def _refuse_images_elsewhere(index: FileInfo, uri: str, known: Files) -> None:
-    """Say where the images of a table are, if they are in another folder or only listed by URL."""
+    """Raise a `UserError` with advice if a table's images are in another folder, or only listed by URL."""
     table, (before, _, after) = _open(index)
     rows = list(islice(table.rows(), SAMPLE_ENTRIES))
     names = [name for row in rows for column in (before, after) for name in _named(row.cells, column)]
@@ -110,7 +111,7 @@ def _refuse_images_elsewhere(index: FileInfo, uri: str, known: Files) -> None:
 
 
 def _entries(source: RealEditSource, index: FileInfo, start: int) -> Iterator[Entry]:
-    """The records of a table, from row `start` on."""
+    """Yield the entries of a RealEdit table, from row `start` on."""
     path = relative(source.uri, index)
     folder = source.image_folder or str(path.parent)
     subset = re.sub(r"\.[a-z]+(\.(gz|zstd?|bz2|xz))?\Z", "", str(path), flags=re.IGNORECASE)
@@ -125,7 +126,7 @@ def _entries(source: RealEditSource, index: FileInfo, start: int) -> Iterator[En
 
 
 def _row(entry: Entry, row: Row, columns: tuple[str, str, str], uri: str, folder: str) -> Iterator[Entry]:
-    """One entry for each edited picture of a request."""
+    """Yield one entry for each edited image in a table row."""
     before, text, outputs = row.get(columns[0]), row.get(columns[1]), _named(row, columns[2])
     if not outputs:
         yield replace(entry, reason="no_output", detail=f"nothing in {columns[2]}")
@@ -141,7 +142,7 @@ def _row(entry: Entry, row: Row, columns: tuple[str, str, str], uri: str, folder
 
 
 def _named(row: Row, column: str) -> list[str]:
-    """The names of the images in a column; the first column of URLs stands for all of them."""
+    """Return the image names in a row's column. For a URL column, use the file names of all five URLs."""
     if column not in _URLS:
         return _names(row.get(column) or "")
     urls = filter(None, ((row.get(name) or "").strip() for name in _URLS))
@@ -149,7 +150,7 @@ def _named(row: Row, column: str) -> list[str]:
 
 
 def _names(cell: str) -> list[str]:
-    """The names in a cell: a list in brackets, or names separated by `|`."""
+    """Parse the image names in a cell, which is a list in brackets or is separated by `|`."""
     if cell.lstrip().startswith("["):
         return [double or single for double, single in _QUOTED.findall(cell)]
     return [name.strip() for name in cell.split("|") if name.strip()]

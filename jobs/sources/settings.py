@@ -1,4 +1,7 @@
-"""Where each family's raw data comes from. docs/sources.md has an example of every kind."""
+"""Define the recipe's `sources` section, which says where each family's raw data comes from.
+
+docs/sources.md has an example of every kind of source.
+"""
 
 from __future__ import annotations
 
@@ -29,12 +32,12 @@ EditTask = Literal[
 
 
 class Listed(Section):
-    """A source whose files are split into shards, the units of work, and drops, the partitions users see."""
+    """A source that is read from files. It is split into shards (units of work) and drops (partitions)."""
 
     uri: str
-    """A local folder or a URI, such as `s3://bucket/prefix`: docs/sources.md#storage."""
+    """The source's local folder or URI, such as `s3://bucket/prefix`: docs/sources.md#storage."""
     drop_shards: int = Field(default=64, ge=1)
-    """Shards per drop (data partition)."""
+    """The number of shards per drop (data partition)."""
 
 
 # Any schema ----------------------------------------------------------------------------------
@@ -45,26 +48,29 @@ class FolderSource(Listed):
 
     kind: Literal["folder"] = "folder"
     shard_records: int = Field(default=256, ge=1)
-    """Images per shard."""
+    """The number of images per shard."""
     image_key: str | None = Field(default=None, coerce_numbers_to_str=True)
-    """In a list of paths and captions, such as `metadata.csv`: the column of the paths, or its number from 1
-    if there is no header; null: detected."""
+    """The column of image paths in a list such as `metadata.csv`: its name, or its number from 1 if there is
+    no header. If null, the column is detected.
+    """
     caption_key: str | None = Field(default=None, coerce_numbers_to_str=True)
-    """The caption column of that list, or the key in the `.json` beside each image; null: detected; empty:
-    ignore both."""
+    """The caption column of a list such as `metadata.csv`, or the caption's key in the `.json` beside each
+    image. If null, it is detected. If empty, no captions are taken from either.
+    """
 
 
 class WebDatasetSource(Listed):
-    """A folder of `.tar` shards: members `key.jpg` and `key.txt` (or `key.json` with `caption`).
+    """A folder of WebDataset `.tar` shards, with `key.jpg` and `key.txt` (or `key.json` with `caption`).
 
     `uri` may also name one tar, or several with braces: `shards/{00000..00012}.tar`.
     """
 
     kind: Literal["webdataset"] = "webdataset"
     tars: str = ""
-    """The tars below `uri`, as a brace pattern; empty: all. Filled in if `uri` itself names tars."""
+    """The tars to read below `uri`, as a brace pattern. Empty means all. A `uri` that names tars sets this.
+    """
     caption_key: str = "caption"
-    """The caption's field in `key.json`."""
+    """The field of `key.json` that holds the caption."""
 
     @model_validator(mode="before")
     @classmethod
@@ -88,7 +94,7 @@ class ParquetSource(Listed):
 
 
 class JsonlSource(Listed):
-    """Images listed in `.jsonl` files, also `.zst` and `.gz`, with a path and a caption per line."""
+    """A folder of `.jsonl` files, also `.zst` and `.gz`, with an image path and a caption per line."""
 
     kind: Literal["jsonl"] = "jsonl"
     image_key: str = "image"
@@ -101,9 +107,9 @@ class TripletWebDatasetSource(WebDatasetSource):
     """WebDataset shards of images, each with an instruction and its reasoning (chain of thought)."""
 
     caption_key: str = "instruction"
-    """The instruction's field in `key.json`."""
+    """The field of `key.json` that holds the instruction."""
     reasoning_key: str = "reasoning"
-    """The reasoning's field in `key.json`."""
+    """The field of `key.json` that holds the reasoning."""
 
 
 class TripletParquetSource(ParquetSource):
@@ -128,15 +134,15 @@ class VideoFolderSource(FolderSource):
     """A folder of videos, in the same layouts as a folder of images."""
 
     shard_records: int = Field(default=16, ge=1)
-    """Videos per shard; fewer if they are large."""
+    """The number of videos per shard. A shard gets fewer if they are large."""
 
 
 class VideoWebDatasetSource(WebDatasetSource):
-    """WebDataset shards with members `key.mp4`."""
+    """A folder of WebDataset `.tar` shards with videos, such as `key.mp4`."""
 
 
 class TextJsonlSource(Listed):
-    """Texts in `.jsonl` files, also `.zst` and `.gz`, one per line."""
+    """A folder of `.jsonl` files, also `.zst` and `.gz`, with one text per line."""
 
     kind: Literal["jsonl"] = "jsonl"
     text_key: str = "text"
@@ -149,27 +155,29 @@ class MessagesSource(Listed):
 
     kind: Literal["messages"] = "messages"
     messages_key: str | None = None
-    """The key or column of the list; null: `messages`, `conversations` or `conversation`."""
+    """The key or column with the list of messages. Null tries `messages`, `conversations`, `conversation`."""
 
 
 class PluginSource(Plugin):
-    """Your own generator of records, for any family: docs/extending.md. What it yields is stored."""
+    """Your own generator of records, for any family: docs/extending.md. The yielded records are stored."""
 
     kind: Literal["plugin"] = "plugin"
     shards: int = Field(default=1, ge=1, le=1_000_000)
-    """Number of parallel calls. Each gets `shard` (from 0) and `shards`, and yields its share."""
+    """The number of parallel calls. Each call gets `shard` (from 0) and `shards`, and yields its part."""
     shard_records: int = Field(default=256, ge=1)
-    """Records per shard in later stages."""
+    """The number of records per shard in later stages."""
     drop_shards: int = Field(default=64, ge=1)
-    """Shards per drop (data partition)."""
+    """The number of shards per drop (data partition)."""
 
 
-# The embedded world --------------------------------------------------------------------------
+# Synthetic scenes ----------------------------------------------------------------------------
 
 
 class _Generated(Section):
     generator: int = Field(default=2, ge=1, le=2)
-    """Version of the generator. 1: the records of release 0.1.0, which differ under the same names."""
+    """The version of the generator. Version 1 gives release 0.1.0's records, which have the same names but
+    other content.
+    """
 
     @model_validator(mode="after")
     def _generator_has_options(self) -> Self:
@@ -180,22 +188,22 @@ class _Generated(Section):
 
 
 class Drawn(_Generated):
-    """A source that is generated from a seed instead of read."""
+    """A synthetic source, whose images are generated from a seed instead of being read from files."""
 
     count: int = Field(ge=1)
-    """Number of records to generate."""
+    """The number of records to generate."""
     size: int = Field(default=64, ge=32, le=1024)
-    """Image side in pixels."""
+    """The side of the square images, in pixels."""
     seed: int = 0
-    """Random seed of the generator."""
+    """The random seed of the generator."""
     shard_records: int = Field(default=500, ge=1)
-    """Records per shard."""
+    """The number of records per shard."""
     drop_shards: int = Field(default=64, ge=1)
-    """Shards per drop (data partition)."""
+    """The number of shards per drop (data partition)."""
 
 
 class DrawnForTests(Drawn):
-    """A source that can leave something to test models on."""
+    """A synthetic source that can hold out some combinations, so that models can be tested on them."""
 
     hold_out: bool = False
     """Hold out a tenth of the combinations of shape, colour and position, to test generalisation."""
@@ -206,7 +214,7 @@ class ScenesSource(DrawnForTests):
 
     kind: Literal["scenes"] = "scenes"
     groups: float | None = Field(default=None, gt=0, le=1, exclude_if=is_none)
-    """Share of scenes with two groups, such as two red circles left of a blue star; null: none."""
+    """The fraction of scenes with two groups, such as two red circles left of a blue star; null for none."""
 
 
 class SceneEditsSource(DrawnForTests):
@@ -214,12 +222,13 @@ class SceneEditsSource(DrawnForTests):
 
     kind: Literal["scene_edits"] = "scene_edits"
     wrong: float = Field(default=0.02, ge=0, le=1)
-    """Share of pairs that do not match their instruction."""
+    """The fraction of pairs that deliberately do not match their instruction."""
     tasks: dict[EditTask, PositiveFloat] | None = Field(default=None, min_length=1, exclude_if=is_none)
-    """The editing tasks to generate, with their weights; null: all, in proportions like those of public
-    data."""
+    """The editing tasks to generate, with their weights. Null means all tasks, in proportions like those of
+    public datasets.
+    """
     crowded: bool = Field(default=False, exclude_if=not_)
-    """Mostly scenes with several different shapes, in which a model has to find the one that is meant."""
+    """Generate mostly scenes with several different shapes, so that a model must find the shape to edit."""
 
 
 class SceneAlbumsSource(Drawn):
@@ -227,7 +236,7 @@ class SceneAlbumsSource(Drawn):
 
     kind: Literal["scene_albums"] = "scene_albums"
     album_pictures: int = Field(default=5, ge=2, le=13)
-    """Images per album."""
+    """The number of images per album."""
 
 
 class SceneVideosSource(DrawnForTests):
@@ -235,9 +244,11 @@ class SceneVideosSource(DrawnForTests):
 
     kind: Literal["scene_videos"] = "scene_videos"
     shard_records: int = Field(default=50, ge=1)
-    """Videos per shard."""
+    """The number of videos per shard."""
     only: Literal["object"] | None = Field(default=None, exclude_if=is_none)
-    """`object`: in each, one shape moves on a plain background, before a still camera; null: every motion."""
+    """The only kind of motion to generate. With `object`, one shape moves on a plain background, and the
+    camera is still. Null generates every kind.
+    """
 
 
 class SceneTextsSource(_Generated):
@@ -245,13 +256,13 @@ class SceneTextsSource(_Generated):
 
     kind: Literal["scene_texts"] = "scene_texts"
     count: int = Field(ge=1)
-    """Number of texts to generate."""
+    """The number of texts to generate."""
     seed: int = 0
-    """Random seed of the generator."""
+    """The random seed of the generator."""
     shard_records: int = Field(default=1000, ge=1)
-    """Texts per shard."""
+    """The number of texts per shard."""
     drop_shards: int = Field(default=64, ge=1)
-    """Shards per drop (data partition)."""
+    """The number of shards per drop (data partition)."""
 
 
 # Published datasets, in their own schemas ----------------------------------------------------
@@ -272,36 +283,39 @@ class Fetch(Section):
     """Limits for downloading images by URL."""
 
     max_bytes: int = Field(default=50_000_000, ge=1)
-    """Maximum size of an image; a larger download is aborted."""
+    """The maximum size of an image in bytes. A larger download is aborted."""
     connections: int = Field(default=32, ge=1)
-    """Simultaneous connections per worker."""
+    """The maximum number of simultaneous connections per worker."""
     per_host: int = Field(default=4, ge=1)
-    """Simultaneous connections from one worker to one host."""
+    """The maximum number of simultaneous connections from one worker to one host."""
     timeout: float = Field(default=20.0, gt=0)
-    """Timeout in seconds for one image, from the first byte sent to the last received, including
-    redirects."""
+    """The timeout in seconds for one image, from the first byte sent to the last received, including
+    redirects.
+    """
     attempts: int = Field(default=3, ge=1)
-    """Attempts per URL, with growing, jittered backoff unless the server sends `Retry-After`."""
+    """The number of attempts per URL, with jittered backoff unless the server sends `Retry-After`."""
     redirects: int = Field(default=5, ge=0)
-    """Maximum number of redirects per URL."""
+    """The maximum number of redirects per URL."""
     private_addresses: bool = False
-    """Also fetch from loopback and private networks; only for your own datasets."""
+    """Also download from loopback and private networks. Enable this only for URL lists that you trust."""
     respect_noai: bool = True
     """Reject images whose X-Robots-Tag says `noai`, `noimageai`, `noml`, `noindex` or `noimageindex`."""
     respect_robots: bool = Field(default=False, exclude_if=not_)
-    """Request no URL that its site's robots.txt (RFC 9309) disallows for `nextscale`."""
+    """Skip URLs that their site's robots.txt (RFC 9309) disallows for `nextscale`."""
     robots_agents: tuple[str, ...] = Field(default=(), exclude_if=not_)
-    """With `respect_robots`: other crawlers whose rules and X-Robots-Tags are obeyed too, such as `CCBot`."""
+    """Other crawlers, such as `CCBot`, whose robots.txt rules and X-Robots-Tags are obeyed too. This needs
+    `respect_robots`.
+    """
     blocked_domains: Annotated[Annotated[str, _BlockList] | None, Weights("path")] = Field(
         default=None, exclude_if=is_none
     )
-    """A file, or a folder of files, with domains to which no request is sent, nor to their subdomains."""
+    """A file, or a folder of files, that lists domains. They and their subdomains are never contacted."""
     contact: str = Field(default="", max_length=200, pattern=r"^[ -~]*$")
     """Your contact address or web page, sent to every server along with this software's name."""
     max_errored: float = Field(default=0.5, ge=0, le=1)
-    """Maximum share of a drop's URLs that may fail; above it, downstream assets are blocked."""
+    """The maximum fraction of a drop's URLs that may fail. Above it, downstream assets are blocked."""
     round: int = Field(default=0, ge=0)
-    """Increment it to retry failed downloads; nothing else is downloaded again."""
+    """A retry counter. Increment it to retry failed downloads; nothing else is downloaded again."""
 
     @model_validator(mode="after")
     def _agents_need_robots(self) -> Self:
@@ -311,15 +325,15 @@ class Fetch(Section):
 
 
 PACE = frozenset({"connections", "per_host", "timeout", "attempts", "contact", "max_errored", "round"})
-"""Settings of `Fetch` that do not affect pictures that were already fetched or refused."""
+"""The fields of `Fetch` that do not affect images that were already downloaded or refused."""
 
 
 class UrlSource(Listed):
-    """Parquet files with URLs; the images are fetched before curation."""
+    """A source that lists images by URL. The images are downloaded before curation."""
 
     fetch: Fetch = Fetch()
     shard_records: int = Field(default=10_000, ge=1)
-    """Rows per shard."""
+    """The number of rows per shard."""
 
 
 class UrlListSource(UrlSource):
@@ -327,25 +341,25 @@ class UrlListSource(UrlSource):
 
     kind: Literal["urls"] = "urls"
     url_column: str | None = Field(default=None, coerce_numbers_to_str=True)
-    """The URL column: its name, or its number from 1 in a file without a header; null: detected."""
+    """The URL column: its name, or its number from 1 in a file without a header. If null, it is detected."""
     caption_column: str | None = Field(default=None, coerce_numbers_to_str=True)
-    """The caption column, by name or number; null: detected; empty: no captions."""
+    """The caption column, by name or number. If null, it is detected. If empty, there are no captions."""
 
 
 class MegalithSource(UrlSource):
-    """Megalith-10M: `url_highres` (or `url`) and no captions."""
+    """The Megalith-10M dataset: Parquet with `url_highres` (or `url`), and no captions."""
 
     kind: Literal["megalith"] = "megalith"
 
 
 class ReLaionSource(UrlSource):
-    """Re-LAION: `url` and `caption`."""
+    """The Re-LAION dataset: Parquet with `url` and `caption`."""
 
     kind: Literal["relaion"] = "relaion"
 
 
 class CoyoSource(UrlSource):
-    """COYO-700M: `url`, `text` and scores, which are kept as metadata."""
+    """The COYO-700M dataset: Parquet with `url`, `text` and scores, which are kept as metadata."""
 
     kind: Literal["coyo"] = "coyo"
 
@@ -357,11 +371,11 @@ class CommonCatalogSource(Listed):
 
 
 class UniWorldSource(Listed):
-    """UniWorld-V1: each JSON is a subset; an optional `data.txt` has lines `image_root,json,need_weight`."""
+    """UniWorld-V1: a JSON file per subset, and an optional `data.txt` of `image_root,json,need_weight`."""
 
     kind: Literal["uniworld"] = "uniworld"
     shard_records: int = Field(default=1000, ge=1)
-    """Edits per shard."""
+    """The number of edits per shard."""
 
 
 class RealEditSource(Listed):
@@ -369,23 +383,23 @@ class RealEditSource(Listed):
 
     kind: Literal["realedit"] = "realedit"
     image_folder: str = ""
-    """Folder below `uri` that image names are relative to; empty means the folder of the CSV file."""
+    """The folder below `uri` that image names are relative to. Empty means the folder of the CSV file."""
     shard_records: int = Field(default=1000, ge=1)
-    """Edits per shard."""
+    """The number of edits per shard."""
 
 
 class PairsSource(Listed):
-    """Edits in two folders, before and after, whose images have the same names but for the extension."""
+    """Image edits in two folders, before and after, whose images are paired by name without the extension."""
 
     kind: Literal["pairs"] = "pairs"
     inputs: str = Field(default="control", min_length=1)
     """The folder below `uri` with the images before the edit."""
     outputs: str = Field(default="target", min_length=1)
-    """That with the images after it."""
+    """The folder below `uri` with the images after the edit."""
     instruction: str | None = None
-    """For pairs that have no `.txt` file of their name in either folder."""
+    """The instruction for pairs that have no `.txt` file of the same name in either folder."""
     shard_records: int = Field(default=256, ge=1)
-    """Edits per shard."""
+    """The number of edits per shard."""
 
 
 class ShareGpt4oSource(Listed):
@@ -393,7 +407,7 @@ class ShareGpt4oSource(Listed):
 
     kind: Literal["sharegpt4o"] = "sharegpt4o"
     shard_records: int = Field(default=1000, ge=1)
-    """Edits per shard."""
+    """The number of edits per shard."""
 
 
 class OmniCorpusSource(UrlSource):
@@ -401,7 +415,7 @@ class OmniCorpusSource(UrlSource):
 
     kind: Literal["omnicorpus"] = "omnicorpus"
     shard_records: int = Field(default=2_000, ge=1)
-    """Pages per shard."""
+    """The number of web pages per shard."""
 
 
 class LlavaOneVisionSource(Listed):
@@ -411,12 +425,12 @@ class LlavaOneVisionSource(Listed):
 
 
 class VideoListSource(Listed):
-    """Videos listed by their YouTube id, and found by it among the files below `uri`."""
+    """A list of videos by YouTube id. Each video is looked up by its id among the files below `uri`."""
 
     address: str = Field(default="", pattern=r"^(https?://.*\{id\}.*)?$")
-    """URL template for downloading missing videos, such as `https://www.youtube.com/watch?v={id}`."""
+    """The URL template for downloading missing videos, such as `https://www.youtube.com/watch?v={id}`."""
     shard_records: int = Field(default=64, ge=1)
-    """Rows per shard."""
+    """The number of rows per shard."""
 
 
 class KoalaSource(VideoListSource):
@@ -449,13 +463,13 @@ S = TypeVar("S")
 
 
 class Mix(Section, Generic[S]):
-    """Several sources of one family; a record's subset starts with the name of its part."""
+    """A combination of several sources for one family. A record's subset starts with the name of its part."""
 
     kind: Literal["mix"] = "mix"
     parts: dict[str, S] = Field(min_length=1)
-    """The sources by name; none may be another mix."""
+    """The sources to combine, by name. A part cannot be another mix."""
     drop_shards: int = Field(default=64, ge=1)
-    """Shards per drop (data partition)."""
+    """The number of shards per drop (data partition)."""
 
 
 OneT2I = (
@@ -494,25 +508,25 @@ Source = (
 
 
 def is_fetched(source: Source) -> bool:
-    """Whether a source, or a part of it, lists its pictures as URLs."""
+    """Return whether a source, or any part of it, lists its images by URL."""
     parts = source.parts.values() if isinstance(source, Mix) else (source,)
     return any(isinstance(part, UrlSource) for part in parts)
 
 
 def _has_messages(source: Source | None) -> bool:
-    """Whether a source, or a part of it, has text dialogues."""
+    """Return whether a source, or any part of it, holds text dialogues (`kind: messages`)."""
     parts = source.parts.values() if isinstance(source, Mix) else (source,)
     return any(isinstance(part, MessagesSource) for part in parts)
 
 
 def _plugins_of(source: Source) -> list[PluginSource]:
-    """The source, or its parts, as far as they are plug-ins."""
+    """Return the plug-ins among a mix's parts, or the source itself if it is a plug-in."""
     parts = source.parts.values() if isinstance(source, Mix) else (source,)
     return [part for part in parts if isinstance(part, PluginSource)]
 
 
 def _with_plugin_kind(source: Any) -> Any:
-    """The values of a source in which everything with a `target` says that it is a plug-in."""
+    """Add `kind: plugin` to the raw settings of a source, or of its parts, wherever they have a `target`."""
     if not isinstance(source, dict):
         return source
     if isinstance(parts := source.get("parts"), dict):
@@ -521,19 +535,19 @@ def _with_plugin_kind(source: Any) -> Any:
 
 
 def part_of(source: Source, part: str) -> OneSource:
-    """A part of a mix; any other source is its own only part."""
+    """Return the named part of a mix, or the source itself if it is not a mix."""
     return source.parts[part] if isinstance(source, Mix) else source
 
 
 def fetch_limits(source: Source, part: str) -> Fetch:
-    """The fetch limits of a source that lists URLs, or of such a part of a mix."""
+    """Return the download settings of a URL source, or of the named URL part of a mix."""
     one = part_of(source, part)
     assert isinstance(one, UrlSource), f"part {part!r} lists no URLs"
     return one.fetch
 
 
 class FetchSettings(Section):
-    """Settings of <family>/imported and <family>/fetched, which come between raw/<family> and curation."""
+    """The settings of the jobs `<family>/imported` and `<family>/fetched`, which run before curation."""
 
     source: Source
 
@@ -542,7 +556,10 @@ K = TypeVar("K", bound=Section)
 
 
 def without_fetch(source: K) -> K:
-    """The same source for stages after fetching, which do not depend on how pictures were fetched."""
+    """Return a source with its download settings reset to the defaults.
+
+    Stages after the download use this, because they do not depend on how the images were downloaded.
+    """
     if isinstance(source, Mix):
         return source.model_copy(update={"parts": {n: without_fetch(one) for n, one in source.parts.items()}})
     return source.model_copy(update={"fetch": Fetch()}) if isinstance(source, UrlSource) else source
@@ -559,8 +576,9 @@ class Sources(Section):
     edit: EditSource | None = None
     """Image editing data: input image, instruction and output image."""
     subject: SubjectSource | Literal["t2i"] | None = None
-    """Groups of images for subject-driven generation. `t2i`: that source's images, grouped as they are
-    stored, for example by folder."""
+    """Groups of images for subject-driven generation. The value `t2i` reuses that source's images, grouped as
+    they are stored, for example by folder.
+    """
     video: VideoSource | None = None
     """Videos, which become interleaved documents of frames and text."""
     text: TextSource | None = None
@@ -571,7 +589,7 @@ class Sources(Section):
     @model_validator(mode="before")
     @classmethod
     def _folders_by_default(cls, values: Any) -> Any:
-        """A source with only a `uri` is a folder, for families that have such sources."""
+        """Fill in the `kind` of sources that omit it: `plugin` with a `target`, or the family's default."""
         if not isinstance(values, dict):
             return values
         values = {family: _with_plugin_kind(source) for family, source in values.items()}
@@ -584,7 +602,7 @@ class Sources(Section):
         return values | plain
 
     def given(self) -> dict[Family, Source]:
-        """The configured sources, by family."""
+        """Return the configured sources by family, with `subject: t2i` resolved to the `t2i` source."""
         found = {spec.name: getattr(self, spec.name) for spec in FAMILY_SPECS if spec.name in SOURCE_SPECS}
         if self.subject == "t2i":
             found["subject"] = self.t2i

@@ -1,7 +1,7 @@
-"""Shards: the units of work that a source is split into, and how a listing is stored.
+"""Define shards, the units of work that a source is split into, and store and read a drop's listing.
 
-Files of a source are identified by name (see `places`). Files made by a stage lie in the home: they are
-stored by their path relative to the listing's folder, so that a home can be moved.
+A source's files are identified by name (see `places`). Files that a stage has written lie in the home. They
+are stored by their path relative to the listing's folder, so that a home can be moved.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ T = TypeVar("T")
 SHARDS = "data/shards.parquet"
 
 NAMES_FILES = "paths:"
-"""How the version of a table starts whose rows name image files."""
+"""The prefix of a Parquet file's version that marks a table whose rows refer to image files by path."""
 
 _SCHEMA = pa.schema(
     [
@@ -47,15 +47,18 @@ _SCHEMA = pa.schema(
 _FORMAT_KEY = b"nextscale.format"
 _FORMAT = 2
 _SCHEMA_WITH_FACTS = _SCHEMA.append(pa.field("facts", pa.string())).with_metadata({_FORMAT_KEY: str(_FORMAT)})
-"""Only for listings that have an `Entry`. Others stay in format 1, so that later stages stay valid."""
+"""The schema of listings in which some file has facts (see `entries`).
+
+Other listings stay in format 1, so that the outputs of later stages stay valid.
+"""
 
 
 @dataclass(frozen=True)
 class Shard:
-    """Files that one unit of work reads, in order.
+    """A part of a source that one unit of work reads, given as an ordered list of files.
 
-    `records` is the number of records in them if the listing can tell, else 0. `start` is the number of the
-    first record, for generated sources and for shards that are a span of a file's rows.
+    `records` is the number of records in the shard, or 0 if that is unknown before reading. `start` is the
+    position of the first record, for generated sources and for shards that cover a range of a file's rows.
     """
 
     name: str
@@ -63,11 +66,11 @@ class Shard:
     records: int = 0
     start: int = 0
     part: str = ""
-    """For a mix: the part that the shard belongs to."""
+    """The name of the mix's part that the shard belongs to. It is empty if the source is not a mix."""
 
 
 def in_parts(items: Iterable[T], size: int, key: Callable[[T], object]) -> Iterator[list[T]]:
-    """Cut items into parts of `size` or slightly more: neighbours with the same key stay together."""
+    """Yield the items in chunks of `size`, extending a chunk to keep neighbours with equal keys together."""
     part: list[T] = []
     for item in items:
         if len(part) >= size and key(item) != key(part[-1]):
@@ -79,7 +82,7 @@ def in_parts(items: Iterable[T], size: int, key: Callable[[T], object]) -> Itera
 
 
 def publish_shards(output: Output, shards: Iterable[Shard]) -> FileEntry:
-    """Store the listing of a drop, one row per file."""
+    """Write a drop's shards to an output as a Parquet listing, with one row per file."""
     rows = [
         {
             "shard": shard.name,
@@ -99,7 +102,7 @@ def publish_shards(output: Output, shards: Iterable[Shard]) -> FileEntry:
 
 
 def read_shards(folder: str) -> list[Shard]:
-    """The shards of a raw output folder, in order.
+    """Read the shards from the listing in an output folder, in order.
 
     Raises:
         UserError: a newer release wrote the listing.
@@ -122,15 +125,15 @@ def _file(row: dict[str, Any]) -> FileInfo:
 
 
 def contents(source: Source, shard: Shard) -> list[tuple[str, str]] | None:
-    """The name of each file in a listed shard, with a checksum or version of its content.
+    """Return the name of each file in a shard, with a checksum or version that identifies its content.
 
-    None if the shard has no files, or only parts of files.
+    Return None if the shard has no source files, or holds only parts of files, such as members of an archive.
     """
     root = root_of_part(source, shard.part)
     names = [file.uri for file in shard.files if "reason" not in facts_of(file)]
     if root is None or any("#" in name or storage.is_absolute(name) for name in names):
         return None
-    # The version of a list also covers the pictures it names, which are not files of its shard.
+    # The version of a list also covers the images that it refers to, which are not files of its shard.
     has_paths = isinstance(part_of(source, shard.part), JsonlSource) or shard.files[0].version.startswith(
         NAMES_FILES
     )
@@ -151,7 +154,7 @@ def _content(file: FileInfo, path: Path) -> str:
 
 
 def without_versions(shards: Iterable[Shard]) -> list[Shard]:
-    """Shards for later stages, which are unaffected if files are rewritten with the same content."""
+    """Clear the file versions in shards, so that later stages ignore files rewritten with equal content."""
     return [
         replace(shard, files=tuple(replace(file, version="") for file in shard.files)) for shard in shards
     ]

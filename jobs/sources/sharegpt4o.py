@@ -1,8 +1,9 @@
-"""ShareGPT-4o-Image: edits in `text_and_image_to_image.json`, with pictures next to it, unpacked or in tars.
+"""Read the image edits of ShareGPT-4o-Image from `text_and_image_to_image.json`.
 
 The file is an array of `{"input_prompt": .., "input_image": ["image/v2v_0.png"], "output_image": ..}`. The
-tars (`text_and_image_to_image_part_0.tar`) have members such as `image/v2v_0.png` and are read in
-place: listing scans their headers. On an object store, unpack them first.
+images lie next to it, unpacked or in tars. The tars (`text_and_image_to_image_part_0.tar`) have members such
+as `image/v2v_0.png`. They are read in place, so listing the source scans their headers. On an object store,
+unpack them first.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ WANTED = "text_and_image_to_image.json"
 
 
 def list_shards(source: ShareGpt4oSource, files: Sequence[FileInfo]) -> Listing:
-    """Split every such JSON file below the source into shards.
+    """Split every `text_and_image_to_image.json` below the source into shards.
 
     Raises:
         UserError: a tar is compressed, or a JSON file is a link that leads out of the source.
@@ -59,7 +60,7 @@ def list_shards(source: ShareGpt4oSource, files: Sequence[FileInfo]) -> Listing:
 def read(
     source: ShareGpt4oSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[EditRecord]:
-    """The records of a shard. Damage in the JSON file gives one `not_json` record and ends the shard."""
+    """Yield the edit records of a shard. A damaged JSON file ends the shard with one `not_json` record."""
     entries = _entries(source, shard.files[0], shard.start)
     yield from read_entries(source.uri, shard, entries, max_bytes, wanted)
 
@@ -82,14 +83,14 @@ def _entry(element: Element, place: str, folder: str, subset: str) -> Entry:
 
 
 def _members(tar: FileInfo) -> Iterator[FileInfo]:
-    """The files in a tar, with their offsets; if it is damaged, those before the damage."""
+    """Yield the files in an uncompressed tar with their offsets, stopping silently at any damage."""
     with storage.open_input(tar.uri) as stream:
         if codec_of(stream):
             raise UserError("the tar is compressed, but images need random access", tar.uri, "Unpack it")
     try:
         with storage.open_input(tar.uri) as stream, open_tar(stream, "r:") as archive:
             for header in filter(tarfile.TarInfo.isreg, iter_headers(archive)):
-                with suppress(ValueError):  # a name that leads out of the source
+                with suppress(ValueError):  # A member whose name leads out of the source is skipped.
                     yield member(tar, below(header.name), header.offset_data, header.size)
     except tarfile.TarError:
-        return  # each record whose picture is missing is then `no_file`
+        return  # Each record whose image is missing then gets the reason `no_file`.

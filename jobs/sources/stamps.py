@@ -31,7 +31,10 @@ from nextscale.jobs.sources.places import Root
 
 CHECKSUM_FILES = 2_000
 CHECKSUM_BYTES = 64 << 20
-"""Checksums are recorded for the smallest files, up to these totals, so that listing stays quick."""
+"""The total size of the files whose checksums are recorded. `CHECKSUM_FILES` limits their number.
+
+The smallest files are chosen, so that listing stays quick.
+"""
 
 _VERSION = re.compile(r"(?P<modified>\d{1,20})(?::(?P<revision>\d+\.\d+))?(?:\+.*)?")
 
@@ -59,16 +62,16 @@ class _Stamp(NamedTuple):
     ctime: int
     checksum: str | None = None
     revision: str = ""
-    """Appended to the file's version; empty until the file is first replaced."""
+    """The suffix that is appended to the file's version. It is empty until the file is first replaced."""
 
 
 def revise_versions(files: Sequence[FileInfo], root: Root, uri: str, *, record: bool) -> list[FileInfo]:
     """Return the files of a local source, with a new version for each file that may have been replaced.
 
     Args:
-        files: the files by location, each with its modification time as its version.
+        files: the files, identified by location, each with its modification time as its version.
         root: the source's folder.
-        uri: the table of stamps. If there is none yet, all files keep their versions.
+        uri: the URI of the table of stamps. If there is no table yet, all files keep their versions.
         record: whether to update the table.
 
     Raises:
@@ -91,7 +94,7 @@ def revise_versions(files: Sequence[FileInfo], root: Root, uri: str, *, record: 
 
 
 def parse_version(version: str) -> tuple[int | None, str | None]:
-    """Return the modification time and the revision in a listed version; None for what it does not show."""
+    """Parse a listed file version into its modification time and revision. A missing part is None."""
     parts = _VERSION.fullmatch(version)
     return (int(parts["modified"]), parts["revision"]) if parts else (None, None)
 
@@ -99,7 +102,10 @@ def parse_version(version: str) -> tuple[int | None, str | None]:
 def _compare_stamps(
     recorded: Mapping[_Key, _Stamp], found: Mapping[_Key, _Stamp], root: Root
 ) -> dict[_Key, _Stamp]:
-    """Return the stamps that were found, each with its recorded checksum and revision or a new revision."""
+    """Return the current stamps, giving a new revision to each file that may have been replaced.
+
+    Unchanged files keep their recorded checksum and revision.
+    """
     inodes = {(size, modified, stamp.inode) for (_, size, modified), stamp in recorded.items()}
 
     def has_known_inode(key: _Key) -> bool:
@@ -138,9 +144,10 @@ def _add_checksums(stamps: dict[_Key, _Stamp], root: Root) -> None:
 
 
 def _compute_checksum(path: str) -> str | None:
-    """Return a short checksum, or None if the file is unreadable, which a stage that needs it will report."""
+    """Return a short checksum of a file, or None if it is unreadable, which a later stage will report."""
     try:
-        return storage.sha256(path)[:16] if os.path.isfile(path) else None  # a device may never end
+        # Reading a device file might never end.
+        return storage.sha256(path)[:16] if os.path.isfile(path) else None
     except (UserError, OSError):
         return None
 
@@ -158,7 +165,7 @@ def _read_stamps(uri: str) -> dict[_Key, _Stamp]:
         return {}
     try:
         table = read_table(uri)
-    except pa.ArrowInvalid:  # a damaged table must not stop discovery, which writes a new one
+    except pa.ArrowInvalid:  # A damaged table must not stop discovery, which writes a new table.
         return {}
     require_format(int(table.schema.metadata[_FORMAT_KEY]), _FORMAT, "the table of file stamps", uri)
     rows = zip(*(table[name].to_pylist() for name in _SCHEMA.names), strict=True)

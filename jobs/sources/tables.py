@@ -1,4 +1,4 @@
-"""Parquet files of published datasets: row counts, and rows, including those lost to damage."""
+"""Read the row counts, schemas and rows of untrusted Parquet files, and account for rows lost to damage."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _FEWER = "the file has fewer rows"
 
 @dataclass(frozen=True)
 class Column:
-    """A column that a source needs, and what it must hold."""
+    """A Parquet column that a source requires, with a test of its type and a description for errors."""
 
     name: str
     holds: str = "anything"
@@ -31,21 +31,21 @@ class Column:
 
 @dataclass(frozen=True)
 class Lost:
-    """A row lost to damage, and how."""
+    """A placeholder for a Parquet row that damage has made unreadable, with a description of the damage."""
 
     problem: str
 
 
 def parquet_files(files: Sequence[FileInfo]) -> list[FileInfo]:
-    """The Parquet files among some files."""
+    """Return the files that have a Parquet extension."""
     return [file for file in files if file.uri.lower().endswith((".parquet", ".parq", ".pq"))]
 
 
 def count_rows(file: FileInfo) -> int:
-    """The number of rows that a file declares; if it is too damaged to tell, it counts as one lost row.
+    """Return the number of rows that a Parquet file declares. A damaged file counts as one lost row.
 
     Raises:
-        OSError: the file cannot be read for now.
+        OSError: the file cannot be read at the moment.
     """
     try:
         return _count_rows(file)
@@ -56,16 +56,16 @@ def count_rows(file: FileInfo) -> int:
 
 @lru_cache(maxsize=1 << 16)
 def _count_rows(file: FileInfo) -> int:
-    """Cached, because discovery asks repeatedly; the file's version is part of the key."""
+    """Read a Parquet file's row count. The result is cached per file version, since discovery repeats."""
     with storage.open_input(file.uri) as stream:
         return int(pq.ParquetFile(stream).metadata.num_rows)
 
 
 def read_schema(file: FileInfo) -> pa.Schema | None:
-    """The columns of a file; None if it is too damaged to tell.
+    """Return the schema of a Parquet file, or None if the file is too damaged to have one.
 
     Raises:
-        OSError: the file cannot be read for now.
+        OSError: the file cannot be read at the moment.
     """
     try:
         return _read_schema(file)
@@ -89,17 +89,17 @@ def iter_rows(
     others: bool = True,
     batch_rows: int = 256,
 ) -> Iterator[tuple[str, Row | Lost]]:
-    """The location of each of `count` rows from `start` on, with the row or how it was lost.
+    """Yield `(location, row)` for a range of a Parquet file's rows. A damaged row is yielded as `Lost`.
 
-    Row groups without any of these rows are not read; damage in a row group only affects its own rows.
+    Row groups outside the range are not read. Damage in a row group affects only that group's rows.
 
     Args:
-        uri: the file.
+        uri: the Parquet file.
         columns: the required columns.
-        start: number of the first row.
-        count: number of rows according to the listing; by default, all rows to the end of the file.
-        others: also return all other columns.
-        batch_rows: rows in memory at once.
+        start: the index of the first row.
+        count: the number of rows according to the listing. None reads to the end of the file.
+        others: whether to return all other columns too.
+        batch_rows: the number of rows that are in memory at once.
 
     Raises:
         UserError: a column is missing, or has the wrong type.
@@ -140,7 +140,7 @@ def _check_columns(uri: str, schema: pa.Schema, columns: Sequence[Column]) -> No
 def _read_groups(
     table: pq.ParquetFile, rows: range, names: list[str] | None, batch_rows: int
 ) -> Iterator[Row | Lost]:
-    """Those of the rows that the file has, each read or lost, reading only the row groups they are in."""
+    """Yield the file's rows within a range, or `Lost` for damaged rows, reading only their row groups."""
     end = 0
     for group in range(table.metadata.num_row_groups):
         first, end = end, end + table.metadata.row_group(group).num_rows

@@ -1,6 +1,7 @@
-"""Follow the links of a tar to its other members. `tar` stores files that are one on the disk as hard links.
+"""Resolve the hard and symbolic links in a tar to its other members.
 
-A link is only ever looked up among the members, so it cannot lead to the disk.
+Links are common, because `tar` stores repeated names of one file on the disk as hard links. A link is only
+looked up among the tar's members, so it cannot lead to the disk.
 """
 
 from __future__ import annotations
@@ -16,24 +17,27 @@ from nextscale.jobs.sources.files import codec_of, why_damaged
 from nextscale.jobs.sources.tars import iter_headers, open_tar
 
 MAX_HELD_BYTES = 256 << 20
-"""Memory for the targets of links in a compressed tar, in which a reader cannot go back."""
+"""The memory limit for the link targets of a compressed tar, in which a reader cannot seek backwards."""
 
 _MAX_STEPS = 8
 
 
 class Links:
-    """The links of one tar. It is read once more when the first is followed, or twice if it is compressed."""
+    """A resolver for the links of one tar.
+
+    Following the first link reads the tar once more, or twice more if it is compressed.
+    """
 
     def __init__(self, uri: str, max_bytes: int) -> None:
-        """No target of more than `max_bytes` is held in memory."""
+        """Prepare to resolve a tar's links. Targets larger than `max_bytes` are not held in memory."""
         self._uri, self._max_bytes = uri, max_bytes
 
     def target(self, link: tarfile.TarInfo) -> tarfile.TarInfo | None:
-        """The file that a link leads to; None if the tar has none."""
+        """Return the header of the regular file that a link leads to, or None if the tar has no such file."""
         return self._targets.get(link.offset)
 
     def read(self, target: tarfile.TarInfo, limit: int) -> bytes | None:
-        """The first `limit` bytes of a target; None if it could not be held."""
+        """Return the first `limit` bytes of a link's target, or None if it did not fit in memory."""
         if self._held is None:
             return storage.read_range(self._uri, target.offset_data, limit) if limit else b""
         data = self._held.get(target.offset)
@@ -41,12 +45,12 @@ class Links:
 
     @cached_property
     def _targets(self) -> dict[int, tarfile.TarInfo]:
-        """By the offsets of the links."""
+        """The header of each link's final target, keyed by the link's offset in the tar."""
         named: dict[str, tarfile.TarInfo] = {}
         steps: dict[int, tarfile.TarInfo | None] = {}
         symbolic = []
         for _, header in self._headers():
-            if header.islnk():  # to what had that name at the time
+            if header.islnk():  # A hard link refers to the latest earlier member with that name.
                 steps[header.offset] = named.get(posixpath.normpath(header.linkname))
             elif header.issym():
                 symbolic.append(header)
@@ -60,7 +64,7 @@ class Links:
 
     @cached_property
     def _held(self) -> dict[int, bytes] | None:
-        """The contents of targets by their offsets; None if the tar is not compressed."""
+        """The contents of the link targets, keyed by their offsets. It is None for an uncompressed tar."""
         with storage.open_input(self._uri) as stream:
             if codec_of(stream) is None:
                 return None
@@ -78,7 +82,7 @@ class Links:
         return held
 
     def _headers(self) -> Iterator[tuple[tarfile.TarFile, tarfile.TarInfo]]:
-        """The headers up to any damage, which the reader of the samples reports."""
+        """Yield the open tar with each header, stopping at any damage, which the sample reader reports."""
         with (
             suppress(tarfile.TarError),
             storage.open_input(self._uri) as stream,

@@ -12,7 +12,7 @@ from nextscale.jobs.sources.files import DAMAGE, unpacked, why_damaged
 from nextscale.jobs.sources.names import DATA, split
 
 _TAR = re.compile(r".*\.(tar|tar\.\w+|tgz|taz|tbz2?|txz|tzst)", re.IGNORECASE | re.DOTALL)
-"""Also matches incomplete tars, such as `.tar.part`, so that they are reported as damaged."""
+"""The pattern of tar file names. It also matches `.tar.part`, so that such files are reported as damaged."""
 
 _NAME_TYPES = (
     tarfile.GNUTYPE_LONGNAME,
@@ -22,13 +22,14 @@ _NAME_TYPES = (
     tarfile.SOLARIS_XHDTYPE,
 )
 _NAME_BYTES = 1 << 20
-"""Limit for members that hold the names of others, which are read whole."""
+"""The maximum size of a long-name or extended header, which `tarfile` reads into memory whole."""
 
 
 class _Header(tarfile.TarInfo):
-    """A header of one tar. The library takes most damage for the tar's end; here only an end mark counts.
+    """A tar header class that raises an error on damage, where `tarfile` would assume the end of the tar.
 
-    With `ignore_zeros`, reading continues after the mark, where concatenated tars have their next part.
+    Only an end-of-archive marker ends the tar. With `ignore_zeros`, reading continues after the marker, where
+    concatenated tars have their next part.
     """
 
     ended = False
@@ -37,7 +38,8 @@ class _Header(tarfile.TarInfo):
     def frombuf(cls, buf: bytes | bytearray, encoding: str, errors: str) -> Self:
         if (not buf and cls.ended) or (len(buf) == tarfile.BLOCKSIZE and not any(buf)):
             cls.ended = True
-            return super().frombuf(buf, encoding, errors)  # raises what the library expects
+            # This raises the end-of-archive error that `tarfile` expects.
+            return super().frombuf(buf, encoding, errors)
         cls.ended = False
         try:
             header = super().frombuf(buf, encoding, errors)
@@ -50,33 +52,35 @@ class _Header(tarfile.TarInfo):
 
 @contextmanager
 def open_tar(stream: IO[bytes], mode: Literal["r:", "r|"]) -> Iterator[tarfile.TarFile]:
-    """Open a tar for reading: `r|` as a stream, with any compression; `r:` with random access.
+    """Open a tar for reading, as a stream with any compression (`r|`) or with random access (`r:`).
 
     Raises:
-        tarfile.TarError: the tar is damaged; raised here or while reading within the context.
-        OSError: it cannot be read at the moment.
+        tarfile.TarError: the tar is damaged. This is raised on opening, or while reading inside the context.
+        OSError: the tar cannot be read at the moment.
     """
     try:
         source = unpacked(stream) if mode == "r|" else stream
-        header = type("Header", (_Header,), {})  # holds the state of this tar
+        # Each tar gets its own subclass, which holds its `ended` state.
+        header = type("Header", (_Header,), {})
         with tarfile.open(fileobj=source, mode=mode, tarinfo=header, ignore_zeros=True) as tar:
             yield tar
     except (ValueError, *DAMAGE) as error:
-        # Such as a sparse map without numbers, or an offset before the start of the file.
+        # ValueError comes from damage such as a sparse map without numbers, or an offset before the start of
+        # the file.
         why_damaged(error, "")
         raise tarfile.ReadError(str(error) or "truncated") from error
 
 
 def is_tar(uri: str) -> bool:
-    """Whether a file has the name of a tar, compressed or not."""
+    """Return whether a file name has the extension of a tar, compressed or not."""
     return _TAR.fullmatch(uri) is not None and split(uri)[1] not in DATA
 
 
 def iter_headers(tar: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
-    """The headers, in order.
+    """Yield the member headers of a tar in order.
 
     Raises:
-        tarfile.ReadError: a member's size leads backwards, so reading would never end.
+        tarfile.ReadError: a member's size is negative, so reading would never end.
     """
     for header in tar:
         if tar.offset <= header.offset:

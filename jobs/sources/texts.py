@@ -1,7 +1,7 @@
-"""Texts in JSON records: one per line or in an array, also compressed.
+"""Read texts from JSON records, which are one per line or in an array, and may be compressed.
 
-This covers any such file, including Nemotron-CC's, and Dolma's or C4's `.json.gz`. Records are read one at a
-time, and no line beyond the limit is held in memory.
+This covers any such file, including those of Nemotron-CC, and the `.json.gz` files of Dolma and C4. Records
+are read one at a time, and a line over the size limit is never held in memory.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ from nextscale.jobs.sources.text_files.lines import packed_copies, read_head, re
 WANTED = ".jsonl files"
 
 _ESCAPES = 6
-"""JSON may need this many bytes for one byte of text."""
+"""The maximum number of bytes that JSON's escapes need for one byte of text."""
 _SAMPLE_LINES = 100
 _SAMPLE_BYTES = 8 << 20
 
 _OfFields = Callable[[str, Mapping[str, Any]], TextRecord]
-"""From the place and the fields of a JSON object to its record."""
+"""A function that builds a text record from the location and the fields of a JSON object."""
 
 
 def list_shards(source: TextJsonlSource | NemotronCcSource, files: Sequence[FileInfo]) -> Listing:
-    """One shard per file. A `.json` may be anything, so it only counts if it starts with texts."""
+    """Return one shard per JSON file. A plain `.json` is only used if its first records contain a text."""
     listing, copies, key = Listing(), packed_copies(files), _key(source)
     for file in files:
         if not is_json(file.uri):
@@ -50,7 +50,7 @@ def list_shards(source: TextJsonlSource | NemotronCcSource, files: Sequence[File
 def read(
     source: TextJsonlSource | NemotronCcSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[TextRecord]:
-    """The records of a file, line by line. Damage gives one `damaged` record and ends the file."""
+    """Yield a text record per line of the shard's file. A damaged file ends with one `damaged` record."""
     record = partial(_record, key=_key(source), max_bytes=max_bytes)
     return _json_records(shard.files[0].uri, record, max_bytes, wanted)
 
@@ -78,7 +78,10 @@ def _key(source: TextJsonlSource | NemotronCcSource) -> str:
 
 @lru_cache(maxsize=1 << 16)
 def _may_have_texts(file: FileInfo, key: str) -> bool:
-    """Whether one of a file's first records has a text, or damage hides them. Cached for discovery."""
+    """Return whether any of a file's first records has a text under `key`, or damage may hide them.
+
+    The result is cached, because discovery repeats.
+    """
     try:
         lines = islice(iter_lines(file.uri, _SAMPLE_BYTES), _SAMPLE_LINES)
         record = partial(_record, key=key, max_bytes=_SAMPLE_BYTES)
@@ -110,7 +113,7 @@ def _record(place: str, fields: Mapping[str, Any], key: str, max_bytes: int) -> 
 
 
 def checked(place: str, text: str, max_bytes: int) -> TextRecord:
-    """A record with the text, or the reason if it cannot be stored as UTF-8 or is too long."""
+    """Build a text record, or a rejected record if the text is too long or cannot be encoded as UTF-8."""
     try:
         size = len(text.encode())
     except UnicodeEncodeError:

@@ -1,6 +1,6 @@
-"""Compare the catalogue of a first stage with a listing that could not count all its records.
+"""Check that the first stage's catalogue has every record of a listing that has no total record count.
 
-A listing counts no record at all if one of its shards is only counted when it is read, as a tar is.
+A listing has no total if any of its shards can only be counted by reading it, as is the case for a tar.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from nextscale.jobs.sources.shards import Shard
 
 
 def lost_records(family: str, source: Source, shards: list[Shard], rows: pa.Table) -> Iterator[str]:
-    """A line for each shard or file whose records the catalogue `rows` lacks.
+    """Yield a message for each shard or file whose records are missing from the catalogue `rows`.
 
-    What gave no row is read again: it is empty only if that gives no record either.
+    A shard or file without rows is read again, and counts as empty only if that also gives no record.
     """
     found = _by_shard(rows)
     for shard in shards:
@@ -28,19 +28,19 @@ def lost_records(family: str, source: Source, shards: list[Shard], rows: pa.Tabl
         if shard.records:
             if shard.records != len(names):
                 yield f"shard {shard.name} lists {shard.records} records, the catalogue has {len(names)}"
-        elif read.has_changed_files(source, shard):  # reading it again would prove nothing
+        elif read.has_changed_files(source, shard):  # Reading a changed shard again would prove nothing.
             continue
         elif not names:
             if record := next(records_of(family, source, shard, None), None):
                 yield f"shard {shard.name} gave no row, but has the record {record.source!r}"
         elif (used := files.intersection(map(video_of, names))) and (left := frozenset(files - used)):
-            # Here records are files. Those left should be captions and other companions.
+            # In this source, records are files. The remaining files should be captions and other companions.
             again = (record.source for record in records_of(family, source, shard, left))
             yield from (f"{name!r} gave no row" for name in again if name in left)
 
 
 def files_without_records(shards: list[Shard], rows: pa.Table) -> list[str]:
-    """The names of the files that have content, although no shard with them gave a row."""
+    """Return the names of the non-empty files that occur only in shards without any catalogue row."""
     found = _by_shard(rows)
     used = {file.uri for shard in shards if found[shard.name] for file in shard.files}
     return sorted({file.uri for shard in shards for file in shard.files if file.bytes} - used)
@@ -56,7 +56,7 @@ def _by_shard(rows: pa.Table) -> defaultdict[str, list[str]]:
 def records_of(
     family: str, source: Source, shard: Shard, wanted: frozenset[str] | None
 ) -> Iterator[AnyRecord | Link]:
-    """The records or links of a listed shard, for their names."""
+    """Yield the records or links of a shard without their content, for callers that need only the names."""
     if isinstance(part_of(source, shard.part), UrlSource):
         return read.read_links(source, shard)
     # With a limit of 0 bytes, records come without their content.

@@ -1,14 +1,14 @@
-"""UniWorld-V1: `data.txt` lists the JSON files, each with the folder of its pictures.
+"""Read the image edits of UniWorld-V1, whose `data.txt` lists each JSON file with the folder of its images.
 
     data/imgedit/add/add_part0,json/imgedit/laion_add_part0_edit.json,true
 
 A JSON file is an array of `{"image": [..], "conversations": [{"from": "human", "value": ..}, ..]}` and forms
-one subset. If the last answer is a picture (`<gen_image>`), that picture is the last of `image`, and those
-before it are the inputs of the edit; other records are not edits. All paths are relative to the source's
-folder. The third column tells UniWorld's training how to weight pixels; it is not used here.
+one subset. A record is an edit only if its last answer is an image (`<gen_image>`). The output is then the
+last path in `image`, and the paths before it are the inputs. All paths are relative to the source's folder.
+The third column of `data.txt` tells UniWorld's training how to weight pixels, and is not used here.
 
-The dataset has no `data.txt`; its users write one. Without it, every JSON file with edits is read, with the
-pictures from the one folder that has them.
+The published dataset has no `data.txt`; its users write one. Without it, every JSON file with edits is read,
+and its images are taken from the only folder that has them.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ WANTED = "data.txt"
 _COLUMNS = ("image_root", "json", "need_weight")
 
 MAX_INDEX_BYTES = 1 << 20
-"""A longer `data.txt` is refused."""
+"""The maximum size of `data.txt` in bytes. A longer file is refused."""
 
 _MARK = "<image>"
 _ANSWER = ("<gen_image>", _MARK)
@@ -63,15 +63,15 @@ _TASKS = {
     "style": "style",
     "transfer": "style",
 }
-"""Words in the names of JSON files that tell the kind of edit in a subset."""
+"""The editing task of a subset, keyed by the word in its JSON file's name that indicates the task."""
 
 
 def list_shards(source: UniWorldSource, files: Sequence[FileInfo]) -> Listing:
-    """Split every JSON file that `data.txt` names into shards; without it, every one with edits.
+    """Split the JSON files that `data.txt` lists into shards. Without it, use every JSON file with edits.
 
     Raises:
-        UserError: `data.txt` has an invalid line or names a file that does not exist; or there is none, and
-            several folders have the pictures of a JSON file.
+        UserError: `data.txt` has an invalid line, or lists a file that does not exist. Without a `data.txt`,
+            this is raised if several folders have the images of a JSON file.
     """
     known = by_path(source.uri, files)
     if WANTED not in known:
@@ -92,7 +92,7 @@ def list_shards(source: UniWorldSource, files: Sequence[FileInfo]) -> Listing:
 def read(
     source: UniWorldSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[EditRecord]:
-    """The records of a shard. Damage in a JSON file gives one `not_json` record and ends the shard."""
+    """Yield the edit records of a shard. A damaged JSON file ends the shard with one `not_json` record."""
     has_index = str(relative(source.uri, shard.files[0])) == WANTED
     json = shard.files[has_index]
     path = str(relative(source.uri, json))
@@ -107,7 +107,7 @@ def read(
 
 
 def _without_index(source: UniWorldSource, known: Files) -> Listing:
-    """The shards of the JSON files with edits whose pictures are found."""
+    """List a source that has no `data.txt`: shard each JSON file that has edits whose images are found."""
     listing, samples, indexes = Listing(), {}, []
     for path, file in known.items():
         if path.lower().endswith(".json"):
@@ -134,7 +134,7 @@ def _without_index(source: UniWorldSource, known: Files) -> Listing:
 
 
 def _subsets(uri: str, index: FileInfo) -> dict[str, str]:
-    """The JSON files in `data.txt`, each with the folder of its pictures; all are paths below the source."""
+    """Parse `data.txt` into a map from each JSON file to its image folder, both relative to the source."""
     if index.bytes > MAX_INDEX_BYTES:
         raise UserError(
             f"more than {MAX_INDEX_BYTES} bytes", index.uri, "It needs one line for each JSON file"
@@ -162,7 +162,7 @@ def _subsets(uri: str, index: FileInfo) -> dict[str, str]:
 
 
 def _entries(json: FileInfo, path: str, folder: str, start: int) -> Iterator[Entry]:
-    """The records of a JSON file, from byte `start` on; `folder` is that of its pictures."""
+    """Yield the entries of a JSON file from byte `start` on, with image paths relative to `folder`."""
     name = PurePosixPath(path).with_suffix("")
     found = (_TASKS.get(word) for word in re.split(r"[^a-z]+", name.name.lower()))
     task = next((one for one in found if one), None)
@@ -190,7 +190,7 @@ def _entry(element: Element, place: str, folder: str, subset: str, task: str | N
 
 
 def _instruction(text: str) -> str:
-    """The words of an instruction. Marks around them are removed; marks between them become `picture 1`."""
+    """Remove the `<image>` markers around an instruction, and turn markers inside it into `picture N`."""
     parts = [" ".join(part.split()) for part in text.split(_MARK)]
     spoken = [number for number, part in enumerate(parts) if part]
     if len(spoken) < 2:

@@ -1,4 +1,4 @@
-"""Choose the columns of URLs and captions in a table, from their names and its first rows."""
+"""Guess which columns of a table hold the URLs and the captions, from their names and its first rows."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ SAMPLE_ROWS = 100
 
 IMAGE_URL_NAMES = ("imageurl", "imgurl", "photourl", "imagelink", "image", "img")
 URL_NAMES = ("url", "link", "uri", "src")
-"""Usual names, as `column_key` gives them."""
+"""The usual names of a URL column, normalised by `column_key`."""
 
 _URL = re.compile(r"\s*https?://", re.IGNORECASE)
 
 
 def guess_url_column(rows: Rows, uri: str) -> str | None:
-    """The column with the URLs of images; None if no column has URLs.
+    """Guess which column holds the image URLs. Return None if no column has URLs.
 
     Raises:
-        UserError: several are equally likely.
+        UserError: several columns are equally likely.
     """
 
     def called(names: Sequence[str]) -> list[str]:
@@ -34,28 +34,30 @@ def guess_url_column(rows: Rows, uri: str) -> str | None:
     of_images = [
         one for one in found if _share(lambda url: split(url.strip())[1] in PICTURES, rows, one) >= 0.5
     ]
-    # If names and extensions disagree, `url` may be the page, or the other column may be the thumbnail.
+    # If names and extensions disagree, the choice is ambiguous: `url` may be the web page, or the other
+    # column may be a thumbnail.
     likely = [one for one in named if one in of_images] or [*named, *of_images] or found
     return only_candidate(likely, "URLs", "url_column", uri)
 
 
 def guess_caption_column(rows: Rows, image: str, uri: str) -> str | None:
-    """The column with the captions of the images in another column; None if there seems to be none.
+    """Guess which column holds the captions for the column `image`. Return None if none seems to.
 
     Raises:
-        UserError: several are equally likely.
+        UserError: several columns are equally likely.
     """
     found = likeliest_captions(rows, [image])
-    if not found and set(columns_of(rows)) == {"1", "2"}:  # no header, and captions of one word
+    # This is a table without a header, whose captions may be single words.
+    if not found and set(columns_of(rows)) == {"1", "2"}:
         found = [one for one in {"1", "2"} - {image} if _share(str.isalpha, rows, one) >= 0.5]
     return only_candidate(found, "captions", "caption_column", uri)
 
 
 def only_candidate(columns: Sequence[str], what: str, setting: str, uri: str) -> str | None:
-    """The one column that may hold `what`, or None if there is none.
+    """Return the single candidate column, or None if there is no candidate.
 
     Raises:
-        UserError: there are several.
+        UserError: there are several candidates for `what`. The message suggests choosing with `setting`.
     """
     if len(columns) > 1:
         raise UserError(
@@ -65,6 +67,6 @@ def only_candidate(columns: Sequence[str], what: str, setting: str, uri: str) ->
 
 
 def _share(test: Callable[[str], object], rows: Rows, column: str) -> float:
-    """The share of a column's texts that pass a test."""
+    """Return the fraction of a column's non-blank texts that pass a test."""
     texts = [text for row in rows for text in texts_in(row.get(column))]
     return sum(bool(test(text)) for text in texts) / max(1, len(texts))

@@ -1,13 +1,14 @@
-"""Lists of URLs in Parquet: Megalith-10M, Re-LAION, COYO-700M, and OmniCorpus-CC with a page per row.
-Lists of any other schema or format are read by `url_tables`.
+"""Read the Parquet URL lists of Megalith-10M, Re-LAION, COYO-700M and OmniCorpus-CC.
 
-A raw shard is a span of a file's rows, whose links are fetched; the shards that fetching publishes have
-tars instead, from which pictures are read. All columns except the caption are kept as metadata.
+`url_tables` reads lists of any other schema or format.
 
-A page of OmniCorpus-CC has the parallel lists `images`, `texts` and `metadata`. Each position in the lists
-holds either a picture's URL or a text; the other is null. Each URL is a record, and its group is the page.
-The text right before the picture, or else right after it, is its caption: the dataset has no captions of its
-own.
+A raw shard is a range of a file's rows, whose links are then downloaded. The download job writes new shards
+that consist of tars, from which the images are read. All columns except the caption are kept as metadata.
+
+In OmniCorpus-CC, each row is a web page with the parallel lists `images`, `texts` and `metadata`. Each
+position holds either an image's URL or a text, and the other list has null there. Each URL is a record, and
+its group is the page. The dataset has no captions, so the text right before an image, or else right after it,
+is used as its caption.
 """
 
 from __future__ import annotations
@@ -50,13 +51,17 @@ _CAPTIONS: dict[type[UrlSource], tuple[str, ...]] = {
     ReLaionSource: ("caption", "text"),
     CoyoSource: ("text", "caption"),
 }
-"""The first that a file has counts, in any spelling: LAION-400M has `URL` and `TEXT`."""
+"""The candidate caption columns of each dataset, in order of preference.
+
+They match in any spelling, because LAION-400M has `URL` and `TEXT`.
+"""
 
 
 def list_shards(source: UrlSource, files: Sequence[FileInfo]) -> Listing:
-    """Spans of `shard_records` rows; a file whose rows cannot be counted is one shard with one bad record.
+    """Split the URL lists into shards of `shard_records` rows.
 
-    How many pictures there are on pages is unknown until they are read.
+    A file whose rows cannot be counted becomes one shard with one unusable record. Shards of web pages have
+    no record count, because their number of images is unknown until they are read.
     """
     if isinstance(source, UrlListSource):
         return url_tables.list_shards(source, files)
@@ -72,12 +77,12 @@ def list_shards(source: UrlSource, files: Sequence[FileInfo]) -> Listing:
 
 
 def read(_source: UrlSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None) -> Iterator[Record]:
-    """The pictures of a fetched shard."""
+    """Yield the image records of a shard whose images have been downloaded into tars."""
     return iter_pictures(shard, max_bytes, wanted)
 
 
 def links(source: UrlSource, shard: Shard) -> Iterator[Link]:
-    """The links of a raw shard, in the order of its rows; each row lost to damage is one `not_parquet` link.
+    """Yield the links of a raw shard in row order. Each row lost to damage gives one `not_parquet` link.
 
     Raises:
         UserError: a column is missing, or has the wrong type.
@@ -88,7 +93,7 @@ def links(source: UrlSource, shard: Shard) -> Iterator[Link]:
     (file,) = shard.files
     if isinstance(source, OmniCorpusSource):
         columns = [Column(name, "lists of text", holds_texts) for name in ("images", "texts")]
-        # If the file has become shorter since it was listed, this shard's pages are lost: at least one.
+        # If the file has become shorter since it was listed, at least one page is reported as lost.
         count = min(source.shard_records, max(1, count_rows(file) - shard.start))
     else:
         columns = _columns(source, file)
@@ -103,7 +108,7 @@ def links(source: UrlSource, shard: Shard) -> Iterator[Link]:
 
 
 def _columns(source: UrlSource, file: FileInfo) -> list[Column]:
-    """The column of the URLs, and that of the captions if the dataset has any."""
+    """Return the URL column of a file, followed by its caption column if the dataset has captions."""
     schema = read_schema(file)
     found = [] if schema is None else schema.names
     columns = [Column(find_column(found, ["url"], file.uri) or "url", "text", holds_text)]

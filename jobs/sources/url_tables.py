@@ -1,7 +1,7 @@
-"""Any list of image URLs: Parquet, a delimited table, JSON records, or one URL per line.
+"""Read any list of image URLs: Parquet, a delimited table, JSON records, or one URL per line.
 
-The columns are guessed from the first rows of each file, so listing and reading come to the same result.
-A shard starts at a row of Parquet, a byte of a table, or a record of JSON.
+The columns are guessed from the first rows of each file, so listing and reading make the same choice. A
+shard's `start` is a row index in Parquet, a byte offset in a delimited table, and a record index in JSON.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _PLAIN_LIST = re.compile(r".*\.(txt|list|lst|urls)(\.(gz|zst|zstd|bz2|xz))?", re
 
 @dataclass(frozen=True)
 class _Row:
-    """A row of any format, with JSON values; `start` is where reading finds it again."""
+    """A row of a URL list in any format, with JSON values. `start` is the position to resume reading at."""
 
     start: int
     place: str
@@ -53,10 +53,10 @@ class _Row:
 
 
 def list_shards(source: UrlListSource, files: Sequence[FileInfo]) -> Listing:
-    """Spans of `shard_records` rows of each file that has URLs.
+    """Split each file that contains URLs into shards of `shard_records` rows.
 
     Raises:
-        UserError: no file has URLs, a column is ambiguous, or one that the recipe names is missing.
+        UserError: no file has URLs, a column is ambiguous, or a column that the recipe names is missing.
     """
     listing = Listing(ignored=packed_copies(files))
     found: dict[str, list[str]] = {}
@@ -88,7 +88,7 @@ def list_shards(source: UrlListSource, files: Sequence[FileInfo]) -> Listing:
 
 
 def links(source: UrlListSource, shard: Shard) -> Iterator[Link]:
-    """The links of a shard, in the order of its rows; all columns except the caption are metadata."""
+    """Yield the links of a shard in row order. All columns except the caption become metadata."""
     (file,) = shard.files
     url_column, caption_column = _columns(source, file)
     for row in islice(_rows(source, file, shard.start), shard.records):
@@ -109,7 +109,7 @@ def links(source: UrlListSource, shard: Shard) -> Iterator[Link]:
 
 @lru_cache(maxsize=1 << 12)
 def _columns(source: UrlListSource, file: FileInfo) -> tuple[str | None, str | None]:
-    """The columns of a file's URLs and captions. Cached, because discovery asks repeatedly."""
+    """Return the names of a file's URL and caption columns. The result is cached, as discovery repeats."""
     readable = (row.cells for row in _rows(source, file, 0) if row.reason != "not_parquet")
     rows = list(islice(readable, SAMPLE_ROWS))
     columns = columns_of(rows)
@@ -130,14 +130,14 @@ def _columns(source: UrlListSource, file: FileInfo) -> tuple[str | None, str | N
 
 
 def _is_damaged(source: UrlListSource, file: FileInfo) -> bool:
-    """Whether a file is unreadable from its start, so that it may well be a list."""
+    """Return whether a file is unreadable from its first row, in which case it may still be a URL list."""
     first = next(_rows(source, file, 0), None)
     return first is not None and first.reason in ("not_parquet", "damaged")
 
 
 @lru_cache(maxsize=1 << 12)
 def _spans(source: UrlListSource, file: FileInfo) -> tuple[tuple[int, int], ...]:
-    """Where each shard of a file starts, and its number of rows."""
+    """Return the start position and the number of rows of each shard of a file."""
     size = source.shard_records
     if parquet_files([file]):
         rows = count_rows(file)
@@ -177,7 +177,7 @@ def _parquet_rows(file: FileInfo, start: int) -> Iterator[_Row]:
 
 
 def _cell(scalar: Any) -> Any:
-    """A scalar as a JSON value; in a single text, what is not UTF-8 stays recognisable."""
+    """Convert an Arrow scalar to a JSON value. Invalid UTF-8 in a string is kept as lone surrogates."""
     data = text_bytes(scalar) if holds_text(scalar.type) else None
     if data is None:
         return plain(scalar)
@@ -201,7 +201,7 @@ def _json_row(number: int, place: str, line: bytes | None) -> _Row:
         return _Row(number, place, reason="not_json", detail=f"more than {4 * MAX_CAPTION_BYTES} bytes")
     try:
         value = json.loads(line)
-        json_value(value)  # which must not be too deep for later
+        json_value(value)  # This raises now if the value is nested too deeply to be converted later.
     except (ValueError, RecursionError) as error:
         return _Row(number, place, reason="not_json", detail=one_line(error))
     return _Row(number, place, value if isinstance(value, dict) else {"url": value})

@@ -12,19 +12,22 @@ import pyarrow as pa
 from nextscale.jobs.sources import caption_text
 
 Row = Mapping[str, Any]
-"""A row's Arrow scalars by column."""
+"""A table row, as Arrow scalars keyed by column name."""
 
 
 def text(value: Any) -> tuple[str | None, str | None]:
-    """A scalar as caption text, or what is wrong with it; (None, None) if it is null or not text."""
+    """Decode an Arrow scalar as a caption, and return `(text, problem)`.
+
+    Both are None if the scalar is null or not text.
+    """
     data = text_bytes(value)
     return (None, None) if data is None else caption_text(data)
 
 
 def text_bytes(scalar: Any) -> bytes | None:
-    """The bytes of a text scalar, not necessarily valid UTF-8; None if it is null or not text.
+    """Return the raw bytes of an Arrow text scalar, or None if it is null or not text.
 
-    Of a list, as in datasets with several captions, the first text counts.
+    The bytes may be invalid UTF-8. A list, as in datasets with several captions, gives its first text.
     """
     scalar = _bare(scalar)
     if scalar is None or not holds_captions(scalar.type):
@@ -35,14 +38,14 @@ def text_bytes(scalar: Any) -> bytes | None:
 
 
 def texts(scalar: Any) -> list[str | None]:
-    """The texts of a list, with None for nulls; invalid UTF-8 is replaced."""
+    """Decode an Arrow list scalar to strings, with None for nulls. Invalid UTF-8 is replaced."""
     values = _bare(scalar)
     data = map(text_bytes, values.values if values is not None else ())
     return [one.decode("utf-8", "replace") if one is not None else None for one in data]
 
 
 def picture_bytes(scalar: Any) -> bytes | None:
-    """The bytes of a picture, either plain or in a struct as Hugging Face datasets stores them."""
+    """Return the image bytes in an Arrow scalar, which holds plain bytes or a Hugging Face image struct."""
     scalar = _bare(scalar)
     if scalar is not None and pa.types.is_struct(scalar.type):
         scalar = _bare(scalar["bytes"])
@@ -50,23 +53,23 @@ def picture_bytes(scalar: Any) -> bytes | None:
 
 
 def holds_text(type_: pa.DataType) -> bool:
-    """Whether a column can be read as text: strings, bytes, or only nulls."""
+    """Return whether an Arrow type can be read as text: strings, bytes, or only nulls."""
     return is_text(type_) or is_bytes(type_) or bool(pa.types.is_null(_bare_type(type_)))
 
 
 def holds_captions(type_: pa.DataType) -> bool:
-    """Whether a column can be read as captions: text, or lists of texts."""
+    """Return whether an Arrow type can be read as captions: text, or lists of texts."""
     return holds_text(type_) or holds_texts(type_)
 
 
 def holds_texts(type_: pa.DataType) -> bool:
-    """Whether a column holds lists that `texts` can read, or only nulls."""
+    """Return whether an Arrow type holds lists of texts, or only nulls."""
     lists = is_list(type_) and holds_text(_bare_type(type_).value_type)
     return lists or bool(pa.types.is_null(_bare_type(type_)))
 
 
 def holds_pictures(type_: pa.DataType) -> bool:
-    """Whether a column holds pictures that `picture_bytes` can read."""
+    """Return whether an Arrow type can hold images: bytes, or a struct with a binary field `bytes`."""
     bare = _bare_type(type_)
     if pa.types.is_struct(bare) and bare.get_field_index("bytes") >= 0:
         bare = bare.field("bytes").type
@@ -74,19 +77,19 @@ def holds_pictures(type_: pa.DataType) -> bool:
 
 
 def is_text(type_: pa.DataType) -> bool:
-    """Whether a column holds strings, in any of Arrow's types."""
+    """Return whether an Arrow type is any of Arrow's string types."""
     return _bare_type(type_) in (pa.string(), pa.large_string(), pa.string_view())
 
 
 def is_bytes(type_: pa.DataType) -> bool:
-    """Whether a column holds bytes, in any of Arrow's types."""
+    """Return whether an Arrow type is any of Arrow's binary types."""
     bare = _bare_type(type_)
     variable = bare in (pa.binary(), pa.large_binary(), pa.binary_view())
     return variable or bool(pa.types.is_fixed_size_binary(bare))
 
 
 def is_list(type_: pa.DataType) -> bool:
-    """Whether a column holds lists, in any of Arrow's types."""
+    """Return whether an Arrow type is any of Arrow's list types."""
     bare = _bare_type(type_)
     views = (pa.types.is_list_view, pa.types.is_large_list_view)
     kinds = (pa.types.is_list, pa.types.is_large_list, pa.types.is_fixed_size_list, *views)
@@ -94,7 +97,7 @@ def is_list(type_: pa.DataType) -> bool:
 
 
 def _bare_type(type_: pa.DataType) -> pa.DataType:
-    """The type of the values themselves, without dictionary encoding and extension types."""
+    """Return the underlying value type of an Arrow type, without dictionary encoding or extension types."""
     while True:
         if pa.types.is_dictionary(type_):
             type_ = type_.value_type
@@ -105,7 +108,7 @@ def _bare_type(type_: pa.DataType) -> pa.DataType:
 
 
 def _bare(scalar: Any) -> Any:
-    """The value itself, unwrapped as in `_bare_type`, or None if it is null."""
+    """Unwrap a dictionary or extension scalar to its underlying scalar. Return None if it is null."""
     while scalar is not None and scalar.is_valid:
         if not isinstance(scalar, pa.DictionaryScalar | pa.ExtensionScalar):
             return scalar
@@ -114,26 +117,29 @@ def _bare(scalar: Any) -> Any:
 
 
 def metadata_json(row: Row, without: Collection[str]) -> str | None:
-    """All other columns that have a value, as a JSON object; binary ones are left out."""
+    """Serialise a row's columns, except those in `without`, as JSON. Null and binary values are omitted."""
     values = {name: plain(scalar) for name, scalar in row.items() if name not in without}
     return canonical({name: value for name, value in values.items() if value is not None})
 
 
 def canonical(values: Mapping[str, Any]) -> str | None:
-    """A JSON object in canonical form, or None if it is empty."""
+    """Serialise a mapping as compact JSON with sorted keys. Return None if the mapping is empty."""
     if not values:
         return None
     return json.dumps(values, ensure_ascii=False, sort_keys=True, separators=(",", ":"), allow_nan=False)
 
 
 def plain(scalar: Any) -> Any:
-    """A scalar as a JSON value; invalid UTF-8 is replaced, and what JSON cannot express becomes None."""
+    """Convert an Arrow scalar to a JSON value, or to None if JSON cannot express it.
+
+    Invalid UTF-8 is replaced.
+    """
     scalar = _bare(scalar)
     if scalar is None:
         return None
     if is_text(scalar.type):
         return scalar.as_buffer().to_pybytes().decode("utf-8", "replace")
-    # One by one, so that a value that cannot be converted does not affect the others.
+    # Elements are converted one by one, so that a bad value does not affect the others.
     if is_list(scalar.type):
         return [plain(one) for one in scalar.values]
     try:
@@ -141,11 +147,12 @@ def plain(scalar: Any) -> Any:
             return {name: plain(one) for name, one in scalar.items()}
         return json_value(scalar.as_py())
     except (ValueError, OverflowError, KeyError):
-        return None  # such as a year beyond 9999, an unknown time zone, two fields with one name
+        # Examples are a year beyond 9999, an unknown time zone, and two fields with the same name.
+        return None
 
 
 def json_value(value: Any) -> Any:
-    """A value that JSON can hold: no NaN, no bytes, and times and decimals as text."""
+    """Make a Python value JSON-safe: NaN, infinity and bytes become None, and times and decimals text."""
     if value is None or isinstance(value, bytes):
         return None
     if isinstance(value, float):
@@ -160,5 +167,5 @@ def json_value(value: Any) -> Any:
 
 
 def _utf8(text: str) -> str:
-    """Text with lone surrogates, which JSON can encode, replaced."""
+    """Replace the lone surrogates in a text, which JSON can encode but UTF-8 cannot."""
     return text.encode("utf-8", "replace").decode()

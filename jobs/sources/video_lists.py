@@ -1,14 +1,15 @@
-"""Videos listed by their YouTube id: Koala-36M and OmniCorpus-YT.
+"""Read the datasets that list videos by their YouTube id: Koala-36M and OmniCorpus-YT.
 
-The videos lie anywhere below the source, as `<id>.mp4` or `<title> [<id>].mp4`, or with another extension.
-One that does not is a `no_file`, or has the URL to fetch it from if the source has an `address`.
+The videos may lie anywhere below the source, as `<id>.mp4` or `<title> [<id>].mp4`, or with another
+extension. The record of a missing video gets the reason `no_file`, or a download URL if the source has an
+`address`.
 
-Koala-36M: CSV files with a clip per row, several GB each, so a shard starts at a byte. `videoID` is the id of
-the video and the number of the clip; a file of that name is the clip alone. `timestamp` is a list in Python's
-syntax, `['0:00:12.5', '0:00:19.0']` or `[12.5, 19.0]`.
+Koala-36M consists of CSV files with one clip per row. Each file has several GB, so a shard starts at a byte
+offset. `videoID` is the id of the video followed by the number of the clip, and a file of that name holds
+only the clip. `timestamp` is a list in Python's syntax, `['0:00:12.5', '0:00:19.0']` or `[12.5, 19.0]`.
 
-OmniCorpus-YT: Parquet with a video per row and its `id`. The times and transcripts of its key frames are not
-used.
+OmniCorpus-YT consists of Parquet files with one video and its `id` per row. The times and transcripts of its
+key frames are not used.
 """
 
 from __future__ import annotations
@@ -43,19 +44,22 @@ WANTED = "lists of videos"
 _COLUMNS = ("videoID", "url", "timestamp", "caption")
 _SCORES = ("clarity_score", "aesthetic_score", "motion_score", "video_training_suitability_score")
 _MAX_PACKED_BYTES = 64 << 20
-"""Limit for a list that every shard must read from its start."""
+"""The maximum size of a compressed or UTF-16 list, which every shard must read from the beginning."""
 _MAX_TIMES = 100
-"""Characters of a `timestamp`."""
+"""The maximum number of characters of a `timestamp` cell that are parsed."""
 
 _ID = re.compile(r"(?:[?&]v=|youtu\.be/)([\w-]+)", re.ASCII)
 _TITLED = re.compile(r".* \[([\w-]+)\]", re.DOTALL)
-"""How yt-dlp names a video if it is not told otherwise: by its title, and then its id."""
+"""The pattern of yt-dlp's default file name for a video: its title, followed by its id in brackets."""
 _CLIP_NUMBER = re.compile(r"_\d+$", re.ASCII)
 
 
 @dataclass(frozen=True)
 class _Row:
-    """A row of a list; `start` is where reading finds it again. A damaged one has a reason and no cells."""
+    """A row of a video list. `start` is the position to resume reading at.
+
+    A damaged row has a reason and no cells.
+    """
 
     start: int
     place: str
@@ -65,7 +69,9 @@ class _Row:
 
 
 def list_shards(source: VideoListSource, files: Sequence[FileInfo]) -> Listing:
-    """Spans of `shard_records` rows, each with its list and those of its videos that are there.
+    """Split the video lists into shards of `shard_records` rows.
+
+    A shard's files are its list, followed by the videos of its rows that exist in the source.
 
     Raises:
         UserError: a list lacks a column.
@@ -85,7 +91,7 @@ def list_shards(source: VideoListSource, files: Sequence[FileInfo]) -> Listing:
 def read(
     source: VideoListSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[VideoRecord]:
-    """The records of a shard; only those in `wanted`, if given. No video is read or fetched."""
+    """Yield a shard's video records, restricted to `wanted` if given. No video is read or downloaded."""
     file, *others = shard.files
     videos = _by_name(others)
     for row in islice(_rows(type(source), file, shard.start), source.shard_records):
@@ -100,9 +106,9 @@ def read(
 def _found(
     record: VideoRecord, names: tuple[str, ...], videos: Mapping[str, FileInfo], address: str, max_bytes: int
 ) -> VideoRecord:
-    """A record with its video, or with the URL to fetch it from, or with the reason why it has neither.
+    """Complete a record with its video's location, or a download URL, or the reason why it has neither.
 
-    `names` are those of the clip alone, if it has one, and of the whole video.
+    `names` are the candidate file names: first that of the clip, if it has one, then that of the whole video.
     """
     name = next((name for name in names if name in videos), None)
     if name is None and address:
@@ -118,9 +124,10 @@ def _found(
 
 
 def _by_name(files: Sequence[FileInfo]) -> dict[str, FileInfo]:
-    """The videos among some files by their ids: the last part of their path, without the extension."""
+    """Return the video files keyed by id, which is the file name without any title and extension."""
     named = [(*split(file.uri), file) for file in files]
-    named.sort(key=lambda one: one[1] in VIDEOS)  # the last one of a name counts
+    # Files with a video extension are sorted last, so that they win over other files of the same name.
+    named.sort(key=lambda one: one[1] in VIDEOS)
     names = ((path.rpartition("/")[2], file) for path, ending, file in named if ending not in DATA | PICTURES)
     return {titled[1] if (titled := _TITLED.fullmatch(name)) else name: file for name, file in names}
 
@@ -129,9 +136,9 @@ def _by_name(files: Sequence[FileInfo]) -> dict[str, FileInfo]:
 def _cut(
     kind: type[VideoListSource], file: FileInfo, size: int, known: frozenset[str]
 ) -> tuple[tuple[int, tuple[str, ...]], ...]:
-    """Where each shard of a list starts, and which of the known videos it names.
+    """Return the start position of each shard of a list, with the `known` videos that its rows refer to.
 
-    Cached, because discovery asks repeatedly, and lists can be large.
+    The result is cached, because discovery repeats and lists can be large.
     """
     parts = []
     for part in in_parts(_rows(kind, file, 0), size, lambda row: row.start):
@@ -141,7 +148,7 @@ def _cut(
 
 
 def _rows(kind: type[VideoListSource], file: FileInfo, start: int) -> Iterator[_Row]:
-    """The rows of a list, from `start` on."""
+    """Yield the rows of a Koala-36M or OmniCorpus-YT list, from position `start` on."""
     if issubclass(kind, KoalaSource):
         yield from _csv_rows(file, start)
         return
@@ -156,10 +163,10 @@ def _rows(kind: type[VideoListSource], file: FileInfo, start: int) -> Iterator[_
 
 
 def _open_koala(file: FileInfo) -> Table:
-    """A list of Koala's.
+    """Open a CSV file of Koala-36M, and check its columns.
 
     Raises:
-        UserError: a column is missing, or the list is large and cannot be read from the middle.
+        UserError: a column is missing, or the file is large and not seekable.
     """
     table = open_table(file.uri, (*_COLUMNS, *_SCORES))
     if missing := [name for name in _COLUMNS if table.find(name) is None]:
@@ -172,7 +179,7 @@ def _open_koala(file: FileInfo) -> Table:
 
 
 def _csv_rows(file: FileInfo, start: int) -> Iterator[_Row]:
-    """The rows of a table from the one at byte `start` on, with its columns as Koala spells them."""
+    """Yield the rows of a Koala-36M table from byte `start` on, with the standard column names."""
     table = _open_koala(file)
     usual = {table.find(name): name for name in (*_COLUMNS, *_SCORES)}
     width = len(set(table.columns))
@@ -188,7 +195,7 @@ def _csv_rows(file: FileInfo, start: int) -> Iterator[_Row]:
 
 
 def _names(cells: Mapping[str, str]) -> tuple[str, ...]:
-    """What the file of a row's clip may be called, and then that of its video."""
+    """Return the candidate file names for a row: that of its clip, if any, then that of its whole video."""
     if "videoID" not in cells:
         return (cells["id"],)
     link = _ID.search(cells["url"])
@@ -196,7 +203,7 @@ def _names(cells: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def _koala(row: _Row) -> VideoRecord:
-    """The record of a clip, still without its video."""
+    """Build the record for a Koala-36M row, with the clip's caption and times but without its video."""
     if not row.cells:
         return VideoRecord(row.place)
     caption, problem = caption_text(row.cells["caption"].encode("utf-8", "surrogateescape"))
@@ -210,7 +217,7 @@ def _koala(row: _Row) -> VideoRecord:
 
 
 def _value(name: str, cell: str) -> Any:
-    """A cell as a JSON value: scores are numbers, which may have a decimal comma."""
+    """Convert a CSV cell to a JSON value. Scores become numbers, and may have a decimal comma."""
     try:
         number = float(normalize("NFKC", cell).replace(",", ".")) if name.endswith("_score") else math.nan
     except ValueError:
@@ -219,7 +226,7 @@ def _value(name: str, cell: str) -> Any:
 
 
 def _times(cell: str) -> tuple[float, float] | None:
-    """Start and end of a clip in seconds, to the millisecond."""
+    """Parse a `timestamp` cell into a clip's start and end in seconds. Return None if it is invalid."""
     try:
         start, end = map(_seconds, ast.literal_eval(cell[:_MAX_TIMES]))
     except (ValueError, TypeError, SyntaxError, MemoryError, RecursionError):
@@ -228,7 +235,7 @@ def _times(cell: str) -> tuple[float, float] | None:
 
 
 def _seconds(time: Any) -> float:
-    """Seconds from a number, or from `h:mm:ss.f`."""
+    """Convert a number or an `h:mm:ss.f` string to seconds, rounded to the millisecond."""
     total = 0.0
     for part in str(time).split(":"):
         total = 60 * total + float(part)

@@ -1,8 +1,8 @@
-"""Videos in a folder, each next to a `.txt` of the same name with its caption, or in WebDataset tars.
+"""Read videos with their captions from a folder or from WebDataset tars.
 
-They are found like pictures (see `folder` and `webdataset`). In a folder, a record has the location of its
-video, in a tar or zip file its bytes. Shards count no records, because how many clips a video has is unknown
-until it is read.
+Videos and captions are found in the same way as images (see `folder` and `webdataset`). A record holds the
+location of its video if that is a plain file, and its bytes if it is in a tar or zip file. Shards have no
+record count, because a video's number of clips is unknown until it is read.
 """
 
 from __future__ import annotations
@@ -20,13 +20,16 @@ from nextscale.jobs.sources.shards import Shard
 WANTED = "videos"
 
 FULL = 100_000_000
-"""Bytes from which a shard of a folder takes no more videos: long ones are spread over all cores."""
+"""The size in bytes at which a shard of a video folder is closed, to spread long videos over all cores."""
 
 AnyFiles = VideoFolderSource | VideoWebDatasetSource
 
 
 def list_shards(source: AnyFiles, files: Sequence[FileInfo]) -> list[Shard]:
-    """Shards of at most about `shard_records` videos of a folder, fewer if they are large, or one per tar."""
+    """Split a folder into shards of up to about `shard_records` videos, or return one shard per tar.
+
+    A folder's shards have fewer videos if those are large.
+    """
     if isinstance(source, VideoWebDatasetSource):
         return webdataset.list_shards(source, files)
     listing = folder.list_shards(source, files, VIDEOS, FULL)
@@ -37,7 +40,7 @@ def list_shards(source: AnyFiles, files: Sequence[FileInfo]) -> list[Shard]:
 def read(
     source: AnyFiles, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[VideoRecord]:
-    """The records of a shard; only those in `wanted`, if given, are read."""
+    """Yield the video records of a shard, restricted to `wanted` if that is given."""
     if isinstance(source, VideoWebDatasetSource):
         for record in webdataset.read(source, shard, max_bytes, wanted):
             yield _of_video(record, record.image)

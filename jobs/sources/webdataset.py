@@ -1,15 +1,15 @@
-"""Read WebDataset tars as streams: members with the same key are adjacent, such as `key.jpg` and `key.txt`.
+"""Read WebDataset tars as streams, in which members with the same key, such as `key.txt`, are adjacent.
 
-Plain `tar` stores files in the order of the disk, which is arbitrary. So if a picture has no caption next to
-it, or a caption no picture, the tar is read a second time to find captions elsewhere.
+Plain `tar` stores files in the order of the disk, which is arbitrary. So if an image has no caption next to
+it, or a caption has no image, the tar is read a second time to find the captions elsewhere.
 
-A key ends at the first dot of a name, as in WebDataset, and is a sample with one picture, `key.jpg`; its
-other pictures, such as `key.mask.png`, are a `duplicate_key`. If no picture has exactly that name, the dots
-are taken as part of the names, and `key.1.jpg` and `key.2.jpg` are separate records. Every key gives a
-record, even if only a rejected one. `key.jpg` and `key.png` are both records, as in a folder.
+As in WebDataset, a key ends at the first dot of a name, and stands for a sample with one image, `key.jpg`.
+Its other images, such as `key.mask.png`, are rejected as `duplicate_key`. If no image has exactly the key's
+name, the dots are taken as part of the names, so `key.1.jpg` and `key.2.jpg` are separate records. Every key
+gives a record, even if that record is rejected. `key.jpg` and `key.png` are both records, as in a folder.
 
-Nothing is unpacked, so names in a tar cannot reach the disk; links are followed to other members. A damaged
-tar gives its good records and one record for the damage, which says where reading stopped.
+Nothing is unpacked, so names in a tar cannot reach the disk. Links are followed to other members. A damaged
+tar gives its good records, and one record for the damage that says where reading stopped.
 """
 
 from __future__ import annotations
@@ -43,23 +43,24 @@ WANTED = ".tar files"
 
 _CAPTIONS = (*CAPTIONS, "json")
 _META = re.compile(r"__[^/]*__($|/)")
-"""Names that WebDataset reserves for members that are not samples."""
+"""The pattern of the names that WebDataset reserves for members that are not samples."""
 
 _DAMAGE = ("not_a_tar", "truncated_tar")
-"""Reasons for a damaged tar: damaged from the start, or later on."""
+"""The two reasons for a damaged tar: one for damage from the start, and one for damage later on."""
 
 _MAX_MEMBERS = 32
-"""Members of one key that are processed together; with dots in names, a key may have any number."""
+"""The number of a key's members that are processed together. With dotted names, a key may have any number."""
 
 _MAX_STRAY_BYTES = 256 << 20
-"""Memory for captions that are apart from their pictures; if a tar has more, the rest are not found."""
+"""The memory limit for captions that are not adjacent to their images. Captions beyond it are not found."""
 
 
 @dataclass(frozen=True)
 class _Member:
-    """One member, with its content if that may be needed, or the reason why there is none.
+    """A tar member, with its content if that may be needed, or with the reason why it has no content.
 
-    `name` is its path without the extension; `key` ends at the first dot.
+    `name` is the member's path without the extension. `key` is that path up to the first dot of the file
+    name.
     """
 
     key: str
@@ -72,10 +73,10 @@ class _Member:
 
 
 def list_shards(source: WebDatasetSource, files: Sequence[FileInfo]) -> list[Shard]:
-    """One shard per tar.
+    """Return one shard per tar, restricted to the tars that the source's `tars` pattern names.
 
     Raises:
-        UserError: a tar that the source names does not exist.
+        UserError: a tar that the pattern names does not exist.
     """
     tars = [file for file in files if is_tar(file.uri)]
     if source.tars:
@@ -91,7 +92,7 @@ def list_shards(source: WebDatasetSource, files: Sequence[FileInfo]) -> list[Sha
 def read(
     source: WebDatasetSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[Record]:
-    """The records of a tar, in order; only the pictures in `wanted`, if given, are read."""
+    """Yield the records of a shard's tar in order. If `wanted` is given, only those images are read."""
     uri = shard.files[0].uri
     kind = _kind(source)
     members = _members(uri, kind, max_bytes, wanted)
@@ -103,7 +104,7 @@ def read(
             if _is_half(part, kind):
                 strays = _strays(uri, kind) if strays is None else strays
                 if key in strays and not of_kind(kind, part, _ending):
-                    continue  # used with its picture
+                    continue  # This caption is used when its image is reached.
                 part = strays.get(key, []) + part
             for record in _records(part, repeated, source):
                 if wanted is None or record.source in wanted:
@@ -112,7 +113,7 @@ def read(
 
 
 def _strays(uri: str, kind: frozenset[str]) -> dict[str, list[_Member]]:
-    """The captions of a tar that are apart from the picture of their key, by key."""
+    """Scan a tar for captions that are not adjacent to their key's image, and return them by key."""
     pictured: set[str] = set()
     captions: dict[str, list[_Member]] = {}
     held = 0
@@ -127,7 +128,7 @@ def _strays(uri: str, kind: frozenset[str]) -> dict[str, list[_Member]]:
 
 
 def _is_half(members: list[_Member], kind: frozenset[str]) -> bool:
-    """Whether the members of a key are pictures without a caption, or captions without a picture."""
+    """Return whether a key's members are images without a caption, or captions without an image."""
     has_caption = any(member.ending in _CAPTIONS for member in members)
     return members[-1].reason not in _DAMAGE and has_caption != bool(of_kind(kind, members, _ending))
 
@@ -141,7 +142,10 @@ def _ending(member: _Member) -> str:
 
 
 def _records(members: list[_Member], repeated: bool, source: WebDatasetSource) -> Iterator[Record]:
-    """The records of one key; one for damage replaces all members with the damaged member's name."""
+    """Yield the records for one key's members.
+
+    If the tar is damaged here, one record for the damage replaces all members with the damaged member's name.
+    """
     last = members[-1]
     if last.reason not in _DAMAGE:
         yield from _pictures(members, repeated, source)
@@ -152,7 +156,7 @@ def _records(members: list[_Member], repeated: bool, source: WebDatasetSource) -
 
 
 def _pictures(group: list[_Member], repeated: bool, source: WebDatasetSource) -> Iterator[Record]:
-    """The records for the pictures of one key; extra pictures are a `duplicate_key`."""
+    """Yield a record for each image of one key. Extra images are rejected as `duplicate_key`."""
     found = of_kind(_kind(source), group, _ending)
     if repeated:
         detail = "this key appeared earlier in the tar; members of a key must be adjacent"
@@ -187,7 +191,10 @@ def _pictures(group: list[_Member], repeated: bool, source: WebDatasetSource) ->
 
 
 def _versions(found: list[_Member], source: WebDatasetSource) -> dict[str, dict[str, _Member]]:
-    """By name, the first picture with each known extension. A triplet has one: another may be its input."""
+    """Group images by name, keeping the first member for each known extension.
+
+    A triplet source keeps only one image per name, because a second image may be the triplet's input.
+    """
     several = frozenset() if isinstance(source, TripletWebDatasetSource) else _kind(source)
     versions: dict[str, dict[str, _Member]] = {}
     for member in found:
@@ -197,9 +204,10 @@ def _versions(found: list[_Member], source: WebDatasetSource) -> dict[str, dict[
 
 
 def _caption_member(picture: _Member, group: list[_Member], endings: Collection[str]) -> _Member | None:
-    """The caption with the picture's own name, or else with its key; text files come before `.json`.
+    """Choose an image's caption member: one with the image's own name, or else one with its key.
 
-    `endings` are the extensions of the pictures of its name: `a.png.txt` is not for `a.jpg` beside `a.png`.
+    Text files take precedence over `.json`. `endings` are the extensions of all images with this image's
+    name. They ensure that `a.png.txt` is not used for `a.jpg` if `a.png` also exists.
     """
     captions = [member for member in group if member.ending in _CAPTIONS]
     if picture.name != picture.key:
@@ -229,7 +237,7 @@ def _caption(member: _Member | None, caption_key: str) -> tuple[str | None, str 
 
 
 def _metadata(picture: _Member, group: list[_Member], caption_key: str) -> str | None:
-    """Everything but the caption in the `.json` of a picture, or else of its key, as a JSON object."""
+    """Return the fields of an image's `.json` member, or else its key's, as JSON without the caption."""
     sidecars = [member for member in group if member.ending == "json"]
     own = _caption_member(picture, sidecars, {one.ending for one in group} & PICTURES)
     values = parse_sidecar(own.data) if own else {}
@@ -239,9 +247,9 @@ def _metadata(picture: _Member, group: list[_Member], caption_key: str) -> str |
 def _members(
     uri: str, kind: frozenset[str], max_bytes: int, wanted: Iterable[str] | None
 ) -> Iterator[_Member]:
-    """The members of a tar in order; if it is damaged, a last one says so.
+    """Yield the members of a tar in order. If the tar is damaged, a final member describes the damage.
 
-    Pictures next to videos are left out: they may be all frames of a video.
+    When videos are read, images are skipped, because they may be all the frames of a video.
     """
     besides = PICTURES - kind
     names: Counter[str] = Counter()
@@ -266,7 +274,10 @@ def _members(
 
 
 def _describe(uri: str, header: tarfile.TarInfo, names: Counter[str]) -> _Member | None:
-    """The key and location of a relevant member; repeated names are numbered."""
+    """Build a member with its key and location from a tar header, or return None for a non-sample.
+
+    A repeated name gets a number in its location.
+    """
     path = header.name.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
     names[path] += 1
     if header.isdir() or storage.is_leftover(path) or _META.match(path):
@@ -285,7 +296,7 @@ def _load(
     max_bytes: int,
     wanted: Iterable[str] | None,
 ) -> _Member:
-    """The member with its content, unless it is too large, not a file, or not needed."""
+    """Return a member with its content loaded, unless it is too large, not a file, or not needed."""
     is_caption = member.ending in _CAPTIONS
     file = links.target(header) if header.islnk() or header.issym() else header
     if file is None or not file.isreg():

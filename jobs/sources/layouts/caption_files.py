@@ -1,4 +1,4 @@
-"""Which caption file belongs to an image or video, in a folder or a tar, and what it says."""
+"""Match caption files to their images or videos, in a folder or a tar, and decode them."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from nextscale.jobs.sources.names import CAPTIONS, PICTURES, VIDEOS, split
 
 
 def named_after(caption: str) -> str:
-    """The extension of the file that a caption is named after: `jpg` for `a.jpg.txt`, empty for `a.txt`."""
+    """Return the media extension in a caption file's name: `jpg` for `a.jpg.txt`, and empty for `a.txt`."""
     ending = split(caption.rpartition(".")[0])[1]
     return ending if ending in PICTURES or ending in VIDEOS else ""
 
 
 def caption_for(path: str, captions: Iterable[str], endings: Collection[str]) -> str | None:
-    """The caption file of an image or video, among those that share its name.
+    """Choose the caption file of an image or video among the caption files that share its stem.
 
-    `a.png.txt` belongs to `a.png` alone. Only if that is gone, as after a conversion, and no other could be
-    meant, does it describe `a.jpg`.
+    `a.png.txt` belongs to `a.png` alone. It is used for `a.jpg` only if that is the sole image of this stem,
+    as after a format conversion.
 
     Args:
-        path: the image or video.
-        captions: paths of the caption files.
-        endings: extensions of all images, or all videos, of that name.
+        path: the path of the image or video.
+        captions: the paths of the candidate caption files.
+        endings: the extensions of all images, or all videos, with this stem.
     """
     own = split(path)[1]
 
@@ -38,7 +38,7 @@ def caption_for(path: str, captions: Iterable[str], endings: Collection[str]) ->
 
 
 def decode_caption(data: bytes) -> tuple[str | None, str | None]:
-    """The content of a caption file as (text, problem), of which exactly one is set; see `decode_file`."""
+    """Decode a caption file with `decode_file`. Return `(text, None)`, or `(None, problem)` if unusable."""
     if len(data) > MAX_CAPTION_BYTES:
         return None, "caption_long"
     if data.startswith(POINTER):

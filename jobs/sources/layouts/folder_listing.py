@@ -22,10 +22,12 @@ from nextscale.jobs.sources.settings import FolderSource
 def recognise(
     source: FolderSource, files: Sequence[FileInfo], kind: frozenset[str], listing: Listing
 ) -> list[Group]:
-    """The groups that have records, in order. Notes, and what becomes of other files, go into the listing.
+    """Group a folder's files into records with their captions, and return the non-empty groups in order.
+
+    Notes, companion files and ignored files are added to `listing`.
 
     Raises:
-        UserError: see `Lists.read` and `with_members`.
+        UserError: a list or zip file is unusable; see `Lists.read` and `with_members`.
     """
     root = storage.absolute(source.uri).rstrip("/")
     files, unopened = with_members(files, kind, listing)
@@ -73,7 +75,10 @@ def recognise(
 
 
 def _add_folder_caption(group: Group, root: str) -> set[str]:
-    """Give files without any caption that of their folder, if it is one of kohya's; returns it if so."""
+    """Give a group's uncaptioned files the caption in their kohya folder's name, if there is one.
+
+    Return a set that holds this caption if it was used, and is empty otherwise.
+    """
     caption = folder_caption(folder_of(group.media[0]), root) if group.media else None
     given = set()
     for number, file in enumerate(group.media):
@@ -88,14 +93,14 @@ def _add_folder_caption(group: Group, root: str) -> set[str]:
 
 
 def _mark_corrected(group: Group) -> None:
-    """Give files that release 0.1.1 misread other versions, so that its homes read them again."""
+    """Give a new version to files that release 0.1.1 misread, so that its homes read them again."""
     has_own_captions = len(group.endings) > 1 and any(named_after(one.uri) for one in group.captions)
     if has_own_captions or group.endings & {"heic", "heif"}:
         group.media = [with_facts(file) for file in group.media]
 
 
 def _account(group: Group, listing: Listing) -> None:
-    """Say why the files of a group that are in no shard are not used, unless that is known."""
+    """Record in the listing why a group's unused files are ignored, unless they already have a reason."""
     for file in group.media:
         listing.ignored.pop(file.uri, None)
     for file in group.others if group.media else group.captions:

@@ -1,4 +1,4 @@
-"""The files of a folder that share a path up to the extension, and so belong together."""
+"""Group the files of a folder that belong together because their paths differ only in the extension."""
 
 from __future__ import annotations
 
@@ -15,32 +15,32 @@ from nextscale.jobs.sources.names import CAPTIONS, of_kind, split
 
 @dataclass(slots=True)
 class Group:
-    """Files of one name: the images or videos, their caption files, and the rest."""
+    """A group of files with the same stem: the images or videos, their caption files, and all other files."""
 
     media: list[FileInfo]
     captions: list[FileInfo]
     others: list[FileInfo]
     endings: frozenset[str] = frozenset()
-    """The extensions of `media`."""
+    """The file extensions of the group's images or videos."""
 
     def caption_of(self, file: FileInfo) -> FileInfo | None:
-        """The caption file of one of `media`."""
+        """Return the caption file of one of the group's images or videos, or None if it has none."""
         captions = {one.uri: one for one in self.captions}
         return captions.get(caption_for(file.uri, captions, self.endings) or "") if captions else None
 
     def sidecar_of(self, file: FileInfo) -> FileInfo | None:
-        """The `.json` of one of `media`: `a.jpg.json`, or else `a.json`."""
+        """Return the `.json` sidecar of an image or video: `a.jpg.json`, or else `a.json`, or else None."""
         found = {named_after(one.uri): one for one in self.others if split(one.uri)[1] == "json"}
         return found.get(split(file.uri)[1]) or found.get("") if found else None
 
     @property
     def sidecars(self) -> list[FileInfo]:
-        """Those of all `media`."""
+        """The `.json` sidecar files of all the group's images or videos."""
         return list(dict.fromkeys(filter(None, map(self.sidecar_of, self.media))))
 
 
 def groups_of(files: Iterable[FileInfo], kind: frozenset[str]) -> Iterator[Group]:
-    """The groups in path order; `kind` is PICTURES or VIDEOS."""
+    """Group files by their stem, and yield the groups in path order. `kind` is `PICTURES` or `VIDEOS`."""
     named = sorted(((*split(file.uri), file) for file in files), key=lambda one: (one[0], one[2].uri))
     for _, same in groupby(named, itemgetter(0)):
         group = [(ending, file) for _, ending, file in same]
@@ -49,7 +49,8 @@ def groups_of(files: Iterable[FileInfo], kind: frozenset[str]) -> Iterator[Group
         captions = [file for ending, file in group if ending in CAPTIONS]
         others = [file for ending, file in group if ending not in endings and ending not in CAPTIONS]
         if media and others:
-            # `a.mov.txt` beside `a.mov` is not for `a.jpg`. Among several, `caption_of` chooses.
+            # `a.mov.txt` beside `a.mov` is not the caption of `a.jpg`. If several captions remain,
+            # `caption_of` chooses.
             taken = {ending for ending, _ in group} - endings - {""}
             if all(named_after(file.uri) in taken for file in captions):
                 captions, others = [], others + captions
@@ -57,6 +58,6 @@ def groups_of(files: Iterable[FileInfo], kind: frozenset[str]) -> Iterator[Group
 
 
 def folder_of(file: FileInfo) -> str:
-    """The location of a file's folder, which may be a zip file."""
+    """Return the location of a file's folder. For a zip file's top-level member, that is the zip file."""
     name = name_in_archive(file)
     return file.uri[: -len(name) - 1] if name and "/" not in name else file.uri.rpartition("/")[0]

@@ -1,4 +1,7 @@
-"""The conventions of kohya's training scripts: captions in the names of folders, and several in one file."""
+"""Support the dataset conventions of kohya's training scripts.
+
+A folder's name can hold a caption, and a caption file can hold several alternative captions, one per line.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +9,14 @@ import re
 from itertools import pairwise
 
 _FOLDER = re.compile(r"[1-9]\d{0,2}_(?P<caption>.*[^\W\d_].*)")
-"""Repeats and a caption. Years and padded numbers, as in `2019_rome` and `01_intro`, are no repeats."""
+"""The pattern of a kohya folder name, which is a repeat count followed by a caption.
+
+Years and zero-padded numbers, as in `2019_rome` and `01_intro`, are not repeat counts.
+"""
 
 _WORD = re.compile(r"[^\W\d_]+")
 _MARKUP = re.compile(r"[-*•#{}\[\]\"<]|\d+[.)] |[\w ]{1,24}:( |$)")
-"""The start of a line in a list, in JSON, or with a label such as `Style:`."""
+"""The pattern of a line that starts like a list item, like JSON, or with a label such as `Style:`."""
 
 _ENDS = (".", "!", "?", "。", "！", "？", '"', "”")
 _WRAP_WIDTH = 40
@@ -21,36 +27,40 @@ _LINKS = frozenset({
     "a", "an", "the", "and", "or", "but", "of", "in", "on", "at", "to", "by", "for", "from", "with", "under",
     "is", "are", "that", "which", "while", "its", "their", "his", "her", "as",
 })
-"""Words with which no caption ends."""
+"""The words that never end a caption, so a line that ends with one continues on the next line."""
 _REFERRING = _LINKS - _OPENERS | {
     "it", "they", "he", "she", "this", "these", "there", "behind", "above", "below", "overall",
 }
-"""Words with which a sentence goes on from an earlier one."""
+"""The words that, at the start of a line, show that it continues or refers to an earlier line."""
 # fmt: on
 
 
 def folder_caption(folder: str, root: str) -> str | None:
-    """The caption in the name of a folder like `10_zwx kite`, at or below a source's folder `root`."""
+    """Return the caption in a folder name such as `10_zwx kite`, or None if the name has no caption.
+
+    `root` is the source's folder, which may be `folder` itself.
+    """
     parent, _, name = folder.replace("#", "/").rpartition("/")
     found = _FOLDER.fullmatch(name)
-    # People number the folders of their projects too.
+    # People also number their project folders, so the source's own folder needs more evidence.
     if found is None or (folder == root and " " not in name and not parent.endswith("/img")):
         return None
     return found["caption"].strip()
 
 
 def is_kohya(folder: str) -> bool:
-    """Whether a folder has a name like `10_zwx kite`."""
+    """Return whether a folder has a kohya-style name, such as `10_zwx kite`."""
     return folder_caption(folder, "") is not None
 
 
 def captions_in(text: str, by_lines: bool) -> list[str]:
-    """The captions in a file: its lines if they are alternatives, else the whole text.
+    """Split a caption file's text into its lines if they are alternative captions, or else keep it whole.
 
     Args:
         text: the file's content.
-        by_lines: the file is in one of kohya's folders, where lines are alternatives unless they are wrapped
-            prose. Elsewhere, and with empty lines in between, they must also read like captions of their own.
+        by_lines: whether the file is in a kohya folder, where lines are alternatives unless they are wrapped
+            prose. In other folders, or if there are empty lines in between, each line must also read like a
+            caption of its own.
     """
     all_lines = [line.strip() for line in text.strip().splitlines()]
     lines = [line for line in all_lines if line]
@@ -60,7 +70,7 @@ def captions_in(text: str, by_lines: bool) -> list[str]:
 
 
 def _is_wrapped(lines: list[str]) -> bool:
-    """Whether a sentence goes on from one line to the next."""
+    """Guess whether lines are wrapped prose, in which a sentence continues from one line to the next."""
     width = max(map(len, lines))
     is_filled = width >= _WRAP_WIDTH and all(
         len(line) + 1 + len(after.split()[0]) > width for line, after in pairwise(lines)
@@ -82,7 +92,10 @@ def _is_wrapped(lines: list[str]) -> bool:
 
 
 def _stand_alone(lines: list[str]) -> bool:
-    """Whether each line introduces its subject anew, or most of them speak of the same things."""
+    """Guess whether lines are independent captions of the same image.
+
+    They are if each line introduces its subject anew, or if most lines share words with the first.
+    """
     if any(_MARKUP.match(line) or re.search(r"[.!?] +[A-Z]", line) for line in lines):
         return False
     firsts = [_first_word(line) for line in lines]

@@ -1,4 +1,4 @@
-"""The rows of a file that may list images or videos: a table, JSON lines, or JSON such as COCO's."""
+"""Read the rows of a file that may list images or videos: a table, JSON lines, or JSON such as COCO's."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ from nextscale.jobs.sources.text_files.lines import Opener, open_content, read_h
 from nextscale.jobs.sources.values import holds_pictures, plain
 
 MAX_WHOLE_BYTES = 512 << 20
-"""Limit for a list that must be in memory at once: a JSON object, or a member of a zip file."""
+"""The maximum size of a list that must be loaded whole: a JSON object, or a member of a zip file."""
 
 _ROW_BYTES = 4 * MAX_CAPTION_BYTES
 _MAX_LOST_ROWS = 1 << 20
-"""Of one row group; a damaged one may declare any number."""
+"""The maximum number of lost rows reported per Parquet row group. A damaged group may declare any number."""
 
 _NO_TEXT = (b"PK\3\4", b"\xd0\xcf\x11\xe0", b"PAR1")
 _STREAMED = re.compile(rb"(\xef\xbb\xbf)?\s*\[\s*\{")
@@ -44,7 +44,7 @@ _NUMBER = re.compile(r"-?(0|[1-9]\d{0,14})(\.\d{1,20})?([eE][-+]\d\d?)?", re.ASC
 
 @dataclass(frozen=True)
 class Broken:
-    """A row, or the rest of a file, that cannot be read."""
+    """A placeholder for a list's row, or for the rest of its file, that cannot be read."""
 
     reason: str
     detail: str
@@ -56,22 +56,26 @@ LFS_POINTER = Broken("git_lfs_pointer", "only a Git LFS pointer")
 
 
 def may_be_list(file: FileInfo) -> bool:
-    """Whether a file has the name of something that `iter_list` reads."""
+    """Return whether a file's extension is that of a list: a delimited table, `.txt`, JSON or Parquet."""
     return has_text_cells(file) or is_json(file.uri) or bool(parquet_files([file]))
 
 
 def has_text_cells(file: FileInfo) -> bool:
-    """Whether a list is a delimited table, in which numbers are text too."""
+    """Return whether a list is a delimited table or `.txt` file, in which even numbers are stored as text."""
     return is_table(file.uri) or split(file.uri)[1] == "txt"
 
 
 def typed(cell: str) -> Any:
-    """The number that a cell spells, or else its text."""
+    """Convert a text cell to a number if it spells one, and return it unchanged otherwise."""
     return json.loads(cell) if _NUMBER.fullmatch(cell) else cell
 
 
 def iter_list(file: FileInfo) -> Iterator[Row | Broken]:
-    """The rows of a list; columns without names are `1`, `2`, ... A table that holds images has none."""
+    """Yield the rows of a list as dictionaries, or `Broken` for unreadable rows.
+
+    Columns without names are called `1`, `2` and so on. A Parquet table that holds images itself yields no
+    rows.
+    """
     opener: Opener = storage.open_input
     if name_in_archive(file):
         if file.bytes > MAX_WHOLE_BYTES:
@@ -118,7 +122,7 @@ def _parquet(stream: IO[bytes]) -> Iterator[Row | Broken]:
 
 
 def _is_large(table: pq.ParquetFile, field: pa.Field) -> bool:
-    """Whether the values of a column are larger than hashes are."""
+    """Return whether a binary Parquet column's values average over about 100 bytes, so are not hashes."""
     if not table.num_row_groups:
         return False
     group = table.metadata.row_group(0)
@@ -130,7 +134,8 @@ def _is_large(table: pq.ParquetFile, field: pa.Field) -> bool:
 def _plain_rows(batch: pa.RecordBatch) -> list[Row]:
     try:
         return list(batch.to_pylist())
-    except (ValueError, OverflowError, KeyError):  # value by value is slow, but one does not cost the others
+    # Converting value by value is slow, but a bad value then does not affect the others.
+    except (ValueError, OverflowError, KeyError):
         rows = zip(*batch.columns, strict=True)
         return [dict(zip(batch.schema.names, map(plain, row), strict=True)) for row in rows]
 
@@ -182,7 +187,10 @@ def _whole_json(uri: str, opener: Opener) -> Iterator[Row | Broken]:
 
 
 def _rows_of_object(whole: Row) -> Iterator[Row | Broken]:
-    """The rows of COCO's layout, of an object around an array of rows, or of one with paths as its keys."""
+    """Yield the rows of a list that is a single JSON object.
+
+    The object may be in COCO's format, wrap an array of rows, be one row itself, or have paths as its keys.
+    """
     arrays = {key: rows for key, rows in whole.items() if rows and isinstance(rows, list)}
     tables = {key: rows for key, rows in arrays.items() if isinstance(rows[0], dict)}
     if {"images", "annotations"} <= tables.keys():
@@ -191,14 +199,14 @@ def _rows_of_object(whole: Row) -> Iterator[Row | Broken]:
         longest: list[Any] = max(tables.values(), key=len)
         yield from map(_as_row, longest)
     elif KNOWN_NAMES.intersection(whole):
-        yield whole  # JSON lines with one line
+        yield whole  # This is a JSON lines file with a single line.
     else:
         for path, said in whole.items():
             yield (said if isinstance(said, dict) else {"caption": said}) | {"file_name": path}
 
 
 def _coco(images: list[Any], annotations: list[Any]) -> Iterator[Row | Broken]:
-    """A row for each image, with all its captions; and one for each image that only has captions."""
+    """Yield a row for each COCO image with all its captions, then `Broken` for captions without an image."""
     captions = defaultdict[str, list[Any]](list)
     for note in annotations:
         if isinstance(note, dict) and "caption" in note:

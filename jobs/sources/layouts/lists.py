@@ -1,8 +1,8 @@
-"""Captions from the lists in a folder: Hugging Face's metadata files, COCO's annotations, any other table.
+"""Read captions from the lists in a folder: Hugging Face metadata files, COCO annotations, or any table.
 
-A list is used if it has a column of paths and one of captions, and most of the files that it names have no
-caption file. A record is still a file, named by its path, however many rows name it; a row that leads to no
-file is a record of its own.
+A list is used if it has a column of paths and a column of captions, and if most of the files that it refers
+to have no caption file. A record is still one file, named by its path, however many rows refer to it. A row
+that leads to no file becomes a record of its own.
 """
 
 from __future__ import annotations
@@ -38,11 +38,15 @@ from nextscale.jobs.sources.settings import FolderSource
 from nextscale.jobs.sources.values import canonical, json_value
 
 OTHER_CAPTIONS = "other_captions"
-"""The key in a record's metadata for the captions after its first."""
+"""The key in a record's metadata that holds all its captions after the first."""
 
 _SAMPLE_ROWS = 1000
 _MAX_LISTS, _SMALL_BYTES = 100, 1 << 16
-"""Where a folder has more files of one type, the small ones describe one image each, and are not opened."""
+"""The thresholds for skipping per-image files when searching for lists.
+
+If a folder has more than `_MAX_LISTS` files of one type, those of up to `_SMALL_BYTES` are assumed to
+describe one image each, and are not opened.
+"""
 
 _METADATA = re.compile(r".*[/#]metadata\.(csv|tsv|jsonl|parquet)(\.\w+)?", re.IGNORECASE | re.DOTALL)
 _COCO_OTHERS = re.compile(r".*[/#](instances|person_keypoints|panoptic|stuff|image_info)_[^/]*\.json")
@@ -50,7 +54,7 @@ _COCO_OTHERS = re.compile(r".*[/#](instances|person_keypoints|panoptic|stuff|ima
 
 @dataclass(slots=True)
 class _Said:
-    """What rows say about one file."""
+    """The captions and metadata that the rows of lists give for one image or video."""
 
     metadata: Row
     captions: list[str] = field(default_factory=list)
@@ -58,21 +62,25 @@ class _Said:
 
 
 class _UnusedError(Exception):
-    """A file is not used as a list; the message says why."""
+    """The error for a candidate file that is not used as a list. The message says why."""
 
 
 class Lists:
-    """What the lists of a folder say about its images or videos.
+    """A reader that collects the captions and metadata that a folder's lists give for its images or videos.
 
     Attributes:
-        lost: a stand-in for each row that leads to no file.
-        auxiliary: locations of the files that only other columns name, such as masks.
+        lost: a placeholder file for each row that leads to no file.
+        auxiliary: the locations of the files, such as masks, that only secondary path columns refer to.
     """
 
     def __init__(
         self, source: FolderSource, kind: frozenset[str], tree: Tree, captioned: Container[str]
     ) -> None:
-        """`tree` has the files that rows can name; `captioned` the locations of those with a caption file."""
+        """Prepare to read a folder's lists.
+
+        `tree` holds the files that rows can refer to. `captioned` holds the locations of the files that have
+        a caption file.
+        """
         self._source, self._kind, self._tree, self._captioned = source, kind, tree, captioned
         self._is_told = source.image_key is not None or bool(source.caption_key)
         self._has_caption_files = any(file.uri in captioned for file in tree.files.values())
@@ -83,13 +91,14 @@ class Lists:
         self.auxiliary: set[str] = set()
 
     def read(self, others: Sequence[FileInfo], listing: Listing, has_sidecars: bool = False) -> None:
-        """Read the lists among the files that belong to no image, and account for them in the listing.
+        """Find and read the lists among `others`, and record in the listing whether each was used.
 
-        With `has_sidecars`, `caption_key` may be meant for the `.json` beside each image.
+        `others` are the files that belong to no image. If `has_sidecars` is true, `caption_key` may be meant
+        for the `.json` beside each image, so no list needs to match it.
 
         Raises:
-            UserError: the columns are ambiguous, no list has those of the settings, a metadata file cannot be
-                read, or a list is a Git LFS pointer.
+            UserError: the columns are ambiguous, no list has the configured columns, a metadata file cannot
+                be read, or a list is a Git LFS pointer.
         """
         is_needed = self._is_told or any(
             file.uri not in self._captioned for file in self._tree.files.values()
@@ -114,7 +123,10 @@ class Lists:
             listing.notes.append(f"files that are read although no row names them: {unnamed:,}")
 
     def read_columns(self, others: Sequence[FileInfo], listing: Listing) -> None:
-        """After `read`: take columns such as licences from the metadata files that it did not use."""
+        """Collect columns such as licences from the metadata files that `read` did not use for captions.
+
+        Call this after `read`.
+        """
         unused = (file for file in others if _is_metadata(file) and file.uri not in listing.companions)
         for file in unused if self._source.caption_key != "" else ():
             rows = list(iter_list(file))
@@ -133,11 +145,14 @@ class Lists:
                 )
 
     def with_columns(self, file: FileInfo) -> FileInfo:
-        """A file with what `read_columns` found for it."""
+        """Return a listed file with the metadata that `read_columns` found for it, if any."""
         return with_columns(file, found) if (found := self._columns.get(file.uri)) else file
 
     def described(self, file: FileInfo) -> FileInfo:
-        """A file with what rows say about it. Its caption file comes first, unless settings name columns."""
+        """Return a listed file with the caption and metadata that the lists give for it.
+
+        The file's own caption file takes precedence, unless the settings name columns.
+        """
         said = self._said.get(file.uri)
         if said is None:
             return file
@@ -152,7 +167,7 @@ class Lists:
         return with_facts(file, caption=captions[0], metadata=metadata)
 
     def _candidates(self, others: Sequence[FileInfo]) -> list[FileInfo]:
-        """The files that may be lists; metadata files first, and of those the nearest to the images."""
+        """Return the files that may be lists, with the most deeply nested metadata files first."""
         files = [file for file in others if may_be_list(file) and not _COCO_OTHERS.fullmatch(file.uri)]
         kinds = {file.uri: (file.uri.rpartition("/")[0], split(file.uri)[1]) for file in files}
         counts = Counter(kinds.values())
@@ -164,10 +179,10 @@ class Lists:
         return sorted(few, key=lambda file: (-file.uri.count("/") if _is_metadata(file) else 1, file.uri))
 
     def _use(self, file: FileInfo) -> str:
-        """Take in the rows of a list; returns a note on what was found.
+        """Read a list's rows and assign them to their files. Return a note on what was found.
 
         Raises:
-            _UnusedError: it is no list of these files and their captions.
+            _UnusedError: the file is not a list of this folder's files and their captions.
         """
         rest = iter_list(file)
         rows = list(islice(rest, _SAMPLE_ROWS))
@@ -210,7 +225,7 @@ class Lists:
         return _UnusedError(f"cannot be read as a list ({rows[0].reason})")
 
     def _told(self, file: FileInfo, sample: Sequence[Row], key: str | None) -> list[str]:
-        """The column that a setting names, if it is set."""
+        """Return the column that the setting `key` names, as a list that is empty if the setting is unset."""
         if key is None:
             return []
         if column := find_column(guess.columns_of(sample), [key], file.uri):
@@ -218,7 +233,7 @@ class Lists:
         raise _UnusedError(f"no column {key!r}")
 
     def _finders(self, file: FileInfo, rows: list[Row | Broken], columns: list[str]) -> dict[str, Finder]:
-        """A finder for each of the columns that names any file."""
+        """Build a path finder for each of the columns that refers to at least one existing file."""
         spread = rows[:: 1 + len(rows) // _SAMPLE_ROWS]
         finders = {}
         for name in columns:
@@ -231,7 +246,7 @@ class Lists:
     def _require_relevant(
         self, file: FileInfo, rows: list[Row | Broken], column: str, finder: Finder | None, has_paths: bool
     ) -> None:
-        """Refuse a list that only happens to lie here, unless the settings ask for it."""
+        """Raise `_UnusedError` if a list is unrelated or redundant, unless the settings ask for it."""
         if finder is None:
             if self._source.image_key or (has_paths and _is_metadata(file) and not self._has_caption_files):
                 return
@@ -246,7 +261,7 @@ class Lists:
     def _take(
         self, file: FileInfo, number: int, row: Row | Broken, column: str, caption: str | None, finder: Finder
     ) -> None:
-        """Give a row's captions and metadata to the files that it names, or record why there are none."""
+        """Assign a row's captions and metadata to the files it refers to, or record the row as lost."""
         problem = row if isinstance(row, Broken) else None
         paths = _paths(row, column)
         for path in paths:
@@ -261,6 +276,7 @@ class Lists:
             self.lost.append(with_facts(stand_in, reason=problem.reason, detail=problem.detail))
 
     def _tell(self, file: FileInfo, row: Row, column: str, caption: str | None, is_table: bool) -> None:
+        """Add a row's captions to a file. The first row for the file also provides its metadata."""
         if file.uri not in self._said:
             others = {name: value for name, value in row.items() if name not in (column, caption)}
             self._said[file.uri] = _Said(_metadata(others, is_table))
@@ -282,7 +298,7 @@ def _metadata(values: Row, is_table: bool) -> Row:
 
 
 def _paths(row: Row | Broken, column: str) -> list[str]:
-    """The paths in a cell. An id stands for the file of that name."""
+    """Return the file paths in a row's column. An integer id stands for the file of that name."""
     cell: Any = row.get(column) if isinstance(row, dict) else None
     return [str(cell)] if type(cell) is int else guess.texts_in(cell)
 

@@ -1,7 +1,8 @@
-"""Find the files that a list names. A path is only looked up among listed files, so it cannot reach others.
+"""Resolve the paths in a list to files of the source.
 
-How a list spells its paths is decided once for all its rows: a row whose file is missing must not get a file
-of the same name from another folder.
+A path is only looked up among the listed files, so it cannot reach any other file. The base folder of a
+list's paths is decided once for all its rows. Otherwise, a row whose file is missing could get a file of the
+same name from another folder.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ _USUAL_FOLDERS = frozenset({"images", "image", "imgs", "img", "jpegimages", "vid
 
 
 class PathError(Exception):
-    """A path that leads to no file: `reason` for the catalogue, `detail` for people."""
+    """The error for a path in a list that leads to no file.
+
+    `reason` is a short code for the catalogue, and `detail` is an explanation for the user.
+    """
 
     def __init__(self, reason: str, detail: str) -> None:
         super().__init__(reason, detail)
@@ -35,27 +39,33 @@ class PathError(Exception):
 
 
 class Tree:
-    """The images or videos of a source by their path from its folder, `/train/a.jpg`; a zip is a folder."""
+    """An index of a source's images or videos by their path from its folder, such as `/train/a.jpg`.
+
+    A zip file is treated as a folder.
+    """
 
     def __init__(self, root: str, files: Iterable[FileInfo]) -> None:
         self.root = root
         self.files = {self.path_of(file): file for file in files}
 
     def path_of(self, file: FileInfo) -> str:
-        """The path of any file of the source."""
+        """Return a file's path from the source's folder, with a leading slash and zip files as folders."""
         name = name_in_archive(file)
         place = f"{file.uri[: -len(name) - 1]}/{name}" if name else file.uri
         return place.removeprefix(self.root)
 
     def find(self, path: str) -> FileInfo | None:
-        """The file at a path; failing that, the only one that is spelled similarly."""
+        """Return the file at a path, or else the only file with a similar path, or else None.
+
+        Similar paths differ in case, accent encoding, a missing extension, or an unpacked zip file.
+        """
         if path in self.files:
             return self.files[path]
         found = self._similar.get(_folded(path), ())
         return self.files[found[0]] if len(found) == 1 else None
 
     def ending_in(self, path: str) -> Sequence[str]:
-        """The paths that end like a relative path."""
+        """Return the paths of all files whose last components match a relative path."""
         return self._ends.get(_folded(path), ())
 
     @cached_property
@@ -76,20 +86,20 @@ class Tree:
 
 
 class Finder:
-    """The files for the paths of one list.
+    """A resolver from the paths in one list to the files of the source.
 
     Attributes:
-        note: what had to be guessed about the paths, if anything.
+        note: a description of what had to be guessed about the paths, or None.
     """
 
     def __init__(self, tree: Tree, index: FileInfo, sample: Sequence[str], stays_below: bool) -> None:
-        """Learn from some of a list's paths where they start.
+        """Infer the base folder of a list's paths from a sample of them.
 
         Args:
-            tree: the files that the list can name.
-            index: the list.
-            sample: paths from all over the list.
-            stays_below: bare names are only searched for below the list's folder.
+            tree: the files that the list can refer to.
+            index: the list's file.
+            sample: paths taken from all over the list.
+            stays_below: whether bare file names are searched for only below the list's folder.
         """
         self._tree, self._path = tree, tree.path_of(index)
         self._folder = self._path.rpartition("/")[0]
@@ -101,7 +111,7 @@ class Finder:
         if self._base is None and (start := self._find_start(relative)):
             self._base, self._start = "", start
         self._origins = {f"{tree.root}/": ""}
-        """Starts of absolute paths, each with the folder of the tree that it stands for."""
+        """The known prefixes of absolute paths, each with the folder of the tree that it stands for."""
         if not storage.is_remote(tree.root):
             self._origins[f"{os.path.realpath(tree.root)}/"] = ""
         self._searched: dict[str, list[str]] = {}
@@ -112,12 +122,12 @@ class Finder:
             self.note = f"paths that start with {moved[0]} are found in {moved[1][1:] or 'the source'}"
 
     def find(self, written: str) -> FileInfo:
-        """The file that a path names.
+        """Return the file that a path in the list refers to.
 
         Raises:
-            PathError: there is none.
+            PathError: the path leads to no file.
         """
-        # A backslash, or a blank at the end, may also be part of a name.
+        # The path is first tried as written, because a backslash or a trailing space may be part of a name.
         if found := self._tree.files.get(f"{self._base}/{written}"):
             return found
         if not is_text(written):
@@ -137,7 +147,7 @@ class Finder:
         raise PathError("missing_file", f"no file {path.removeprefix(f'{self._tree.root}/'):.200}")
 
     def _find_base(self, paths: Sequence[str]) -> str | None:
-        """The list's folder or one above it, whichever has most of the files; None if they have none."""
+        """Return the list's folder or the ancestor from which most paths resolve, or None if none do."""
         above = [start.removesuffix("/") for start, _ in _cuts(self._path)][-2::-1]
         if self._stays_below and not any("/" in path for path in paths):
             above = []
@@ -150,12 +160,16 @@ class Finder:
         return best if counts[best] else None
 
     def _find_start(self, paths: Sequence[str]) -> str | None:
-        """How paths start that lead into the source from a folder above it, such as `data/train/`."""
+        """Return the prefix, such as `data/train/`, of paths that start in a folder above the source."""
         cuts = (cut for path in paths for cut in _cuts(path))
         return next((a for a, b in cuts if f"{self._tree.root}/".endswith(f"/{a}") and self._at("", b)), None)
 
     def _find_origin(self, paths: Sequence[str]) -> tuple[str, str] | None:
-        """Where the list's folder or the source was when the list was written, and which of them it is."""
+        """Infer the old location of a moved dataset from its absolute paths.
+
+        Return the old prefix and the folder that it now stands for, which is the list's or the source's.
+        Return None if no path matches a file.
+        """
         votes = Counter(
             (start, base)
             for path in paths
@@ -172,7 +186,8 @@ class Finder:
     def _relative(self, path: str) -> FileInfo | None:
         assert self._base is not None
         found = self._at(self._base, path.removeprefix(self._start))
-        if found is None and "/" in path:  # one list may have paths from its own folder and from the source's
+        # One list may mix paths from its own folder with paths from the source's folder.
+        if found is None and "/" in path:
             from_root = f"/{path}".startswith(f"{self._folder}/") or not self._stays_below
             found = self._at(self._folder, path) or (self._at("", path) if from_root else None)
         return found or self._linked(f"{self._tree.root}{self._base}/{path}")
@@ -183,7 +198,10 @@ class Finder:
         return next(filter(None, found), None) or self._linked(path)
 
     def _linked(self, place: str) -> FileInfo | None:
-        """The file behind a linked folder: a source lists only one of the ways to it."""
+        """Return the listed file that a location reaches through a symlinked folder, or None.
+
+        A source lists each file under only one of the paths that lead to it.
+        """
         if storage.is_remote(self._tree.root) or not place.startswith("/") or not place.isprintable():
             return None
         folder, name = os.path.split(place)
@@ -191,6 +209,7 @@ class Finder:
         return self._tree.files.get(real.removeprefix(top)) if real.startswith(f"{top}/") else None
 
     def _search(self, path: str) -> FileInfo | None:
+        """Find a file by the end of its path, for a list whose base folder is unknown."""
         if path not in self._searched:
             found = [one for one in self._tree.ending_in(path) if one.rpartition("/")[0] in self._scope]
             usual = [one for one in found if _USUAL_FOLDERS.intersection(one.lower().split("/"))]
@@ -202,7 +221,10 @@ class Finder:
 
     @cached_property
     def _scope(self) -> set[str]:
-        """The folders to search: those that the list is named after, as COCO's are; else those below it."""
+        """The folders in which files are searched by name.
+
+        These are the folders that the list is named after, as in COCO, or else the folders below the list.
+        """
         folders = {path.rpartition("/")[0] for path in self._tree.files}
         below = {folder for folder in folders if f"{folder}/".startswith(f"{self._folder}/")}
         if self._stays_below:
@@ -217,7 +239,7 @@ class Finder:
 
 
 def _plain(path: str) -> str:
-    """A path as Linux writes it. Flickr8k numbers the captions of an image after its name: `a.jpg#0`."""
+    """Normalise a path from a list to POSIX form, and remove a caption number as in Flickr8k's `a.jpg#0`."""
     path = path.strip()
     if path.startswith("file://"):
         path = unquote(path.removeprefix("file://"))
@@ -227,18 +249,21 @@ def _plain(path: str) -> str:
 
 
 def _joined(base: str, path: str) -> str | None:
-    """The path in the tree; None if it leads out."""
+    """Join a base folder and a relative path into a tree path. Return None if that leaves the source."""
     joined = posixpath.normpath(f".{base}/{path}")
     return None if f"{joined}/".startswith("../") else f"/{joined}"
 
 
 def _folded(path: str) -> str:
-    """The same for names that Windows and macOS do not tell apart."""
+    """Normalise a path's case and accents, so that names which Windows and macOS treat as equal match."""
     return normalize("NFC", path).casefold()
 
 
 def _spellings(path: str) -> set[str]:
-    """A path with and without its extension; in a zip file, also as it would be unpacked."""
+    """Return the normalised spellings under which a path can be found.
+
+    They are with and without the extension and, for a member of a zip file, also as if it were unpacked.
+    """
     folded = _folded(path)
     paths = {folded}
     if ".zip/" in folded:
@@ -247,7 +272,7 @@ def _spellings(path: str) -> set[str]:
 
 
 def _cuts(path: str) -> Iterator[tuple[str, str]]:
-    """A path cut after each of its slashes."""
+    """Yield `(prefix, rest)` for each way to split a path after one of its slashes."""
     return ((path[: slash.end()], path[slash.end() :]) for slash in re.finditer("/", path))
 
 

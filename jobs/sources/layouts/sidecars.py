@@ -1,4 +1,4 @@
-"""The `.json` beside an image or video, in a folder or a tar: its metadata, and perhaps its caption."""
+"""Parse the `.json` sidecar of an image or video, which holds its metadata and perhaps its caption."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from nextscale.jobs.sources.values import json_value
 
 
 def parse_sidecar(data: bytes | None) -> dict[str, Any]:
-    """The keys of a file, given up to `MAX_CAPTION_BYTES` and one more; else `UNREADABLE`, which says why."""
+    """Parse a `.json` sidecar into a dictionary, or return `{UNREADABLE: why}` if it is unusable.
+
+    The caller need only read `MAX_CAPTION_BYTES` + 1 bytes, because a longer file is unusable.
+    """
     if data is not None and len(data) > MAX_CAPTION_BYTES:
         return {UNREADABLE: f"its .json has more than {MAX_CAPTION_BYTES:,} bytes"}
     try:

@@ -1,4 +1,4 @@
-"""Decide which zip files of a folder are read as folders themselves."""
+"""Decide which zip files in a folder are read in place, as if they were folders."""
 
 from __future__ import annotations
 
@@ -17,13 +17,14 @@ from nextscale.jobs.sources.names import split
 def with_members(
     files: Sequence[FileInfo], kind: frozenset[str], listing: Listing
 ) -> tuple[list[FileInfo], dict[str, list[FileInfo]]]:
-    """Replace the zip files that have images or videos of a kind by their members.
+    """Replace each zip file that contains images or videos of `kind` by its members.
 
-    Other zip files stay the records that any unknown file is; so do those that lie beside their unpacked
-    content. Lists in the former are added, as COCO's annotations come in a zip of their own.
+    Other zip files stay in the result, and become records like any unknown file. So do zip files that lie
+    beside their unpacked content. Lists inside a zip file without media are still added, because COCO's
+    annotations come in a zip file of their own.
 
     Returns:
-        The files, and for each zip file that stays, the members that were added.
+        The resulting files, and the members that were added for each zip file that was not replaced.
 
     Raises:
         UserError: a zip file is a Git LFS pointer.
@@ -53,7 +54,10 @@ def with_members(
 
 
 def _content(archive: FileInfo, listing: Listing) -> list[FileInfo]:
-    """The members without leftovers. Of several with one name the last counts, as when they are unpacked."""
+    """Return the members of a zip file, without the junk files that tools and operating systems leave.
+
+    If several members have the same name, the last is used, as it would be when unpacking.
+    """
     inside = members(archive)
     named = {file.uri: file for file in inside}
     if repeated := len(inside) - len(named):

@@ -1,7 +1,8 @@
-"""Read untrusted zip files in place, like folders: a member is a file named `archive.zip#path`.
+"""Read untrusted zip files in place, like folders. A member is a file named `archive.zip#path`.
 
-The listing stores where each member starts, so the directory of an archive is read once. Nothing is unpacked
-to the disk, so no name can reach it, and no member is inflated beyond the size that it declares.
+The listing stores where each member starts, so the directory of an archive is read only once. Nothing is
+unpacked to the disk, so no member's name can reach the disk. No member is inflated beyond the size that it
+declares.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from nextscale.jobs.sources.entries import facts_of, with_facts
 from nextscale.jobs.sources.files import why_damaged
 
 _HEADER = struct.Struct("<4s22xHH")
-"""Of a member: the signature, and the lengths of the name and the extra field that precede its content."""
+"""The layout of a member's local header: the signature, and the lengths of the name and the extra field."""
 
 _USUAL_HEADER_BYTES = 1024
 _ENCRYPTED, _UTF8 = 0x1, 0x800
@@ -33,7 +34,7 @@ _LZMA_MEMORY = 1 << 30
 
 
 class DamagedZipError(Exception):
-    """An archive or a member cannot be read, because of its bytes; the message says why."""
+    """The error for a zip file or member whose bytes cannot be decoded. The message says why."""
 
 
 class _Member(NamedTuple):
@@ -45,7 +46,7 @@ class _Member(NamedTuple):
 
 
 def members(archive: FileInfo) -> list[FileInfo]:
-    """The files in an archive, leftovers included. Those that cannot be read have a reason in their facts.
+    """List all files in a zip archive, including junk files. Unreadable members get a `reason` fact.
 
     Raises:
         DamagedZipError: the archive's directory cannot be read.
@@ -59,13 +60,13 @@ def members(archive: FileInfo) -> list[FileInfo]:
 
 
 def name_in_archive(file: FileInfo) -> str | None:
-    """The path of a member inside its archive; None for other files."""
+    """Return a zip member's path inside its archive, or None if the file is not a zip member."""
     stored = facts_of(file).get("zip")
     return _Member(*stored).name if stored else None
 
 
 def read_file(file: FileInfo, limit: int | None = None) -> bytes:
-    """The content of a member or of a plain file, or its first `limit` bytes.
+    """Read a zip member or a plain file, up to `limit` bytes if that is given.
 
     Raises:
         DamagedZipError: the member is damaged, or cannot be unpacked.
@@ -76,7 +77,8 @@ def read_file(file: FileInfo, limit: int | None = None) -> bytes:
     if "reason" in facts:
         raise DamagedZipError(facts["detail"])
     member = _Member(*facts["zip"])
-    # No method doubles its input; bzip2 needs a whole block of up to 900 kB before it gives anything.
+    # No compression method doubles the size of its input. The extra MB is for bzip2, which needs a whole
+    # block of up to 900 kB before it produces any output.
     packed = _packed(
         file.uri[: -len(member.name) - 1], member, min(member.packed_bytes, 2 * size + (1 << 20))
     )
@@ -90,7 +92,10 @@ def read_file(file: FileInfo, limit: int | None = None) -> bytes:
 
 
 def with_content(record: Record, file: FileInfo) -> Record:
-    """A record with the bytes of its file, unless it has a reason, or they are damaged or gone."""
+    """Return a record with its file's bytes as its image, or with a reason if the file is damaged or gone.
+
+    A record that already has a reason is returned unchanged.
+    """
     try:
         return record if record.reason else replace(record, image=read_file(file))
     except DamagedZipError as error:
@@ -110,7 +115,7 @@ def _members(archive: FileInfo, infos: list[zipfile.ZipInfo]) -> Iterator[FileIn
         member = _Member(name, info.header_offset, info.compress_size, info.compress_type, info.CRC)
         file = with_facts(FileInfo(f"{archive.uri}#{name}", info.file_size, archive.version), zip=[*member])
         after = member.offset + _HEADER.size + member.packed_bytes
-        # Members that share their bytes are how a small archive claims terabytes.
+        # Overlapping members are how a zip bomb claims terabytes in a small archive.
         if member.offset < end or after > archive.bytes:
             yield with_facts(file, reason="damaged", detail="overlaps another member, or the zip file's end")
             continue
@@ -122,7 +127,7 @@ def _members(archive: FileInfo, infos: list[zipfile.ZipInfo]) -> Iterator[FileIn
 
 
 def _name(info: zipfile.ZipInfo) -> str:
-    """A member's path. macOS writes UTF-8 without saying so, and some Windows tools write backslashes."""
+    """Return a zip member's path, correcting macOS's unflagged UTF-8 and some Windows tools' backslashes."""
     name = info.filename
     if not info.flag_bits & _UTF8:
         try:
@@ -133,7 +138,7 @@ def _name(info: zipfile.ZipInfo) -> str:
 
 
 def _packed(archive: str, member: _Member, length: int) -> bytes:
-    """The first bytes of a member as they are stored; usually with one request."""
+    """Read the first `length` compressed bytes of a zip member, usually with a single request."""
     data = storage.read_range(archive, member.offset, _USUAL_HEADER_BYTES + length)
     if len(data) < _HEADER.size or not data.startswith(b"PK\3\4"):
         raise DamagedZipError(f"no member at byte {member.offset} of the zip file")
@@ -144,13 +149,14 @@ def _packed(archive: str, member: _Member, length: int) -> bytes:
 
 
 def _inflate(packed: bytes, method: int, size: int) -> bytes:
-    """At most `size` bytes. The standard library's reader would inflate bzip2 and LZMA without a limit."""
+    """Decompress a zip member to at most `size` bytes. `zipfile` would not limit bzip2 and LZMA."""
     if method == zipfile.ZIP_DEFLATED:
         return zlib.decompressobj(-zlib.MAX_WBITS).decompress(packed, size)
     if method == zipfile.ZIP_BZIP2:
         return bz2.BZ2Decompressor().decompress(packed, size)
     if method == zipfile.ZIP_LZMA:
-        # After four bytes of its own, zip has the properties of an .lzma file, but not its size.
+        # A zip's LZMA data has four bytes of its own, then the properties of an .lzma file, but no size
+        # field.
         alone = packed[4:9] + b"\xff" * 8 + packed[9:]
         return lzma.LZMADecompressor(lzma.FORMAT_ALONE, _LZMA_MEMORY).decompress(alone, size)
     return packed[:size]

@@ -1,1 +1,11 @@
-"""What is below a source: recognise it, account for every file, and say which setting reads it."""
+"""This package inspects the files below a source, accounts for each of them, and suggests source settings.
+
+Read `scan.py` first. It lists a source's folder (`tree.py`), runs the reader, and builds the *inventory*
+(`uses.py`, `inventory.py`). The inventory marks each file as *read* if a shard holds it, as a *companion* if
+it is used in another way, or as *ignored* with a reason.
+
+`recognise.py` guesses what files contain from their names (`file_types.py`) and first rows (`contents.py`).
+Its results are *finds*, which are sets of files with the same type and content. `advice.py` turns finds into
+errors and warnings, and `proposal.py` turns them into a suggested source. A *setting* is a source together
+with its key in the recipe (`setting.py`). `preview.py` samples a source's records.
+"""

@@ -1,6 +1,6 @@
-"""One line about data that a source does not read: what was found, and which setting reads it.
+"""Build the errors and warnings about data that a source does not read, with the settings that would.
 
-Warnings are stored in the home, so they name no location.
+Warnings are stored in the home, which can be moved, so they contain no absolute locations.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from nextscale.jobs.sources.survey.tree import Tree, hub_snapshot
 from nextscale.jobs.sources.survey.uses import Uses
 
 _CONTAINERS = {"parquet": FileType.PARQUET, "jsonl": FileType.JSON, "webdataset": FileType.TAR}
-"""Kinds that are named after a format, which may hold anything."""
+"""The file type of each source kind that is named after a container format, which may hold any data."""
 
 _NOTES, _NOTE_BYTES = 3, 1 << 20
-"""So many text and JSON files below this size are taken for notes, unless their content is recognised."""
+"""The number and size limits below which unrecognised text and JSON files count as notes, not as data."""
 
 
 def not_a_folder(setting: Setting, file: FileInfo) -> UserError:
-    """The error for a `uri` that is a file."""
+    """Build the error for a source whose `uri` is a file instead of a folder, with a suggested fix."""
     folder = posixpath.dirname(file.uri)
     find = next(iter(recognise(folder, [file])), None)
     if find is None or setting.suits(find):
@@ -37,10 +37,10 @@ def not_a_folder(setting: Setting, file: FileInfo) -> UserError:
 
 
 def explain_refusal(setting: Setting, tree: Tree, error: UserError) -> None:
-    """Give a reader's error another fix if the files are for another kind of source.
+    """Replace a reader's error by one with better advice, if the files suit another kind of source.
 
     Raises:
-        UserError: they are.
+        UserError: the files suit another kind of source. Otherwise, the function returns.
     """
     if find := _other_contents(setting, tree.files):
         problem = f"{error.what}; found {find.contents.holds}"
@@ -48,14 +48,16 @@ def explain_refusal(setting: Setting, tree: Tree, error: UserError) -> None:
 
 
 class NoRecordsError(UserError):
-    """A source can be listed, but holds no data of any known kind."""
+    """The error for a source that can be listed, but holds no data of any known kind."""
 
 
 def require_records(setting: Setting, tree: Tree, listing: Listing) -> None:
-    """Refuse a source without shards, and a folder whose records are all something else, such as tars.
+    """Check that a source has records to read.
+
+    A folder source also fails if it has no images or videos but mostly other data, such as tars.
 
     Raises:
-        UserError: says what there is instead.
+        UserError: there are no usable records. The message says what was found instead.
     """
     held = [file for shard in listing for file in shard.files]
     if listing and (setting.kind != "folder" or any(file_type(f.uri) is setting.medium for f in held)):
@@ -75,13 +77,13 @@ def require_records(setting: Setting, tree: Tree, listing: Listing) -> None:
 
 
 def warning(setting: Setting, tree: Tree, uses: Uses, others: Sequence[Setting]) -> str | None:
-    """What is most likely wrong about a source that has records, if anything.
+    """Return a warning about the most likely mistake in a source that has records, or None.
 
     Args:
         setting: the source.
-        tree: what is below it.
-        uses: what it makes of that.
-        others: the recipe's other sources; what they read is not missed.
+        tree: the files below the source's folder.
+        uses: the source's use of each file.
+        others: the recipe's other sources. Files that they read are not reported as unused.
     """
     if setting.kind == "folder" and (snapshot := hub_snapshot(setting.root.folder, tree)):
         below = snapshot.removeprefix(setting.root.folder)
@@ -101,8 +103,12 @@ def warning(setting: Setting, tree: Tree, uses: Uses, others: Sequence[Setting])
 
 
 def _other_contents(setting: Setting, files: Sequence[FileInfo]) -> Find | None:
-    """The first file in the format of the source's kind, if it holds something else: URLs, not images."""
-    if setting.kind not in _CONTAINERS or setting.family == "text":  # short texts look like captions
+    """Inspect the first file in the source's format, and return its find if it suits another source kind.
+
+    An example is a Parquet file that holds URLs instead of images.
+    """
+    # Text sources are exempt, because short texts look like captions.
+    if setting.kind not in _CONTAINERS or setting.family == "text":
         return None
     first = next((file for file in files if file_type(file.uri) is _CONTAINERS[setting.kind]), None)
     find = next(iter(recognise(setting.root.folder, [first])), None) if first else None
@@ -115,7 +121,7 @@ def _other_contents(setting: Setting, files: Sequence[FileInfo]) -> Find | None:
 def _not_read_by(
     others: Sequence[Setting], setting: Setting, files: list[FileInfo]
 ) -> tuple[list[FileInfo], list[Find]]:
-    """The files that are neither notes nor read by another source, and what they are."""
+    """Return the files that are neither notes nor read by another source, and the finds among them."""
     finds = recognise(setting.root.folder, files)
     taken = [find for find in finds if any(_reads(other, find) for other in others)]
     if any(find.contents.names_files for find in taken):

@@ -1,4 +1,4 @@
-"""What one file holds, judged by its first members or rows, and the kind of source that reads it."""
+"""Guess what a file contains from its first members or rows, and which kind of source can read it."""
 
 from __future__ import annotations
 
@@ -35,15 +35,15 @@ from nextscale.jobs.sources.values import holds_pictures, plain
 
 @dataclass(frozen=True)
 class Contents:
-    """What files hold, and either the source that reads them or a `fix` that makes them readable."""
+    """A description of what files contain, with the source that reads them or a `fix` if none does."""
 
     holds: str
     family: Family | None = None
     kind: str = ""
     columns: tuple[tuple[str, str], ...] = ()
-    """Further settings of the source."""
+    """The additional source settings that the files need, such as column names, as key-value pairs."""
     names_files: bool = False
-    """Whether the images, videos and tars beside them belong to them."""
+    """Whether the files are indexes that refer to the images, videos and tars beside them."""
     fix: str = ""
 
 
@@ -102,27 +102,30 @@ _PUBLISHED = {
         "orig_img instruction": _REALEDIT,
     },
 }
-"""Fixed schemas, by the columns that tell them; the first that fits counts."""
+"""The published datasets that are recognised, keyed by file type and by their identifying columns.
+
+The first match is used.
+"""
 
 _TEXTS = ("text", "content", "rawcontent", "document", "body")
 _IMAGE_NAME = re.compile(r"(im(age|g)|jpe?g|png|webp|photo)(?!s?[\W_]?(url|emb|hash|id))", re.IGNORECASE)
 _OTHER_BYTES = re.compile(
     r"audio|speech|video|mp[34]|wav|emb|latent|hash|md5|sha\d|url|caption|te?xt|id$", re.IGNORECASE
 )
-"""In the names of columns whose bytes are no images."""
+"""The pattern of the names of binary columns that do not hold images."""
 _URL = re.compile(r"\s*https?://", re.IGNORECASE)
 
 _IMAGE_START = re.compile(rb"\xff\xd8\xff|\x89PNG|GIF8|RIFF....WEBP|....ftyp(avif|hei[cx]|mif1)", re.DOTALL)
 _ROWS, _MEMBERS, _TAR_BYTES = 20, 50, 8 << 20
-"""How much of a file is looked at."""
+"""The number of rows, tar members and tar bytes that are inspected to recognise a file."""
 
 
 @lru_cache(maxsize=1 << 10)
 def contents_of(file: FileInfo) -> Contents:
-    """What a file holds. Cached, because discovery asks repeatedly.
+    """Inspect the start of a file, and return what it contains. The result is cached, as discovery repeats.
 
     Raises:
-        UserError: it cannot be read at the moment, or is not what its name says.
+        UserError: the file cannot be read at the moment, or its format does not match its extension.
     """
     if is_pointer(file):
         return _POINTERS
@@ -150,7 +153,7 @@ def contents_of(file: FileInfo) -> Contents:
 def _of_tar(uri: str) -> Contents:
     types: Counter[FileType] = Counter()
     values: dict[str, Any] = {}
-    # The start of a tar that is cut off is still read.
+    # A truncated tar is judged by the members before the cut.
     with suppress(tarfile.TarError), storage.open_input(uri) as stream, open_tar(stream, "r|") as tar:
         shown = (one for one in iter_headers(tar) if one.isreg() and not storage.is_leftover(one.name))
         for header in islice(shown, _MEMBERS):
@@ -183,7 +186,7 @@ def _of_zip(uri: str) -> Contents:
 
 
 def _parquet_rows(uri: str) -> Rows:
-    """Columns of bytes are large, so they are not read: all their values are `bytes()`."""
+    """Read the first rows of a Parquet file. Binary columns are large, so their values are left empty."""
     with storage.open_input(uri) as stream:
         table = pq.ParquetFile(stream)
         schema = table.schema_arrow
@@ -210,7 +213,7 @@ def _of_rows(type_: FileType, rows: Rows) -> Contents:
     names = columns_of(rows)
     keys = set(map(column_key, names))
     for columns, contents in _PUBLISHED.get(type_, {}).items():
-        # The readers of Parquet and JSON take names as they are written.
+        # The Parquet and JSON readers need the exact column names, so only CSV matches in any spelling.
         wanted = columns.split()
         if keys.issuperset(map(column_key, wanted)) if type_ is FileType.CSV else set(wanted) <= set(names):
             return contents
@@ -234,7 +237,7 @@ def _of_rows(type_: FileType, rows: Rows) -> Contents:
 
 
 def _are_chats(rows: Rows) -> bool:
-    """Whether rows have lists of messages, and none has or mentions an image."""
+    """Return whether rows are text-only chats: they have lists of messages, and none refers to an image."""
     chats = [row[key] for row in rows for key in MESSAGE_KEYS if isinstance(row.get(key), list)]
     has_media = any(name in ("image", "images", "video") for name in columns_of(rows))
     return bool(chats) and not has_media and "image>" not in str(chats)
@@ -246,7 +249,10 @@ def _answers_with_image(row: Mapping[str, Any]) -> bool:
 
 
 def _of_images(images: list[str], rows: Rows) -> Contents:
-    """Only what is clear is set: the reader lists the candidates for the rest."""
+    """Describe a Parquet file with image columns, and suggest the column settings that are unambiguous.
+
+    For an ambiguous setting, the reader lists the candidates later.
+    """
     is_triplet = {"instruction", "reasoning"} <= rows[0].keys()
     columns = {
         "image_column": images,
@@ -259,17 +265,18 @@ def _of_images(images: list[str], rows: Rows) -> Contents:
 
 
 def _of_strings(type_: FileType, columns: Mapping[str, list[str]]) -> Contents:
-    """Paths, URLs or texts, by what most values of a column are."""
+    """Classify a table as holding paths, URLs or texts, from what most values of its string columns are."""
     urls = [name for name, values in columns.items() if _most([bool(_URL.match(one)) for one in values])]
     media = [name for name, values in columns.items() if _most([_is_media(one) for one in values])]
     if urls and type_ is not FileType.JSON:
-        media = [name for name in media if name in urls]  # beside a URL, a file name says where to save it
+        # Next to a URL, a file name only says where to save the download.
+        media = [name for name in media if name in urls]
     if set(media) - set(urls):
         return PATHS
     text = next((name for key in _TEXTS for name in columns if column_key(name) == key), None)
     if any(file_type(columns[name][0]) is FileType.VIDEO for name in media):
         return Contents("URLs of videos", fix="Download the videos, and set their folder in sources.video")
-    # Collections of texts name the pages that they come from.
+    # Text datasets often have a URL column for the source page, so URLs alone do not imply images.
     if media or any(text is None or re.search("im(age|g)|photo", name, re.IGNORECASE) for name in urls):
         return URLS
     if text and type_ is FileType.JSON:
@@ -282,7 +289,7 @@ def _of_strings(type_: FileType, columns: Mapping[str, list[str]]) -> Contents:
 
 
 def _strings(rows: Rows, name: str) -> list[str]:
-    """The texts of a column that are not blank; of a list, the first."""
+    """Return the non-blank strings of a column. A cell that is a list gives its first element."""
     values = (value[0] if isinstance(value := row.get(name), list) and value else value for row in rows)
     return [value for value in values if isinstance(value, str) and value.strip()]
 

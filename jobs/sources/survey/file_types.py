@@ -1,4 +1,4 @@
-"""What a file seems to be, judged by its name alone."""
+"""Guess the type of a file from its name alone."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nextscale.jobs.sources.tars import is_tar
 
 
 class FileType(StrEnum):
-    """The values name one file of the type."""
+    """The type of a file, as guessed from its name. Each value is the singular noun used in messages."""
 
     IMAGE = "image"
     VIDEO = "video"
@@ -25,7 +25,7 @@ class FileType(StrEnum):
     SPREADSHEET = "spreadsheet"
     DATABASE = "database or record file"
     DOCUMENT = "document"
-    """Documentation, settings and code."""
+    """The type of files that are not data: documentation, settings and code."""
     OTHER = "file"
 
 
@@ -53,11 +53,11 @@ _DOCUMENT = re.compile(
     re.IGNORECASE | re.DOTALL,
 )
 _WRAPPED = re.compile(r"(\.(gz|zst|zstd|bz2|xz|\d{3})|-\d+-of-\d+)\Z", re.IGNORECASE)
-"""What follows the ending of a compressed file, or of one piece of many: `a.7z.001`."""
+"""The pattern of a suffix after the real extension, for compression or for a split file: `a.7z.001`."""
 
 
 def file_type(uri: str) -> FileType:
-    """The type of a file, compressed or not."""
+    """Return a file's type as guessed from its name, ignoring any compression suffix."""
     if is_tar(uri):
         return FileType.TAR
     name = uri.rpartition("/")[2]
@@ -67,5 +67,5 @@ def file_type(uri: str) -> FileType:
 
 
 def counted(number: int, noun: str) -> str:
-    """Such as `1 tar` or `1,200 images`."""
+    """Format a number with a singular or plural noun, such as `1 tar` or `1,200 images`."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"

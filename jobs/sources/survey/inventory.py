@@ -1,7 +1,7 @@
-"""The inventory of a source: found = read + companions + ignored(reason), file by file.
+"""Store and summarise a source's inventory, which marks every file as read, a companion, or ignored.
 
-It is stored apart from the listings of the drops and enters no fingerprint, so a file that is not used can
-come and go without anything being curated again.
+The inventory is stored apart from the listings of the drops, and enters no fingerprint. So an unused file can
+be added or removed without anything being curated again.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ Use = Literal["read", "companion", "ignored"]
 
 
 class Entry(NamedTuple):
-    """What became of one file, or of a folder that was not entered; only an ignored one has a reason."""
+    """The inventory's row for one file, or for a skipped folder. Only ignored entries have a reason."""
 
     name: str
     use: Use
@@ -39,7 +39,7 @@ class Entry(NamedTuple):
 
 
 class Ignored(BaseModel):
-    """The files that are ignored for one reason."""
+    """The number of files that are ignored for one reason, with a few example names."""
 
     reason: str
     files: int
@@ -47,28 +47,28 @@ class Ignored(BaseModel):
 
 
 class Summary(BaseModel):
-    """The inventory of a source, or of a part of a mix, in short. Its texts are safe to print."""
+    """A summary of the file inventory of a source, or of a part of a mix. Its texts are safe to print."""
 
     part: str
     found: int
     read: int
     companions: int
     ignored: list[Ignored]
-    """Most frequent reason first."""
+    """The ignored files, grouped by reason, with the most frequent reason first."""
     notes: list[str]
-    """What the reader recognised or guessed."""
+    """The reader's notes on what it recognised or guessed, such as the caption column."""
     warning: str | None
-    """About data that is not read, and what reads it."""
+    """A warning about data that the source does not read, with the settings that would read it."""
 
     @property
     def counts(self) -> str:
-        """Such as `6 files: 4 read, 1 companion, 1 ignored`."""
+        """The file counts as one line, such as `6 files: 4 read, 1 companion, 1 ignored`."""
         companions = f", {counted(self.companions, 'companion')}" if self.companions else ""
         ignored = sum(group.files for group in self.ignored)
         return f"{counted(self.found, 'file')}: {self.read:,} read{companions}, {ignored:,} ignored"
 
     def details(self) -> Iterator[str]:
-        """A line for each of the first notes, and of the most frequent reasons to ignore files."""
+        """Yield a line for each of the first notes, and for each of the commonest reasons to ignore files."""
         yield from self.notes[:_LINES]
         if rest := self.notes[_LINES:]:
             yield f"and {counted(len(rest), 'more note')}"
@@ -79,7 +79,7 @@ class Summary(BaseModel):
             yield f"{others:,} ignored for other reasons"
 
     def lines(self, title: str) -> Iterator[str]:
-        """All of it as plain text."""
+        """Yield the whole summary as lines of plain text: the title with the counts, details and warning."""
         yield f"{printable(title)}: {self.counts}" if title else self.counts
         yield from (f"  {line}" for line in self.details())
         if self.warning:
@@ -90,7 +90,7 @@ _LIST = TypeAdapter(list[Summary])
 
 
 def summarise(part: str, entries: Sequence[Entry], notes: Iterable[str], warning: str | None) -> Summary:
-    """Count the entries of one part, and take examples of each reason."""
+    """Summarise one part's inventory: count its files by use, and pick examples of each reason to ignore."""
     uses = Counter(entry.use for entry in entries)
     by_reason = defaultdict(list)
     for entry in entries:
@@ -111,10 +111,10 @@ def summarise(part: str, entries: Sequence[Entry], notes: Iterable[str], warning
 
 
 def publish_inventory(uri: str, entries: Sequence[Entry], summaries: list[Summary]) -> None:
-    """Store a row per file, with the summaries in the schema's metadata, unless the same is there.
+    """Write the inventory as Parquet, with the summaries as metadata, unless it is unchanged.
 
     Raises:
-        NewerFormatError: a later release wrote what is there.
+        NewerFormatError: a later release wrote the existing file.
     """
     columns = {field: [getattr(entry, field) for entry in entries] for field in Entry._fields}
     summary = _LIST.dump_json(summaries)
@@ -126,16 +126,19 @@ def publish_inventory(uri: str, entries: Sequence[Entry], summaries: list[Summar
 
 
 def read_summaries(uri: str) -> list[Summary]:
-    """The summaries of a stored inventory; none if there is none, as in homes of earlier releases.
+    """Read the summaries of a stored inventory. Return none if it is missing, as in older releases' homes.
 
     Raises:
-        NewerFormatError: a later release wrote it.
+        NewerFormatError: a later release wrote the inventory.
     """
     return _LIST.validate_json(_metadata(uri).get(_SUMMARIES, b"[]"))
 
 
 def _metadata(uri: str) -> dict[bytes, bytes]:
-    """Empty for a missing or damaged file, which the next discovery writes anew."""
+    """Read an inventory's schema metadata. It is empty if the file is missing or damaged.
+
+    The next discovery then writes the file again.
+    """
     if not storage.exists(uri):
         return {}
     try:

@@ -1,4 +1,4 @@
-"""A first look at the records of a source: how many there are, and what some of them are like."""
+"""Preview a source: count its records if that is cheap, and sample a few of them."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ from nextscale.jobs.sources.tables import count_rows, parquet_files
 EXAMPLES = 5
 
 _SAMPLE, _REMOTE_SAMPLE = 100, 10
-"""Records that are read; in a store, each may take several requests."""
+"""The number of records to sample on a disk, and in an object store, where each may take several requests."""
 _FOOTERS = 16
-"""Up to this many Parquet files are asked for their numbers of rows."""
+"""The maximum number of Parquet files whose footers are read to count a source's records."""
 _MAX_BYTES = 1 << 30
 _TEXT_LENGTH = 200
 
 
 @dataclass(frozen=True)
 class Example:
-    """One record: its name, its size or URL, its caption or text, and why it cannot be used, if so."""
+    """A sampled record for display: its name, its size or URL, its caption or text, and any problem."""
 
     name: str
     about: str | None
@@ -42,15 +42,15 @@ class Example:
 
 @dataclass(frozen=True)
 class Preview:
-    """What a sample of a source shows."""
+    """The statistics and examples from a sample of a source's records."""
 
     records: int | None
-    """In the whole source; None if only reading all of it would tell."""
+    """The number of records in the whole source, or None if counting them would need a full read."""
     sampled: int
     captioned: int
-    """Of the sampled records."""
+    """The number of sampled records that have a caption or text."""
     problems: dict[str, int]
-    """Sampled records that the source cannot deliver, or whose caption is unusable, by reason."""
+    """The number of sampled records that are unreadable or have an unusable caption, keyed by reason."""
     examples: list[Example]
 
 
@@ -61,14 +61,14 @@ class _Seen:
 
 
 def preview(setting: Setting, shards: Sequence[Shard]) -> Preview:
-    """Read the first records of a few shards, spread over all. No URL is fetched.
+    """Preview a source by reading the first records of a few evenly spaced shards. No URL is downloaded.
 
     Args:
         setting: the source.
-        shards: all its shards, with files by location.
+        shards: all shards of the source, with files identified by location.
 
     Raises:
-        UserError: the reader refuses a file, or the store fails.
+        UserError: the reader refuses a file, or the storage fails.
     """
     is_remote = storage.is_remote(setting.root.folder)
     chosen = shards[:1] if is_remote else shards[:: math.ceil(len(shards) / EXAMPLES)]
@@ -89,7 +89,8 @@ def _count(setting: Setting, shards: Sequence[Shard]) -> int | None:
     if all(shard.records for shard in shards):
         return sum(shard.records for shard in shards)
     files = list({file.uri: file for shard in shards for file in shard.files}.values())
-    if setting.kind == "folder":  # shards of videos count no records, as clips are not known yet
+    # Shards of videos have no record count, because their clips are not known yet.
+    if setting.kind == "folder":
         return sum(split(file.uri)[1] not in CAPTIONS for file in files)
     is_by_row = len(files) == len(shards) <= _FOOTERS and not isinstance(setting.source, UrlSource)
     return sum(map(count_rows, files)) if is_by_row and parquet_files(files) == files else None
@@ -102,7 +103,7 @@ def _sample(setting: Setting, shard: Shard, most: int) -> list[_Seen]:
         if isinstance(source, UrlSource)
         else reader.read(source, shard, _MAX_BYTES, None)
     )
-    # Only those that may become examples are decoded.
+    # Only the records that may become examples are decoded.
     return [
         _see(record, setting.root, number < EXAMPLES) for number, record in enumerate(islice(records, most))
     ]

@@ -1,4 +1,4 @@
-"""Propose the source that reads what is at a URI."""
+"""Propose the source settings that would read the data at a URI."""
 
 from __future__ import annotations
 
@@ -18,31 +18,32 @@ from nextscale.jobs.sources.survey.tree import Tree, hub_snapshot, list_tree
 
 @dataclass(frozen=True)
 class Proposal:
-    """A source as in a recipe, and the family that it is for."""
+    """A suggested source for the data at a URI: its settings as in a recipe, and the family it is for."""
 
     family: str
     settings: dict[str, str]
     found: Find | None
-    """None if the user's choice matches nothing that was recognised."""
+    """The recognised files that the source would read, or None if the user's choice matches no such files."""
     others: list[Find]
-    """What else is there."""
+    """The other data that was recognised at the URI, which the proposed source would not read."""
     folder: str
     tree: Tree
-    """What is below `folder`: the URI, or the folder that holds it."""
+    """The files below `folder`, which is the URI itself or the folder that contains it."""
     is_file: bool
-    """Whether the URI is a file, and the source reads more than that."""
+    """Whether the URI names a single file, although the proposed source reads that file's whole folder."""
 
 
 def propose(uri: str, family: str | None = None, kind: str | None = None) -> Proposal:
-    """The source for the most important data at a URI, among those of a family and kind, if given.
+    """Propose a source for the most important data at a URI, optionally restricted to a family and kind.
 
     Args:
-        uri: a folder, one of its files, or tars with braces.
-        family: such as `t2i`.
-        kind: such as `folder`. It is proposed even if nothing for it is recognised.
+        uri: a folder, one of its files, or a brace pattern of tars.
+        family: the required family, such as `t2i`.
+        kind: the required kind of source, such as `folder`. It is proposed even if no data of that kind is
+            recognised.
 
     Raises:
-        UserError: there is nothing that a source reads, or it cannot be reached.
+        UserError: the URI holds nothing that a source can read, or cannot be reached.
     """
     place = storage.absolute(uri).rstrip("/") or "/"
     folder = _folder_of(place)
@@ -50,11 +51,12 @@ def propose(uri: str, family: str | None = None, kind: str | None = None) -> Pro
     if folder == place and (snapshot := hub_snapshot(folder, tree)):
         return propose(snapshot, family, kind)
     named = [file for file in tree.files if file.uri == place]
-    if folder != place and not named:  # braces
+    if folder != place and not named:  # The URI is a brace pattern of tars.
         named = [file for file in tree.files if file_type(file.uri) is FileType.TAR]
     finds = recognise(folder, named or tree.files)
     if named and finds and (finds[0].contents == PATHS or finds[0].type in MEDIA):
-        finds = recognise(folder, tree.files)  # these are read together with the files beside them
+        # Path lists, images and videos are read together with the files beside them.
+        finds = recognise(folder, tree.files)
     readable = (find for find in finds if find.contents.family and kind in (None, find.contents.kind))
     found = next((find for find in readable if family is None or find.serves(family)), None)
     if found is None and kind is None:
@@ -78,7 +80,7 @@ def _folder_of(place: str) -> str:
 
 
 def _family_of(kind: str) -> str:
-    """The first family that has a kind of source."""
+    """Return the first family that supports a kind of source."""
     kinds = {
         one.model_fields["kind"].default: family
         for family, sources in reversed(SOURCES.items())

@@ -1,4 +1,4 @@
-"""Tell what some files are, and which source reads them, from their names and the start of a few."""
+"""Recognise what a set of files contains and which source reads it, from names and a few sampled files."""
 
 from __future__ import annotations
 
@@ -23,60 +23,70 @@ from nextscale.jobs.sources.survey.contents import (
 from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, counted, file_type
 
 _OPENED = 8
-"""Files of one type that are opened, spread over all; the others count as the last opened one before them."""
+"""The number of evenly spaced files of each type that are opened to recognise their content.
+
+Every other file is assumed to be like the last opened file before it.
+"""
 
 _FEW = 3
-"""So many images beside other data are taken for those of a README, and so many text files for notes."""
+"""The number of images, or of text files, that are assumed to be README illustrations or notes, not data."""
 
 
 @dataclass(frozen=True)
 class Find:
-    """Files of one type that hold the same."""
+    """A set of recognised files that have the same file type and the same kind of content."""
 
     type: FileType
     contents: Contents
     files: Sequence[FileInfo]
     folder: str
-    """The `uri` that reads them: a subfolder if the same reader would stumble over other files."""
+    """The `uri` of a source that reads these files.
+
+    It is a subfolder if the reader would fail on other files of the same type.
+    """
     weight: int
-    """Bytes of these files and of those that they name."""
+    """The total size in bytes of these files and of the files that they refer to, which ranks the finds."""
 
     def __str__(self) -> str:
         is_plain = not self.contents.holds or self.contents.holds == f"{self.type}s"
         return counted(len(self.files), self.type) + ("" if is_plain else f" with {self.contents.holds}")
 
     def serves(self, family: str) -> bool:
-        """Whether a family takes them: a folder of images also has subjects."""
+        """Return whether a family can use these files. A folder of images serves `t2i` and `subject`."""
         return family == self.contents.family or (family == "subject" and self.contents == IMAGES)
 
     @property
     def settings(self) -> dict[str, str]:
-        """The source that reads them, as in a recipe."""
+        """The settings of a source that reads these files, as they would appear in a recipe."""
         return {"kind": self.contents.kind, "uri": self.folder, **dict(self.contents.columns)}
 
 
 def recognise(root: str, files: Iterable[FileInfo]) -> list[Find]:
-    """What the files below a folder are, the most important first; nothing for files that are no data."""
+    """Group the files below a folder by type and content, and return these finds, most important first.
+
+    Files that are not data are left out.
+    """
     by_type = _by_type(files)
     finds = [find for type_, same in by_type.items() for find in _finds(root, type_, same)]
     if any(find.type in MEDIA or find.type is FileType.ZIP for find in finds):
-        finds = [find for find in finds if find.contents != PATHS]  # `folder` reads them with the images
+        # A `folder` source reads path lists together with the images.
+        finds = [find for find in finds if find.contents != PATHS]
     if index := next((find for find in finds if find.contents.names_files), None):
         named = [find for find in finds if find.type in (*MEDIA, FileType.TAR)]
         whole = replace(index, folder=root, weight=index.weight + sum(find.weight for find in named))
         finds = [whole, *(find for find in finds if find is not index and find not in named)]
     finds.sort(key=lambda find: -find.weight)
-    # A few videos outweigh many photos.
+    # Images and videos are ranked by their number, because a few videos outweigh many photos in bytes.
     media = iter(sorted((find for find in finds if find.type in MEDIA), key=lambda find: -len(find.files)))
     finds = [next(media) if find.type in MEDIA else find for find in finds]
     return sorted(finds, key=lambda find: find.type is FileType.IMAGE and len(find.files) <= _FEW)
 
 
 def _by_type(files: Iterable[FileInfo]) -> dict[FileType, list[FileInfo]]:
-    """Files by type, without those that accompany another of the same name.
+    """Group files by type, leaving out documentation and files that accompany another of the same name.
 
-    Such are captions, the thumbnail of a video, the film of a Live Photo, and img2dataset's table for a tar
-    or a folder.
+    Accompanying files are captions, the thumbnail of a video, the film of a Live Photo, and img2dataset's
+    table for a tar or a folder.
     """
     typed = [(file, file_type(file.uri), *split(file.uri)) for file in files]
 
@@ -96,13 +106,15 @@ def _by_type(files: Iterable[FileInfo]) -> dict[FileType, list[FileInfo]]:
 
 
 def _finds(root: str, type_: FileType, files: list[FileInfo]) -> Iterator[Find]:
+    """Open a sample of the files of one type, and yield a find for each kind of content."""
     step = math.ceil(len(files) / _OPENED)
     groups: dict[Contents, list[FileInfo]] = defaultdict(list)
     for start in range(0, len(files), step):
         groups[_contents(files[start])] += files[start : start + step]
     if groups.pop(UNKNOWN, None) and not groups and type_ is FileType.TEXT and len(files) > _FEW:
         groups[LONE_TEXTS] = files
-    # A damaged file says nothing about its neighbours, whose reader rejects it.
+    # Damaged files join the largest group: they say nothing about the format, and that group's reader will
+    # reject them.
     if DAMAGED in groups and len(groups) > 1:
         damaged = groups.pop(DAMAGED)
         max(groups.values(), key=len).extend(damaged)
@@ -113,7 +125,7 @@ def _finds(root: str, type_: FileType, files: list[FileInfo]) -> Iterator[Find]:
 
 
 def _contents(file: FileInfo) -> Contents:
-    """A file that is only looked at must not end a run."""
+    """Return what a file contains. A `UserError` becomes the description, so that it cannot end a run."""
     try:
         return contents_of(file)
     except UserError as error:

@@ -1,4 +1,4 @@
-"""List one source: its shards, and what becomes of every file below it."""
+"""List one source: split it into shards, and account for every file below its folder."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ from nextscale.jobs.sources.survey.uses import Uses
 
 @dataclass(frozen=True)
 class Scan:
-    """A listed source. Its shards identify files by location, its entries by name (see `places`)."""
+    """The result of listing a source: its shards, its inventory entries and their summary.
+
+    The shards identify files by location, and the entries by name (see `places`).
+    """
 
     shards: list[Shard]
     entries: list[Entry]
@@ -31,10 +34,10 @@ class Scan:
 
 
 def tree_of(setting: Setting, home: str | None = None) -> Tree:
-    """Everything below a source; see `list_tree`.
+    """List all files below a source's folder; see `list_tree`.
 
     Raises:
-        UserError: it is no folder, or cannot be reached.
+        UserError: the source's `uri` is not a folder, or cannot be reached.
     """
     place = storage.absolute(setting.source.uri)
     tree = list_tree(place, home) if storage.is_remote(place) or os.path.isdir(place) else None
@@ -46,15 +49,15 @@ def tree_of(setting: Setting, home: str | None = None) -> Tree:
 
 
 def scan(setting: Setting, tree: Tree, others: Sequence[Setting] = ()) -> Scan:
-    """Split a source into shards, and account for every file.
+    """Split a source into shards, and build the inventory that accounts for every file.
 
     Args:
         setting: the source.
-        tree: what is below it.
-        others: the recipe's other sources; what they read is not warned about.
+        tree: the files below the source's folder.
+        others: the recipe's other sources. Files that they read cause no warning.
 
     Raises:
-        UserError: there is nothing to read, or the reader refuses what there is.
+        UserError: there is nothing to read, or the reader refuses the files.
     """
     source, root = setting.source, setting.root
     if unreadable := [file.uri for file in tree.files if not is_text(file.uri)]:
@@ -69,7 +72,7 @@ def scan(setting: Setting, tree: Tree, others: Sequence[Setting] = ()) -> Scan:
     uses = Uses(setting, tree, listing)
     _require_content(uses.read, source.uri)
     require_records(setting, tree, listing)
-    # What is left out may have a name that is not UTF-8.
+    # A file that the tree left out may have a name that is not UTF-8.
     entries = sorted(
         Entry(root.name(uri).encode("utf-8", "backslashreplace").decode(), use, why and root.names_in(why))
         for uri, use, why in uses.entries()
@@ -81,7 +84,10 @@ def scan(setting: Setting, tree: Tree, others: Sequence[Setting] = ()) -> Scan:
 
 
 def _require_content(read: list[FileInfo], uri: str) -> None:
-    """Refuse Git LFS pointers. Captions often have their size, so they are not opened for this."""
+    """Raise a `UserError` if any file to be read is only a Git LFS pointer.
+
+    Caption files are not checked, because many of them have a pointer's size and would have to be opened.
+    """
     if pointers := [file.uri for file in read if split(file.uri)[1] not in CAPTIONS and is_pointer(file)]:
         problem = f"{len(pointers)} files are only Git LFS pointers, such as {pointers[0]}"
         raise UserError(problem, uri, "Download their content: git lfs pull")

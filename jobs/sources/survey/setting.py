@@ -1,4 +1,4 @@
-"""A source with its place in a recipe, and settings in the form in which users type them."""
+"""Pair a source with its key in the recipe, and format source settings as users type them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from nextscale.jobs.sources.survey.recognise import Find
 
 
 def _source_classes(annotation: Any) -> Iterator[type[Any]]:
-    """Yield the classes that the type of a field of `Sources` allows, except for mixes and plug-ins."""
+    """Yield the source classes in the type annotation of a `Sources` field, except mixes and plug-ins."""
     for part in get_args(annotation):
         yield from _source_classes(part)
     if annotation in get_args(kinds.OneSource) and annotation is not kinds.PluginSource:
@@ -35,14 +35,14 @@ def _source_classes(annotation: Any) -> Iterator[type[Any]]:
 SOURCES = {
     name: tuple(_source_classes(field.annotation)) for name, field in kinds.Sources.model_fields.items()
 }
-"""The classes of each family's sources."""
+"""The source classes that each family accepts, keyed by family."""
 
 _PLAIN = re.compile(r"[a-zA-Z/][\w/.:@+-]*\w")
 
 
 @dataclass(frozen=True)
 class Setting:
-    """A source that is not a mix, or a part of a mix."""
+    """A single file-based source, together with its family and, in a mix, the name of its part."""
 
     family: str
     source: Listed
@@ -50,53 +50,53 @@ class Setting:
 
     @property
     def key(self) -> str:
-        """Such as `sources.t2i` or `sources.t2i.parts.mine`."""
+        """The source's key in the recipe, such as `sources.t2i` or `sources.t2i.parts.mine`."""
         return f"sources.{self.family}" + (f".parts.{self.part}" if self.part else "")
 
     @property
     def root(self) -> Root:
-        """Where the source is."""
+        """The source's absolute folder, which converts between locations and record names."""
         return Root(storage.absolute(self.source.uri).rstrip("/"), self.part)
 
     @property
     def kind(self) -> str:
-        """The kind of the source."""
+        """The source's `kind` in the recipe, such as `folder` or `parquet`."""
         return str(dict(self.source)["kind"])
 
     @property
     def reader(self) -> Reader:
-        """The module that reads it."""
+        """The reader module for the source's kind."""
         return reader_of(cast(kinds.OneSource, self.source))
 
     @property
     def medium(self) -> FileType:
-        """The type of the files that are its records, if it is a folder."""
+        """The file type of a folder source's records: video for a video folder, and image otherwise."""
         return FileType.VIDEO if isinstance(self.source, VideoFolderSource) else FileType.IMAGE
 
     @property
     def has_lists(self) -> bool:
-        """Whether it reads those images or videos that its lists name."""
+        """Whether the source reads only the images or videos that its list files refer to."""
         is_list = isinstance(self.source, JsonlSource | VideoListSource)
         return is_list or self.family in families_with_records("edit", "dialogue")
 
     def is_kind_for(self, find: Find) -> bool:
-        """Whether its family and kind are those that the recogniser proposes."""
+        """Return whether this source has the family and kind that are proposed for the recognised files."""
         return self.kind == find.contents.kind and type(self.source) in SOURCES[str(find.contents.family)]
 
     def suits(self, find: Find) -> bool:
-        """Whether a source of this kind is expected to have such files."""
+        """Return whether the recognised files are expected in a source of this kind."""
         if find.contents == PATHS:
             return self.kind in ("folder", "jsonl")
         return self.is_kind_for(find) or (self.has_lists and find.type in MEDIA)
 
 
 def set_option(key: str, settings: Mapping[str, Any]) -> str:
-    """The `--set` that gives a key these settings, quoted for a shell."""
+    """Format the shell-quoted `--set` option that assigns the settings to a recipe key."""
     return f"--set {shlex.quote(f'{key}={flow_yaml(settings)}')}"
 
 
 def flow_yaml(value: Any) -> str:
-    """Settings as one line of YAML that is safe to print, and has no single quotes for a shell to escape."""
+    """Format settings as one line of YAML that is safe to print, using double quotes to suit a shell."""
     if isinstance(value, Mapping):
         return "{" + ", ".join(f"{key}: {flow_yaml(one)}" for key, one in value.items()) + "}"
     if not isinstance(value, str):

@@ -1,4 +1,4 @@
-"""Everything below the folder of a source: the files that readers see, and why they do not see the rest."""
+"""List the files below a source's folder, and record which files are hidden from readers and why."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ HOME_AREAS = frozenset(
         "recipes",
     }
 )
-"""Folders of a home in which stages and commands store their output."""
+"""The subfolders of a home in which stages and commands store their output."""
 
 _LISTING = re.compile(r"(?P<home>.*/)raw/[a-z0-9]+/current/[0-9a-f]{16}\.json", re.DOTALL)
 _VENV = "pyvenv.cfg"
@@ -34,13 +34,19 @@ _VENV = "pyvenv.cfg"
 
 @dataclass(frozen=True)
 class Tree:
-    """Files by location, in order. In `left_out`, a folder stands for its files, and each has its reason."""
+    """The sorted files below a source's folder, identified by location, and the paths that were left out.
+
+    `left_out` maps each excluded file or folder to the reason. A folder stands for all its files.
+    """
 
     files: list[FileInfo]
     left_out: dict[str, str]
 
     def describe(self, reasons: Mapping[str, str] | None = None) -> str:
-        """What there is, for an error that says what there is not; `reasons` say why files are of no use."""
+        """Describe the files that are present, for an error message that says no data was found.
+
+        `reasons` maps files to the reason why they cannot be used.
+        """
         if not self.files and not self.left_out:
             return "(no files at all)"
         known = reasons or ({} if self.files else self.left_out)
@@ -51,13 +57,13 @@ class Tree:
 
 
 def list_tree(folder: str, home: str | None = None) -> Tree:
-    """List a folder, leaving out what belongs to tools: the output of homes, and virtual environments.
+    """List a folder's files, leaving out nextscale's own outputs and Python virtual environments.
 
-    A home is recognised by its listings, whatever its name. Images that users put into one are kept.
+    A home is recognised by its listings, whatever its name. Images that users have put into a home are kept.
 
     Args:
         folder: an absolute URI.
-        home: a home that may have no listing yet.
+        home: a home whose outputs are left out even if it has no listing yet.
 
     Raises:
         UserError: the folder cannot be reached.
@@ -73,14 +79,14 @@ def list_tree(folder: str, home: str | None = None) -> Tree:
     tools |= dict.fromkeys(python, "a Python environment")
     starts = tuple(tools)
     theirs = [file.uri for file in files if file.uri.startswith(starts)]
-    # Named as folders: their files come and go with every run.
+    # Only the folders are recorded, because their files come and go with every run.
     named = {start[:-1]: why for start, why in tools.items() if any(uri.startswith(start) for uri in theirs)}
     others = {uri: why for uri, why in left_out.items() if not uri.startswith(starts)}
     return Tree([file for file in files if not file.uri.startswith(starts)], others | named)
 
 
 def hub_snapshot(folder: str, tree: Tree) -> str | None:
-    """The newest snapshot of a repository in Hugging Face's cache; None for any other folder."""
+    """Return the newest snapshot folder if `folder` is a repository in Hugging Face's cache, or else None."""
     if not any(file.uri.startswith(f"{folder}/blobs/") for file in tree.files):
         return None
     top = f"{folder}/snapshots/"

@@ -1,4 +1,4 @@
-"""What becomes of every file below a source, and which of those that are not used look like data."""
+"""Classify every file below a source as read, a companion or ignored, and find unused files that are data."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ _NO_DATA = (FileType.DOCUMENT, FileType.OTHER)
 
 
 class Uses:
-    """The use of each file in a tree, given the reader's listing. Files are identified by location.
+    """The use (read, companion or ignored) of each file in a tree, according to the reader's listing.
+
+    Files are identified by location.
 
     Attributes:
         read: the files that a shard holds, whole or in part.
@@ -28,7 +30,7 @@ class Uses:
         known = {file.uri for file in tree.files}
         held = {file.uri for shard in listing for file in shard.files}
         holders = {_holder(uri, known) for uri in held - known}
-        # A list stays a companion although a shard holds those of its rows that name no file.
+        # A list stays a companion, even though a shard holds its rows that lead to no file.
         lists = {uri for uri in holders & listing.companions if file_type(uri) is not FileType.ZIP}
         self._held = held | (holders - lists)
         self.read = [file for file in tree.files if file.uri in self._held]
@@ -37,7 +39,7 @@ class Uses:
         self._shared = {name for file in self.read if names and (name := split(file.uri)[0]) in names}
 
     def entries(self) -> Iterator[Entry]:
-        """One for everything in the tree."""
+        """Yield an inventory entry for each file in the tree, and for each path that the tree left out."""
         for file in self._tree.files:
             if file.uri in self._held:
                 yield Entry(file.uri, "read")
@@ -48,9 +50,10 @@ class Uses:
         yield from (Entry(uri, "ignored", reason) for uri, reason in self._tree.left_out.items())
 
     def unused_data(self) -> list[FileInfo]:
-        """Files that may be data, but are ignored, or are records of a folder that can only be rejected.
+        """Return the files that look like data but are not used.
 
-        A file with the name of one that is read describes that one.
+        These are ignored files, and files of another type that a folder source can only reject. A file that
+        shares its stem with a file that is read is assumed to describe that file, and is not returned.
         """
         alone = (file for file in self._ignored if split(file.uri)[0] not in self._shared)
         fitting = (self._setting.medium, FileType.TEXT, FileType.ZIP, *_NO_DATA)
@@ -59,7 +62,7 @@ class Uses:
         return foreign + [file for file in alone if file_type(file.uri) not in _NO_DATA]
 
     def missing_data(self) -> list[str]:
-        """Broken links with the names of data, as an incomplete download or git-annex leaves them."""
+        """Return the broken links that are named like data, as from an incomplete download or git-annex."""
         broken = (uri for uri, reason in self._tree.left_out.items() if reason == BROKEN_LINK)
         return [uri for uri in broken if file_type(uri) not in _NO_DATA]
 
@@ -77,7 +80,7 @@ class Uses:
 
 
 def _holder(uri: str, known: Container[str]) -> str:
-    """The file that holds a member or a row, `a.zip` for `a.zip#b.jpg`; empty if there is none."""
+    """Return the known file that contains a member or row, such as `a.zip` for `a.zip#b.jpg`, or ""."""
     while uri and uri not in known:
         uri = uri.rpartition("#")[0]
     return uri

@@ -13,7 +13,7 @@ MAX_ROW_BYTES = 1 << 20
 MAX_ROW_LINES = 1000
 
 NO_SEPARATOR = "\x1f"
-"""The separator of a table with one column: a control character that texts do not contain."""
+"""The separator used for a table with one column. It is a control character that texts do not contain."""
 
 _LOCATION = re.compile(
     r"(https?|s3|gs|ftp)://\S+|[^\n]*[^\s.]\.(?P<ending>[a-z][a-z0-9]{1,4}|3gp)", re.IGNORECASE
@@ -22,7 +22,7 @@ _LOCATION = re.compile(
 
 @dataclass(frozen=True)
 class Dialect:
-    """How the rows of a table are written; `spaced` is whether a space follows each separator."""
+    """The format of a table's rows: the separator, the number of columns, and whether a space follows it."""
 
     separator: str
     width: int
@@ -30,17 +30,19 @@ class Dialect:
 
 
 def is_location(cell: str) -> bool:
-    """Whether a cell looks like a URL or the name of a file, as those of a header do not."""
+    """Return whether a cell looks like a URL or a file name, which a header's cells do not."""
     return len(cell) < 4096 and _LOCATION.fullmatch(cell.strip()) is not None
 
 
 def parse_row(lines: Iterable[str | None], dialect: Dialect) -> tuple[int, list[str], str | None]:
-    """The row that the lines start with: how many lines it takes, and its cells or else its problem.
+    """Parse the first row in `lines`, and return `(lines used, cells, problem)`.
+
+    If the row cannot be parsed, there are no cells, and `problem` says why.
 
     Args:
-        lines: with their line ends; None for one that is too long. Only those of the row are taken, unless a
-            quote is not closed.
-        dialect: that of the table.
+        lines: the lines with their line ends. None stands for a line that is too long. Only the row's own
+            lines are consumed, unless a quote is not closed.
+        dialect: the table's dialect.
     """
     rest = iter(lines)
     first = next(rest)
@@ -70,55 +72,60 @@ def _reader(lines: Iterable[str], dialect: Dialect, **options: Any) -> Iterator[
 
 
 def _taking(taken: list[str], rest: Iterator[str | None], width: int) -> Iterator[str]:
-    """The first line, then as many as the limits of a row allow, which are added to `taken`."""
+    """Yield the first line, then further lines within a row's size limits, appending each to `taken`."""
     yield taken[0]
     size, closed = len(taken[0]), 0
     for line in islice(rest, MAX_ROW_LINES - 1):
         if line is None or (size := size + len(line)) > MAX_ROW_BYTES or closed > width:
             return
-        closed += '"' in line.replace('""', "")  # a row cannot close more cells than it has
+        closed += '"' in line.replace('""', "")  # A row cannot close more quoted cells than it has columns.
         taken.append(line)
         yield line
 
 
 def _fits(cells: list[str], dialect: Dialect) -> bool:
-    """Whether a row has no more cells than the table has columns, apart from empty ones at its end."""
+    """Return whether a row has no more cells than the table has columns, ignoring trailing empty cells."""
     if len(cells) <= dialect.width:
         return True
-    # In `a.jpg,a cat, asleep,` the empty cell is that of the last column, pushed out by a comma in the text.
+    # In `a.jpg,a cat, asleep,` the empty cell belongs to the last column, and a comma in the text has pushed
+    # it out.
     is_shifted = any(cell.startswith(" ") for cell in cells[1 : dialect.width])
     return not is_shifted and not any(map(str.strip, cells[dialect.width :]))
 
 
 def _split(line: str, dialect: Dialect) -> list[str]:
-    """The cells of a line if quotes are ordinary characters."""
+    """Split a line at its separators, treating quotes as ordinary characters."""
     return line.rstrip("\r\n").split(dialect.separator)
 
 
 def _swallows_rows(lines: list[str], cells: list[str], dialect: Dialect) -> bool:
-    """Whether the lines are rows of their own, between a stray quote and another that happens to close it."""
+    """Guess whether a multi-line row is really several rows, joined by stray quotes that happen to match."""
     first, *others = (_split(line, dialect) for line in lines)
     rows = [row for row in others if len(row) >= dialect.width]
     if len(cells) != dialect.width:
         return bool(rows)
-    # A text may have a comma in each line, but hardly a file name or URL where the row has one.
+    # A multi-line text may have a comma in each line, but rarely a file name or URL in the same column as the
+    # first line.
     ends = [end for end in (0, -1) if len(first) >= dialect.width and is_location(first[end].strip('"'))]
     return any(is_location(row[end].strip('"')) for row in rows for end in ends)
 
 
 def _repaired(line: str, dialect: Dialect) -> list[str] | None:
-    """The cells of a line that is no standard CSV, if another convention gives one for each column."""
+    """Parse a line that is not standard CSV by trying other quoting conventions.
+
+    Return the first result that has one cell per column, or None.
+    """
     readings = []
-    if '\\"' in line:  # as Spark and MySQL write
+    if '\\"' in line:  # Spark and MySQL escape quotes with a backslash.
         readings.append(_within_line(line, dialect, escapechar="\\", strict=True))
-    if dialect.separator in ("\t", NO_SEPARATOR):  # such files are often written without any quoting
+    if dialect.separator in ("\t", NO_SEPARATOR):  # Such files are often written without any quoting.
         readings.append(_split(line, dialect))
     readings += [_within_line(line, dialect), _within_line(line, dialect, skipinitialspace=True, strict=True)]
     return next((cells for cells in readings if cells and len(cells) == dialect.width), None)
 
 
 def _within_line(line: str, dialect: Dialect, **options: Any) -> list[str] | None:
-    """The cells of a line; None if it has an error or ends between quotes."""
+    """Parse a single line into cells. Return None if it is malformed or ends inside quotes."""
     try:
         rows = list(_reader([line, "\n"], dialect, **options))
     except csv.Error:

@@ -1,6 +1,7 @@
-"""Find the separator and the header of a delimited table in its first lines.
+"""Detect the separator and the header of a delimited table from its first lines.
 
-`csv.Sniffer` goes by how often characters occur, which captions mislead, and knows nothing of title rows.
+`csv.Sniffer` is not used, because it relies on character frequencies, which captions distort, and because it
+does not handle title rows.
 """
 
 from __future__ import annotations
@@ -16,17 +17,21 @@ from nextscale.jobs.sources.text_files.csv_rows import NO_SEPARATOR, Dialect, is
 
 _SEPARATORS = {"\t": "tabs", ",": "commas", ";": "semicolons", "|": "bars"}
 _DECLARED = re.compile(r'"?sep=([^\w\s"]|\t)"?[,;\s]*', re.IGNORECASE)
-"""The first line with which Excel is told the separator."""
+"""The pattern of a first line such as `sep=;`, which declares the separator for Excel."""
 _ONE_URL = re.compile(r"https?://(?:(?!://|\.\w{3,4}[,;|])\S)+", re.IGNORECASE)
 _ONE_FILE_URL = re.compile(rf"{_ONE_URL.pattern}\.\w{{3,4}}", re.IGNORECASE)
-"""URLs may have commas, `https://a.example/w_300,h_200/cat.jpg`. In a CSV, only an extension proves it."""
+"""The pattern of a line that is a single URL ending in a file extension.
+
+URLs may contain commas, as in `https://a.example/w_300,h_200/cat.jpg`. In a CSV file, only the extension
+shows that such a line is one URL and not several cells.
+"""
 _SAMPLE_ROWS = 64
 _ANY_WIDTH = 1 << 20
 
 
 @dataclass(frozen=True)
 class Sniffed:
-    """The form of a table; `first_row` is the number of lines above its first row of data."""
+    """The detected format of a table. `first_row` is the number of lines above its first row of data."""
 
     dialect: Dialect
     header: list[str] | None
@@ -36,7 +41,7 @@ class Sniffed:
 
 @dataclass(frozen=True)
 class _Row:
-    """A row that is not blank, with the range of its lines."""
+    """A non-blank row of the sample, with the range of lines that it occupies."""
 
     start: int
     end: int
@@ -48,12 +53,12 @@ class _Row:
 
 
 def sniff(lines: Sequence[str], expected: Collection[str], is_table: bool) -> Sniffed:
-    """The form of the table that starts with these lines.
+    """Detect a table's separator, header and number of columns from its first lines.
 
     Args:
-        lines: with their line ends.
-        expected: names that its columns may have.
-        is_table: whether the file is named like a table, and not like a plain list.
+        lines: the first lines, with their line ends.
+        expected: the names that the table's columns may have.
+        is_table: whether the file has a table's extension, and not that of a plain list.
     """
     declared = _DECLARED.fullmatch(lines[0]) if lines else None
     top = 1 if declared else 0
@@ -80,7 +85,7 @@ def sniff(lines: Sequence[str], expected: Collection[str], is_table: bool) -> Sn
         row.is_data and all(row.cells[:width]) and len(row.cells) >= width
         for row in rows[: rows.index(header)]
     ):
-        first_row = top  # as after sorting or shuffling the lines
+        first_row = top  # There is data above the header, as after sorting or shuffling the lines.
         notes.append(f"the header is line {header.start + 1}, between rows")
     elif header is not rows[0]:
         notes.append(f"the header is line {header.start + 1}, and the lines above it are skipped")
@@ -99,7 +104,10 @@ def _sample(lines: Sequence[str], start: int, separator: str) -> list[_Row]:
 
 
 def _named_header(samples: dict[str, list[_Row]], keys: set[str], likeliest: str) -> tuple[str, _Row | None]:
-    """The separator and the row that show most of the expected names, if any does."""
+    """Return the separator and the header row that match the most expected column names.
+
+    If no row is such a header, return `likeliest` and None.
+    """
 
     def names(row: _Row) -> int:
         return 0 if row.is_data else len(keys & set(map(column_key, row.cells)))
@@ -107,10 +115,10 @@ def _named_header(samples: dict[str, list[_Row]], keys: set[str], likeliest: str
     found = ((separator, row) for separator, rows in samples.items() for row in rows if names(row) > 1)
     if best := max(found, key=lambda one: names(one[1]), default=None):
         return best
-    # One name alone may be a title, or a caption of one word.
+    # A single matching name may just be a title, or a one-word caption.
     rows = samples[likeliest]
     if len(rows) > 1 and len(rows[0].cells) == names(rows[0]) == 1 and not any(row.is_data for row in rows):
-        return NO_SEPARATOR, samples[NO_SEPARATOR][0]  # one column of texts with commas
+        return NO_SEPARATOR, samples[NO_SEPARATOR][0]  # The table has one column, whose texts contain commas.
     above = takewhile(lambda row: not row.is_data, rows)
     return likeliest, next(
         (row for row in above if names(row) and len(row.cells) >= _usual_width(rows)), None
@@ -120,7 +128,7 @@ def _named_header(samples: dict[str, list[_Row]], keys: set[str], likeliest: str
 def _likeliest_separator(
     samples: dict[str, list[_Row]], lines: Sequence[str], one_url: re.Pattern[str]
 ) -> str:
-    """The one that splits most rows, sets file names and URLs apart, and gives rows of equal length."""
+    """Choose the separator that splits most rows, isolates file names and URLs, and gives equal widths."""
 
     def score(separator: str) -> tuple[bool, int, int]:
         rows = samples[separator]
@@ -140,13 +148,17 @@ def _likeliest_separator(
 
 
 def _usual_width(rows: Sequence[_Row]) -> int:
-    """The most frequent number of cells; in a tie the lowest, as stray separators add cells."""
+    """Return the commonest number of cells per row. Ties go to the lowest, as stray separators add cells."""
     widths = Counter(len(row.cells) for row in rows)
     return max(widths, key=lambda width: (widths[width], width > 1, -width))
 
 
 def _unknown_header(rows: list[_Row]) -> _Row | None:
-    """A header of unknown names: the last row above the data that could be one, or else the first."""
+    """Guess the header row when no column name is known, or return None if no row could be one.
+
+    The guess is the last plausible row above the data. If no row looks like data, it is the first plausible
+    row.
+    """
     first_data = next((number for number, row in enumerate(rows) if row.is_data), None)
     width = _usual_width(rows[first_data or 0 :])
     above = rows if first_data is None else rows[:first_data][::-1]
@@ -157,13 +169,13 @@ def _could_be_header(row: _Row, width: int) -> bool:
     names = [cell.strip() for cell in row.cells if cell.strip()]
     # Pandas leaves the column of its index without a name.
     is_full = len(names) >= max(min(width, 2), width - 1)
-    if width == 1 and "/" in row.cells[0]:  # a URL with a mistake
+    if width == 1 and "/" in row.cells[0]:  # This is probably a mistyped URL.
         return False
     return is_full and all(len(name.split()) <= 3 and not name.startswith("#") for name in names)
 
 
 def _width(header: _Row | None, rows: list[_Row]) -> int:
-    """The number of columns, without those at the end that have no name and are mostly empty."""
+    """Return a table's number of columns, not counting trailing columns that are unnamed and mostly empty."""
     if header is None:
         return _usual_width(rows)
     width = len(header.cells)

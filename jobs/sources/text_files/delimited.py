@@ -1,7 +1,7 @@
-"""Read CSV, TSV and other delimited tables as programs, spreadsheets and people write them.
+"""Read CSV, TSV and other delimited tables, as programs, spreadsheets and people write them.
 
-A file that Python's `csv` wrote is read as `csv` reads it. In any other, each line below the header is blank,
-belongs to a row, or is a row with a `problem`: a mistake costs its own row only.
+A file that Python's `csv` wrote is read exactly as `csv` reads it. In any other file, each line below the
+header is blank, belongs to a row, or is a row with a `problem`. So a mistake affects only its own row.
 """
 
 from __future__ import annotations
@@ -32,16 +32,18 @@ _TABLE = re.compile(r".*\.(csv|tsv|tab|psv)(\.(gz|zst|zstd|bz2|xz))?", re.IGNORE
 
 @dataclass(frozen=True)
 class Row:
-    """A row of a table.
+    """A row of a delimited table, with its cells or the reason why it cannot be read.
 
     Attributes:
-        offset: where `Table.rows` finds it again.
-        number: counts from 0 where reading started. Empty lines do not count; rows of blank cells do.
-        line: its first line in the file, from 1, if reading started at the top.
-        cells: by column, not stripped. A short row lacks its last columns. Bytes whose encoding cannot be
-            told are lone surrogates, which `is_text` refuses.
-        problem: why the row cannot be read; it then has no cells.
-        reason: for its record, `not_csv`; `damaged` if the rest of a compressed file is lost.
+        offset: the byte offset from which `Table.rows` reads this row again.
+        number: the row's index, from 0 where reading started. Empty lines are not counted, but rows of blank
+            cells are.
+        line: the row's first line in the file, from 1. It is only correct if reading started at the top.
+        cells: the unstripped cells, keyed by column. A short row lacks its last columns. Bytes of unknown
+            encoding become lone surrogates, which `is_text` refuses.
+        problem: a description of why the row cannot be read. Such a row has no cells.
+        reason: the reason for an unreadable row's record: `not_csv`, or `damaged` if the rest of a compressed
+            file is lost.
     """
 
     offset: int
@@ -54,11 +56,12 @@ class Row:
 
 @dataclass(frozen=True)
 class Table:
-    """A delimited file, as `open_table` found it.
+    """A delimited file with the encoding, separator and header that `open_table` detected.
 
     Attributes:
-        columns: their names, stripped; `1`, `2`, ... if there is no header. An empty file has none.
-        notes: how the file differs from a plain CSV with a header, in phrases for users.
+        columns: the stripped column names, or `1`, `2` and so on if there is no header. An empty file has no
+            columns.
+        notes: phrases for the user that say how the file differs from a plain CSV with a header.
     """
 
     uri: str
@@ -72,13 +75,13 @@ class Table:
     _opener: Opener | None
 
     def find(self, *names: str) -> str | None:
-        """The column with the first of these names that there is; see `find_column`."""
+        """Return the column that matches the earliest of `names`, or None; see `find_column`."""
         return find_column(self.columns, names, self.uri)
 
     def rows(self, start: int = 0) -> Iterator[Row]:
-        """The rows that are not blank, from the one at offset `start` on; 0 means all.
+        """Yield the table's non-blank rows from byte offset `start` on. A `start` of 0 yields all rows.
 
-        Damage to a compressed file gives a last row with a problem.
+        If a compressed file is damaged, the last row has a `problem` that says so.
 
         Raises:
             OSError: the file cannot be read at the moment.
@@ -100,21 +103,21 @@ class Table:
 
 
 def is_table(uri: str) -> bool:
-    """Whether a file has the name of a delimited table, compressed or not."""
+    """Return whether a file name has the extension of a delimited table, compressed or not."""
     return _TABLE.fullmatch(uri) is not None
 
 
 def open_table(uri: str, expected: Collection[str] = (), opener: Opener | None = None) -> Table:
-    """Find the encoding, separator and header of a table from its first lines.
+    """Open a delimited table, detecting its encoding, separator and header from its first lines.
 
     Args:
-        uri: the file.
-        expected: names that its columns may have, which tell the header from titles above it.
-        opener: for a file that is not in a store by itself.
+        uri: the table's file.
+        expected: the names that its columns may have. They distinguish the header from titles above it.
+        opener: the function that opens a file that is not directly in storage, such as a zip member.
 
     Raises:
-        UserError: the file is no text, but a workbook or a Git LFS pointer, for example.
-        OSError: it cannot be read at the moment.
+        UserError: the file is not text, but a workbook or a Git LFS pointer, for example.
+        OSError: the file cannot be read at the moment.
     """
     head = whole_lines(read_head(uri, opener))
     require_text(head, uri)
@@ -138,7 +141,7 @@ def open_table(uri: str, expected: Collection[str] = (), opener: Opener | None =
 
 
 class _Lookahead:
-    """The decoded lines of a file from the current row on; None for one that is too long."""
+    """A lookahead buffer of a file's decoded lines, from the current row on. An overlong line is None."""
 
     def __init__(
         self, lines: Iterator[tuple[int, bytes | None]], decode: Callable[[bytes], str | None]
@@ -153,14 +156,14 @@ class _Lookahead:
             yield self._ahead[index][1]
 
     def has(self, index: int) -> bool:
-        """Whether the file has a line that far ahead, which is read if it is the next."""
+        """Return whether there is a line `index` lines ahead, reading it if it is the next unread line."""
         if index == len(self._ahead) and (found := next(self._lines, None)):
             size, line = found
             self._ahead.append((size, None if line is None else _text(line, self._decode)))
         return index < len(self._ahead)
 
     def drop(self, lines: int) -> int:
-        """Advance by some lines, and return their length in bytes."""
+        """Discard the next `lines` lines from the buffer, and return their total length in bytes."""
         return sum(self._ahead.popleft()[0] for _ in range(lines))
 
 

@@ -22,21 +22,23 @@ _JSON = re.compile(
     r".*\.(jsonl?|ndjson|jsonlines|ldjson|jl)(\.(gz|zst|zstd|bz2|xz))?", re.IGNORECASE | re.DOTALL
 )
 _SPREAD = re.compile(rb'\s*(\[\s*([{"]|\]\s*\Z)|\{[ \t]*[\r\n]\s*")')
-"""The start of an array of objects or texts, or of an indented object."""
+"""The pattern for the start of a JSON array of objects or strings, or of an indented object."""
 
 
 def is_json(uri: str) -> bool:
-    """Whether a file has the name of JSON or JSON lines, compressed or not."""
+    """Return whether a file name has the extension of JSON or JSON lines, compressed or not."""
     return _JSON.fullmatch(uri) is not None
 
 
 def iter_lines(uri: str, limit: int, opener: Opener | None = None) -> Iterator[bytes | None]:
-    """The JSON text of each record in UTF-8; empty for a blank line, None for more than `limit` bytes.
+    """Yield the unparsed UTF-8 text of each JSON record in a file.
 
-    A line whose encoding cannot be told is given as it is. In an array, a record that is no JSON is damage.
+    A blank line gives empty bytes, and a record of more than `limit` bytes gives None. A line of unknown
+    encoding is yielded unchanged. Inside an array, a record that is not valid JSON counts as damage to the
+    file.
 
     Raises:
-        OSError: the file is damaged, or cannot be read at the moment; `why_damaged` tells which.
+        OSError: the file is damaged, or cannot be read at the moment. `why_damaged` distinguishes the two.
     """
     head = read_head(uri, opener)
     mark = len(codecs.BOM_UTF8) if head.startswith(codecs.BOM_UTF8) else 0
@@ -50,7 +52,7 @@ def iter_lines(uri: str, limit: int, opener: Opener | None = None) -> Iterator[b
 
 
 def _is_spread(head: bytes) -> bool:
-    """Whether the records of a file are not one per line."""
+    """Return whether a file's first bytes show an array or indented JSON, instead of one record per line."""
     first, *others = head.strip().splitlines() or [b""]
     return _SPREAD.match(head) is not None and not (others and first.rstrip().endswith(b"]"))
 
@@ -58,7 +60,7 @@ def _is_spread(head: bytes) -> bool:
 def _lines(stream: IO[bytes], limit: int) -> Iterator[bytes | None]:
     after_return = False
     for _, line in iter_raw_lines(stream, limit):
-        # CR CR LF is one line end: Windows makes it of CRLF that is written in text mode.
+        # CR CR LF is one line end. Windows produces it when CRLF is written in text mode.
         if not (after_return and line in (b"\r\n", b"\n")):
             yield None if line is None else line.strip()
         after_return = line is not None and line.endswith(b"\r")

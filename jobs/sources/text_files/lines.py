@@ -20,10 +20,10 @@ from nextscale.infra.text import wide_encoding
 from nextscale.jobs.sources.files import DAMAGE, codec_of, unpacked, why_damaged
 
 Opener = Callable[[str], AbstractContextManager[IO[bytes]]]
-"""Opens a location, such as that of a member of an archive, as a seekable stream."""
+"""A function that opens a location, such as a member of an archive, as a seekable stream."""
 
 HEAD_BYTES = 1 << 16
-"""How much of a file decides how all of it is read."""
+"""The number of bytes at the start of a file from which its encoding and format are detected."""
 
 _BLOCK = 1 << 20
 _PACKED = re.compile(r"\.(gz|zst|zstd|bz2|xz)\Z", re.IGNORECASE)
@@ -37,9 +37,10 @@ _NO_TEXT = {
 
 @contextmanager
 def open_content(uri: str, start: int = 0, opener: Opener | None = None) -> Iterator[IO[bytes]]:
-    """The content of a file from offset `start` on. Damage raises one of `DAMAGE`.
+    """Open a text file's decompressed content at offset `start`, converting UTF-16 and UTF-32 to UTF-8.
 
-    A file that is compressed or in UTF-16 is read from its beginning to get there.
+    A compressed or converted file is read from its beginning to reach the offset. Damage raises an error in
+    `DAMAGE`.
     """
     with (opener or storage.open_input)(uri) as raw:
         stream: Any = unpacked(raw)
@@ -54,14 +55,15 @@ def open_content(uri: str, start: int = 0, opener: Opener | None = None) -> Iter
         if is_plain and not codec:
             stream.seek(start)
         else:
-            # In small steps, so that damage is met at the same place wherever reading starts.
+            # Skipping is done in small steps, so that damage is met at the same offset wherever reading
+            # starts.
             while start and (skipped := stream.read(min(start, 1 << 12))):
                 start -= len(skipped)
         yield stream
 
 
 def read_head(uri: str, opener: Opener | None = None) -> bytes:
-    """The first `HEAD_BYTES` of a file's content; of a damaged file, what comes before the damage."""
+    """Return the first `HEAD_BYTES` of a file's decompressed content, or the bytes before any damage."""
     head = b""
     try:
         with open_content(uri, 0, opener) as stream:
@@ -73,16 +75,16 @@ def read_head(uri: str, opener: Opener | None = None) -> bytes:
 
 
 def is_seekable(uri: str) -> bool:
-    """Whether `open_content` gets to an offset of a file without reading what lies before."""
+    """Return whether `open_content` can jump to an offset in a file without reading the earlier bytes."""
     with storage.open_input(uri) as stream:
         return codec_of(stream) is None and wide_encoding(stream.read(1024)) is None
 
 
 def require_text(head: bytes, uri: str) -> None:
-    """Refuse files that only have the name of a text file.
+    """Check from its first bytes that a file with a text extension really is a text file.
 
     Raises:
-        UserError: it is a workbook or a Git LFS pointer, for example.
+        UserError: the file is a workbook or a Git LFS pointer, for example.
     """
     if head.startswith(POINTER):
         raise pointer_error(uri)
@@ -92,21 +94,21 @@ def require_text(head: bytes, uri: str) -> None:
 
 
 def packed_copies(files: Sequence[FileInfo]) -> dict[str, str]:
-    """Files such as `a.csv.gz` next to `a.csv`, with the reason to ignore them."""
+    """Map each compressed duplicate, such as `a.csv.gz` next to `a.csv`, to the reason to ignore it."""
     uris = {file.uri for file in files}
     copies = (file.uri for file in files if _PACKED.search(file.uri) and _PACKED.sub("", file.uri) in uris)
     return dict.fromkeys(copies, "the compressed copy of a file next to it")
 
 
 def whole_lines(head: bytes) -> bytes:
-    """A file's head without the line, and so the character, that its end may cut in two."""
+    """Drop the last line of a file's head if it may be cut off, possibly in the middle of a character."""
     if len(head) < HEAD_BYTES:
         return head
     return head[: max(head.rfind(b"\n"), head.rfind(b"\r")) + 1]
 
 
 def iter_raw_lines(stream: IO[bytes], limit: int) -> Iterator[tuple[int, bytes | None]]:
-    """Each line's size in bytes, and the line with its LF, CRLF or CR; None if it is over `limit`."""
+    """Yield each line's size in bytes, and the line with its LF, CRLF or CR. A line over `limit` is None."""
     # Latin-1 has a character for each byte, so the wrapper only finds the line ends.
     text = io.TextIOWrapper(stream, "latin-1", newline="")
     while line := text.readline(limit + 2):
@@ -121,7 +123,7 @@ def iter_raw_lines(stream: IO[bytes], limit: int) -> Iterator[tuple[int, bytes |
 
 
 class _AsUtf8(io.RawIOBase):
-    """A stream in UTF-16 or UTF-32 as UTF-8. What is invalid there becomes a byte that is invalid here."""
+    """A stream that transcodes UTF-16 or UTF-32 to UTF-8. Invalid input becomes an invalid UTF-8 byte."""
 
     def __init__(self, stream: IO[bytes], codec: str) -> None:
         self._stream = stream
@@ -142,5 +144,5 @@ class _AsUtf8(io.RawIOBase):
         return size
 
 
-# 0x81 is no character in UTF-8 or in Windows-1252.
+# 0x81 is not a character in UTF-8 or in Windows-1252.
 codecs.register_error("nextscale.invalid", lambda error: ("\udc81", getattr(error, "end", 0)))
