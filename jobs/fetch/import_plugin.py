@@ -87,7 +87,7 @@ def _import(unit: Unit[Shard], output: Output, source: Source, family: Family) -
             path = f"data/{unit.name}-{len(files):06d}{SUFFIX}"
             files.append(output.publish_table(path, as_table(family, records)))
             if len(unusable) == len(names) > 1:
-                what = f"its first {len(names)} records are unusable, such as {unusable[0]}"
+                what = f"the plug-in's first {len(names)} records are unusable, such as {unusable[0]}"
                 raise UserError(what, plugin.target, "Fix the plug-in")
     else:
         names = [record.source for record in records_of(family, source, shard, None)]
@@ -115,7 +115,7 @@ def _records(plugin: PluginSource, shard: Shard, family: Family) -> Iterator[Any
         keywords = {name: value for name, value in asked.items() if name in host.parameters(method)}
         if plugin.shards > 1 and "shard" not in keywords:
             fix = "Give it the parameters `shard` and `shards`, or remove `shards` from the recipe"
-            raise UserError(f"it would yield every record {plugin.shards} times", plugin.target, fix)
+            raise UserError(f"the plug-in would yield every record {plugin.shards} times", plugin.target, fix)
         values = host.stream_each(check=partial(as_record, family), method=method, keywords=keywords)
         for number, value in enumerate(values):
             place = f"{shard.start:06d}#{number:09d}"

@@ -66,7 +66,7 @@ def iter_unit(folder: str, tar_path: str) -> Iterator[tuple[Document, Media]]:
             named = {s.member for s in document.segments if isinstance(s, ImageSegment)}
             if named != media.keys():
                 name = format_id(document.sample_id)
-                raise ValueError(f"{tar_path}: document {name} names {named}, has {set(media)}")
+                raise ValueError(f"{tar_path}: document {name} names {named}, but the tar has {set(media)}")
             yield document, media
             media = {}
 

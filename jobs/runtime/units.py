@@ -424,7 +424,8 @@ def _default_workers(resources: Resources) -> int:
     if workers := workers_on(int(capacity("GPU")), resources.gpus):
         return workers
     what = f"a worker needs {resources.gpus:g} GPUs, more than Ray has"
-    raise UserError(what, "recipe", "Set its device to cpu, or its workers if GPUs are added on demand")
+    fix = "Set the stage's device to cpu, or set its number of workers if GPUs are added on demand"
+    raise UserError(what, "recipe", fix)
 
 
 def _within_memory(nodes: Sequence[Mapping[str, float]], worker_bytes: int) -> tuple[float, int]:
@@ -450,9 +451,9 @@ def _require_gpus(resources: Resources, target: str) -> None:
     if resources.gpus:
         ensure_ray()
         if not workers_on(int(capacity("GPU")), resources.gpus):
-            what = f"it asks for {resources.gpus:g} GPUs, and Ray has {capacity('GPU'):g}"
+            what = f"the plug-in asks for {resources.gpus:g} GPUs, and Ray has {capacity('GPU'):g}"
             raise UserError(
-                what, target, "Set its `gpus` to 0, or set NEXTSCALE_MAX_GPUS if they come on demand"
+                what, target, "Set its `gpus` to 0, or set NEXTSCALE_MAX_GPUS if GPUs are added on demand"
             )
 
 
