@@ -120,7 +120,7 @@ class Client:
             hosts.append(str(url.raw_host))
             async with self._hosts.turn(str(url.host)):
                 started = asyncio.get_running_loop().time()
-                found = await self._ask(url, left, partial(self._receive, path=path, attempt=attempt))
+                found = await self._request(url, left, partial(self._receive, path=path, attempt=attempt))
                 left -= asyncio.get_running_loop().time() - started
             if isinstance(found, Outcome):
                 return replace(found, hosts=hosts)
@@ -143,13 +143,13 @@ class Client:
             self._check_domain(url)
             async with self._hosts.turn(str(url.host)):
                 options = {"headers": {"Accept": "text/plain,*/*;q=0.1"}, "auto_decompress": True}
-                found = await self._ask(url, self.limits.timeout, _rules_or_redirect, **options)
+                found = await self._request(url, self.limits.timeout, _rules_or_redirect, **options)
             if isinstance(found, str):
                 return found
             url = found
         return ""
 
-    async def _ask(
+    async def _request(
         self,
         url: URL,
         seconds: float,
@@ -272,12 +272,12 @@ def parse_url(text: str, base: URL | None = None) -> URL:
         raise RefusedError("bad_scheme", f"{url.scheme[:20] or 'no scheme'}, not http or https")
     if not host:
         raise RefusedError("bad_url", "no host")
-    path, query = _escaped(parts.path, "^`{}"), _escaped(parts.query)
+    path, query = _escape_invalid(parts.path, "^`{}"), _escape_invalid(parts.query)
     site = url.with_path("/") if base is None or parts.netloc else base
     return site.join(URL.build(path=path, query_string=query, encoded=True))
 
 
-def _escaped(part: str, besides: str = "") -> str:
+def _escape_invalid(part: str, besides: str = "") -> str:
     """Percent-encode only the invalid characters in a part of a URL, and the characters in `besides`."""
     safe = "".join(chr(code) for code in range(0x21, 0x7F) if chr(code) not in f'"#<>{besides}')
     return quote(part, safe, errors="surrogateescape")

@@ -54,7 +54,11 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
         read_table(storage.join(output.uri, one.path)) for one in published if one.path.endswith(_LISTED)
     ]
     catalogue = pa.concat_tables(lists).sort_by("source")
-    made = [one for pair in zip(shards, receipts, strict=True) for one in _stored(output, source, *pair)]
+    made = [
+        one
+        for pair in zip(shards, receipts, strict=True)
+        for one in _iter_stored_shards(output, source, *pair)
+    ]
     files = [output.publish_table(CATALOGUE, catalogue), publish_shards(output, without_versions(made))]
     failed = [receipt.metadata for receipt in receipts if receipt.metadata["unusable"]]
     figures = {"unusable": sum(one["unusable"] for one in failed)}
@@ -62,7 +66,7 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
     return commit(spec, files + published, count_rows(catalogue), figures)
 
 
-def _stored(output: Output, source: Source, shard: Shard, receipt: Receipt) -> Iterator[Shard]:
+def _iter_stored_shards(output: Output, source: Source, shard: Shard, receipt: Receipt) -> Iterator[Shard]:
     """Yield the shards that later stages read in place of an input shard: one per file of imported records.
 
     A shard that does not come from a plug-in is yielded unchanged.
@@ -81,7 +85,7 @@ def _import(unit: Unit[Shard], output: Output, source: Source, family: Family) -
     unusable: list[str] = []
     files: list[FileEntry] = []
     if isinstance(plugin, PluginSource):
-        for records in _in_files(_records(plugin, shard, family), plugin.shard_records):
+        for records in _batch_records(_records(plugin, shard, family), plugin.shard_records):
             names += (record.source for record in records)
             unusable += (f"{record.source}: {record.detail}" for record in records if record.reason)
             path = f"data/{unit.name}-{len(files):06d}{SUFFIX}"
@@ -125,7 +129,7 @@ def _records(plugin: PluginSource, shard: Shard, family: Family) -> Iterator[Any
                 yield replace(value, source=prefix + (value.source or place))
 
 
-def _in_files(records: Iterator[AnyRecord], most: int) -> Iterator[list[AnyRecord]]:
+def _batch_records(records: Iterator[AnyRecord], most: int) -> Iterator[list[AnyRecord]]:
     """Yield the records in batches, closing a batch at `most` records or at `FILE_BYTES`."""
     held: list[AnyRecord] = []
     size = 0

@@ -91,12 +91,15 @@ class Robots:
             # A failure is retried as often as one URL would be, however many URLs wait for it.
             is_retry = isinstance(site.rules, TroubleError) and attempt > site.attempt
             if site.rules is None or is_retry or time.monotonic() > site.until:
-                site.rules, site.attempt = await self._ask(url.origin().with_path("/robots.txt")), attempt
+                site.rules, site.attempt = (
+                    await self._download_rules(url.origin().with_path("/robots.txt")),
+                    attempt,
+                )
                 failed = isinstance(site.rules, TroubleError)
                 site.until = time.monotonic() + (_SECONDS_IF_UNREACHABLE if failed else _SECONDS)
             return site.rules
 
-    async def _ask(self, url: URL) -> _Rules | RefusedError | TroubleError:
+    async def _download_rules(self, url: URL) -> _Rules | RefusedError | TroubleError:
         try:
             text = await self._download(url)
             return {agent: _rules_for(text, agent) for agent in self._agents}

@@ -60,7 +60,9 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
     catalogue = pa.concat_tables(map(read_table, ledgers), promote_options="default").sort_by("source")
     links = catalogue.filter(catalogue["url"].is_valid())
     _require_network(spec, shards, links)
-    made = [_fetched(output, shard, receipt) for shard, receipt in zip(shards, receipts, strict=True)]
+    made = [
+        _make_fetched_shard(output, shard, receipt) for shard, receipt in zip(shards, receipts, strict=True)
+    ]
     _show(output, report, links, made)
     files = [output.publish_table(CATALOGUE, catalogue), publish_shards(output, without_versions(made))]
     statuses = Counter(links["http_status"].drop_null().to_pylist())
@@ -99,7 +101,7 @@ def _require_network(spec: JobSpec[FetchSettings], shards: list[Shard], links: p
     raise UserError(problem, spec.asset, "Check the network connection and run again")
 
 
-def _fetched(output: Output, shard: Shard, receipt: Receipt) -> Shard:
+def _make_fetched_shard(output: Output, shard: Shard, receipt: Receipt) -> Shard:
     """Return the shard that later stages read: the downloaded tars, or the same files if it has no URLs."""
     tars = tuple(
         FileInfo(storage.join(output.uri, file.path), file.bytes, "")

@@ -65,11 +65,13 @@ def as_dialogue(document: DocumentTokens, text: TextTokenizer) -> DocumentTokens
     turns = [one for one in document.segments if one.kind == "image" or one.ids.tolist() != line_break]
     has_prompt = document.family == "text" and [one.loss for one in turns[:2]] == [False, False]
     prompt = turns.pop(0) if has_prompt else None
-    opening, space = _opening(prompt, text.markers, text)
-    return replace(document, segments=(*opening, *_marked(turns, text.markers, text, space)))
+    opening, space = _build_opening(prompt, text.markers, text)
+    return replace(document, segments=(*opening, *_add_markers(turns, text.markers, text, space)))
 
 
-def _opening(prompt: SegmentTokens | None, markers: Markers, text: TextTokenizer) -> tuple[Segments, str]:
+def _build_opening(
+    prompt: SegmentTokens | None, markers: Markers, text: TextTokenizer
+) -> tuple[Segments, str]:
     """Build the segments that precede a dialogue's first question, including any system prompt.
 
     Also return the whitespace to put at the start of that question.
@@ -77,13 +79,15 @@ def _opening(prompt: SegmentTokens | None, markers: Markers, text: TextTokenizer
     if prompt is None:
         return [_text(markers.begin)], markers.question_space
     if (system := markers.system) is None:
-        line = _after(markers.question_space, prompt, text), _text(text.encode(LINE_BREAK))
+        line = _prepend_space(markers.question_space, prompt, text), _text(text.encode(LINE_BREAK))
         return [_text(markers.begin), *line], ""
-    turn = [_text(system.begin), _after(system.space, prompt, text), _text(system.question)]
+    turn = [_text(system.begin), _prepend_space(system.space, prompt, text), _text(system.question)]
     return turn, system.question_space
 
 
-def _marked(segments: Segments, markers: Markers, text: TextTokenizer, space: str) -> Iterator[SegmentTokens]:
+def _add_markers(
+    segments: Segments, markers: Markers, text: TextTokenizer, space: str
+) -> Iterator[SegmentTokens]:
     """Yield a dialogue's segments with chat markers between the turns, and a loss only on the answers."""
     was_answer = False
     for segment, is_answer in zip(segments, _answers(segments), strict=True):
@@ -94,13 +98,13 @@ def _marked(segments: Segments, markers: Markers, text: TextTokenizer, space: st
             yield _text(markers.end, loss=True)
             yield _text(markers.go_on)
             space = markers.question_space
-        yield replace(_after(space, segment, text), loss=segment.loss and is_answer)
+        yield replace(_prepend_space(space, segment, text), loss=segment.loss and is_answer)
         was_answer, space = is_answer, ""
     if was_answer and markers.end != (text.end_id,):  # The end token is appended to every document anyway.
         yield _text(markers.end, loss=True)
 
 
-def _after(space: str, segment: SegmentTokens, text: TextTokenizer) -> SegmentTokens:
+def _prepend_space(space: str, segment: SegmentTokens, text: TextTokenizer) -> SegmentTokens:
     """Prepend a marker's trailing whitespace to a text segment, and tokenize the two together.
 
     An image segment is returned unchanged.

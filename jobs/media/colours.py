@@ -25,7 +25,7 @@ SRGB_PRIMARIES = (0.3127, 0.3290, 0.64, 0.33, 0.30, 0.60, 0.15, 0.06)
 ADOBE_RGB_PRIMARIES = (0.3127, 0.3290, 0.64, 0.33, 0.21, 0.71, 0.15, 0.06)
 ADOBE_RGB_CURVE = (563 / 256,)
 
-_UNSEEN = 2
+_MAX_INVISIBLE_CHANGE = 2
 """The largest change of an 8-bit colour value that counts as invisible.
 
 A profile that changes no colour by more than this is treated as sRGB and is not applied. That is the case for
@@ -74,21 +74,21 @@ def display_profile(primaries: Sequence[float], curve: Sequence[float]) -> bytes
     """
     text = b"RGB\0"
     kind = 0 if len(curve) == 1 else 3
-    shape = b"para" + bytes(4) + struct.pack(">HH", kind, 0) + _fixed(*curve)
+    shape = b"para" + bytes(4) + struct.pack(">HH", kind, 0) + _encode_fixed_point(*curve)
     tags = {
         b"desc": b"desc" + bytes(4) + struct.pack(">I", len(text)) + text + bytes(78),
         b"cprt": b"text" + bytes(4) + b"none\0",
-        b"wtpt": b"XYZ " + bytes(4) + _fixed(*_D50),
+        b"wtpt": b"XYZ " + bytes(4) + _encode_fixed_point(*_D50),
     }
-    for letter, light in zip((b"r", b"g", b"b"), _lights(primaries).T.tolist(), strict=True):
-        tags |= {letter + b"XYZ": b"XYZ " + bytes(4) + _fixed(*light), letter + b"TRC": shape}
+    for letter, light in zip((b"r", b"g", b"b"), _primaries_to_xyz(primaries).T.tolist(), strict=True):
+        tags |= {letter + b"XYZ": b"XYZ " + bytes(4) + _encode_fixed_point(*light), letter + b"TRC": shape}
     table, body = struct.pack(">I", len(tags)), b""
     start = 128 + 4 + 12 * len(tags)
     for name, value in tags.items():
         table += name + struct.pack(">II", start + len(body), len(value))
         body += value + bytes(-len(value) % 4)
     head = struct.pack(">I4sI", start + len(body), bytes(4), 0x04200000) + b"mntrRGB XYZ "
-    head += struct.pack(">6H", 2000, 1, 1, 0, 0, 0) + b"acsp" + bytes(28) + _fixed(*_D50)
+    head += struct.pack(">6H", 2000, 1, 1, 0, 0, 0) + b"acsp" + bytes(28) + _encode_fixed_point(*_D50)
     return head.ljust(128, b"\0") + table + body
 
 
@@ -109,21 +109,21 @@ def _transform(profile: bytes) -> tuple[str, ImageCms.ImageCmsTransform | None]:
             ImageCms.Intent.RELATIVE_COLORIMETRIC,
             flags=ImageCms.Flags.BLACKPOINTCOMPENSATION,
         )
-        return mode, transform if _is_seen(transform, mode) else None
+        return mode, transform if _has_visible_effect(transform, mode) else None
     except Exception:  # Little CMS may raise any error on untrusted bytes.
         return "", None
 
 
-def _is_seen(transform: ImageCms.ImageCmsTransform, mode: str) -> bool:
+def _has_visible_effect(transform: ImageCms.ImageCmsTransform, mode: str) -> bool:
     """Return whether a colour transform visibly changes any colour in a coarse grid of test colours."""
     steps = np.linspace(0, 255, 18).astype(np.uint8)
     lattice = np.stack(np.meshgrid(steps, steps, steps), -1).reshape(-1, len(steps), 3)
     colours = Image.fromarray(lattice).convert(mode)
     before, after = (np.asarray(image.convert("RGB"), int) for image in (colours, transform.apply(colours)))
-    return bool(np.abs(before - after).max() > _UNSEEN)
+    return bool(np.abs(before - after).max() > _MAX_INVISIBLE_CHANGE)
 
 
-def _lights(primaries: Sequence[float]) -> npt.NDArray[np.float64]:
+def _primaries_to_xyz(primaries: Sequence[float]) -> npt.NDArray[np.float64]:
     """Return a matrix whose columns are the XYZ values of red, green and blue, Bradford-adapted to D50."""
     xy = np.array(primaries, np.float64).reshape(4, 2)
     if not (xy > 0).all():
@@ -138,6 +138,6 @@ def _lights(primaries: Sequence[float]) -> npt.NDArray[np.float64]:
     return np.asarray(np.linalg.inv(_BRADFORD) @ scale @ _BRADFORD @ matrix, np.float64)
 
 
-def _fixed(*values: float) -> bytes:
+def _encode_fixed_point(*values: float) -> bytes:
     """Encode numbers in ICC's fixed-point format, s15Fixed16Number."""
     return struct.pack(f">{len(values)}i", *(round(value * 65536) for value in values))

@@ -145,7 +145,7 @@ def _jpeg(data: bytes) -> Parts:
             exif.append(content.removeprefix(_EXIF))
         elif marker == 0xE2 and content.startswith(b"ICC_PROFILE\0"):
             profile.append(content[12:])
-        elif not _is_jpeg_remark(marker, content):
+        elif not _is_jpeg_metadata(marker, content):
             pixels.append(data[start:end])
         start = end
     pixels.append(data[start:])
@@ -153,7 +153,7 @@ def _jpeg(data: bytes) -> Parts:
     return Parts(b"".join(pixels), _EXIF + b"".join(exif) if exif else b"", icc)
 
 
-def _is_jpeg_remark(marker: int, content: bytes) -> bool:
+def _is_jpeg_metadata(marker: int, content: bytes) -> bool:
     """Return whether a JPEG segment is metadata that a decoder does not need.
 
     The JFIF and Adobe segments are needed, because they define the colour encoding.

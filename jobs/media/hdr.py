@@ -45,7 +45,7 @@ def _table(curve: int) -> ImageFilter.Color3DLUT:
     steps = np.linspace(0, 1, _STEPS)
     values_BGR3 = np.stack(np.meshgrid(steps, steps, steps, indexing="ij")[::-1], axis=-1)
     light_BGR3 = (_pq if curve == PQ else _hlg)(values_BGR3) / _WHITE @ _BT2020_TO_SRGB.T
-    shown_BGR3 = _compressed(light_BGR3.clip(0))
+    shown_BGR3 = _compress_highlights(light_BGR3.clip(0))
     curved_BGR3 = np.where(
         shown_BGR3 <= 0.0031308, 12.92 * shown_BGR3, 1.055 * shown_BGR3 ** (1 / 2.4) - 0.055
     )
@@ -68,7 +68,7 @@ def _hlg(values: Light) -> Light:
     return np.asarray(_PEAK * (scene @ _LUMINANCE)[..., None] ** 0.2 * scene)
 
 
-def _compressed(light: Light) -> Light:
+def _compress_highlights(light: Light) -> Light:
     """Compress highlights so that the peak maps to white, preserving hue (extended Reinhard curve)."""
     most = light.max(axis=-1, keepdims=True)
     above = (most - _SHOULDER).clip(0) / (1 - _SHOULDER)

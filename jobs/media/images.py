@@ -37,13 +37,13 @@ _MAGIC = (b"\x89PNG", b"\xff\xd8\xff", b"GIF8", b"BM", b"II*\0", b"MM\0*")
 _BOXED = re.compile(rb".{4}ftyp(avi|he|mif1|msf1)", re.DOTALL)
 """The pattern of the first bytes of AVIF and HEIC files."""
 
-_FOREIGN = {
+_UNSUPPORTED_MAGIC = {
     "JPEG XL": rb"\xff\x0a|\0\0\0\x0cJXL ",
     "JPEG 2000": rb"\xff\x4f\xff\x51|\0\0\0\x0cjP  ",
 }
 """The patterns of the first bytes of image formats that are recognised but not supported."""
 
-_TURNS = {
+_EXIF_TRANSPOSITIONS = {
     2: Image.Transpose.FLIP_LEFT_RIGHT,
     3: Image.Transpose.ROTATE_180,
     4: Image.Transpose.FLIP_TOP_BOTTOM,
@@ -60,7 +60,7 @@ Orientations 5 to 8 swap the width and the height.
 _DEPTHS = (8, 10, 12, 14, 16)
 """The bit depths that may be stored in 16-bit samples."""
 
-_MOVING = ("GIF", "WEBP", "PNG", "AVIF")
+_ANIMATED_FORMATS = ("GIF", "WEBP", "PNG", "AVIF")
 
 # `_decode` checks the header against the caller's limit, which may exceed Pillow's own.
 Image.MAX_IMAGE_PIXELS = None
@@ -71,7 +71,7 @@ pi_heif.register_heif_opener(decode_threads=1, thumbnails=False, depth_images=Fa
 MAX_ENLARGEMENT = 2.0
 """The largest factor by which a training image may be upscaled. More would teach the model to blur."""
 
-_PLAIN = 4
+_BACKGROUND_TOLERANCE = 4
 """The tolerance in 8-bit values within which a background counts as one colour. JPEG adds a little noise."""
 
 
@@ -125,8 +125,8 @@ def to_upright_rgba(image: Image.Image) -> Image.Image:
     """Return an upright sRGB copy of an open image in mode RGBA. An animation gives its current frame."""
     with _decoding(b""):
         copy = image.copy()
-        if (orientation := _orientation(copy)) in _TURNS:
-            copy = copy.transpose(_TURNS[orientation])
+        if (orientation := _orientation(copy)) in _EXIF_TRANSPOSITIONS:
+            copy = copy.transpose(_EXIF_TRANSPOSITIONS[orientation])
         return _to_srgb(copy).convert("RGBA")
 
 
@@ -169,7 +169,7 @@ def _background(image: Image.Image) -> tuple[int, ...] | None:
     """Return the colour that at least three corners of an image share, or None if there is none."""
     corners = np.array([image.getpixel((x, y)) for x in (0, -1) for y in (0, -1)])
     median = np.median(corners, axis=0)
-    is_plain = (np.abs(corners - median).max(axis=1) <= _PLAIN).sum() >= 3
+    is_plain = (np.abs(corners - median).max(axis=1) <= _BACKGROUND_TOLERANCE).sum() >= 3
     return tuple(map(int, median)) if is_plain else None
 
 
@@ -193,9 +193,9 @@ def _decoding(data: bytes) -> Iterator[None]:
     except (DecodeError, MemoryError):  # Running out of memory says nothing about the file.
         raise
     except UnidentifiedImageError as error:
-        raise _unidentified(data) from error
+        raise _explain_unidentified(data) from error
     except Exception as error:
-        raise _broken(data, error) from error
+        raise _explain_damage(data, error) from error
 
 
 def _decode(data: bytes, max_pixels: int, side: int | None = None) -> tuple[Image.Image, int, int]:
@@ -206,7 +206,7 @@ def _decode(data: bytes, max_pixels: int, side: int | None = None) -> tuple[Imag
     if not data:
         raise DecodeError("empty_file", "0 bytes")
     picture = _read_header(data)
-    moving = picture.format in _MOVING and bool(getattr(picture, "is_animated", False))
+    moving = picture.format in _ANIMATED_FORMATS and bool(getattr(picture, "is_animated", False))
     width, height = picture.size
     if width * height > max_pixels:
         raise DecodeError("too_many_pixels", f"{width}x{height} pixels, the limit is {max_pixels}")
@@ -225,8 +225,8 @@ def _decode(data: bytes, max_pixels: int, side: int | None = None) -> tuple[Imag
         _fill_range(picture, data)
     orientation = _orientation(picture)
     # Pillow's `exif_transpose` also rewrites the EXIF block, which may hold values that cannot be written.
-    if orientation in _TURNS:
-        picture = picture.transpose(_TURNS[orientation])
+    if orientation in _EXIF_TRANSPOSITIONS:
+        picture = picture.transpose(_EXIF_TRANSPOSITIONS[orientation])
     return (picture, height, width) if orientation >= 5 else (picture, width, height)
 
 
@@ -276,22 +276,22 @@ def _read_header(data: bytes) -> Image.Image:
     return picture
 
 
-def _unidentified(data: bytes) -> DecodeError:
+def _explain_unidentified(data: bytes) -> DecodeError:
     """Build the error for bytes whose format Pillow did not recognise.
 
     The error distinguishes a broken header, an unsupported format, and data that is not an image.
     """
     if data.startswith(_MAGIC) or _BOXED.match(data) or _webp_bytes(data):
-        return _broken(data, OSError("the header cannot be read"))
+        return _explain_damage(data, OSError("the header cannot be read"))
     if data.startswith(POINTER):
         return DecodeError("not_an_image", "only a Git LFS pointer; download its content: git lfs pull")
-    for name, beginning in _FOREIGN.items():
+    for name, beginning in _UNSUPPORTED_MAGIC.items():
         if re.match(beginning, data, re.DOTALL):
             return DecodeError("unsupported_format", f"{name}, which is not one of {', '.join(FORMATS)}")
     return DecodeError("not_an_image", f"not one of {', '.join(FORMATS)}")
 
 
-def _broken(data: bytes, error: Exception) -> DecodeError:
+def _explain_damage(data: bytes, error: Exception) -> DecodeError:
     """Build the error for an image that failed to decode, with the reason `truncated` or `corrupt`."""
     declared = _webp_bytes(data)
     if declared > len(data):
@@ -327,7 +327,7 @@ def _orientation(picture: Image.Image) -> int:
     """Return an image's EXIF orientation, from 1 to 8. A missing or unreadable orientation gives 1."""
     try:
         orientation = picture.getexif().get(ExifTags.Base.Orientation)
-        return orientation if orientation in _TURNS else 1
+        return orientation if orientation in _EXIF_TRANSPOSITIONS else 1
     except Exception:
         return 1
 
@@ -336,14 +336,14 @@ def _to_rgb(picture: Image.Image) -> Image.Image:
     picture = _to_srgb(picture)
     if picture.mode in ("LA", "RGBA"):
         layer = picture.convert("RGBA")
-        picture = _over(layer, "white")
+        picture = _composite_over(layer, "white")
         # A white logo would vanish on a white background.
-        if np.asarray(picture).min() >= 255 - _PLAIN and layer.getchannel("A").getbbox():
-            picture = _over(layer, "black")
+        if np.asarray(picture).min() >= 255 - _BACKGROUND_TOLERANCE and layer.getchannel("A").getbbox():
+            picture = _composite_over(layer, "black")
     return picture if picture.mode == "RGB" else picture.convert("RGB")
 
 
-def _over(layer: Image.Image, colour: str) -> Image.Image:
+def _composite_over(layer: Image.Image, colour: str) -> Image.Image:
     return Image.alpha_composite(Image.new("RGBA", layer.size, colour), layer)
 
 

@@ -40,7 +40,7 @@ def portable(data: bytes, private: bool = False, suffix: str | None = None) -> t
     """
     own = picture_format(data)
     if own in _COMMON and suffix in (None, own):
-        if not private and _opens(data):
+        if not private and _opens_in_pillow(data):
             return own, data
         if bare := _without_metadata(data, own):
             return own, bare
@@ -65,7 +65,7 @@ def encoded(image: Image.Image, suffix: str) -> tuple[str, bytes]:
     return "png", buffer.getvalue()
 
 
-def _opens(data: bytes) -> bool:
+def _opens_in_pillow(data: bytes) -> bool:
     """Return whether plain Pillow can open an image file. Unlike `decode`, it fails on damaged metadata."""
     if take_apart(data).pixels == data:
         return True

@@ -58,7 +58,7 @@ _MAX_JITTER = 1.0
 After a smaller jump, frames are skipped until the time stamps have caught up.
 """
 
-_WHOLE = 0.9
+_MIN_INTACT_FRACTION = 0.9
 """The fraction of its declared duration that a video must reach to count as intact."""
 
 _SCALING = (
@@ -180,7 +180,7 @@ class Video:
         scale = min(1.0, short_side / min(self.width, self.height)) if short_side else 1.0
         width, height = (max(1, round(side * scale)) for side in self._whole)
         columns, rows = (
-            _scaled(first, length, scale, whole)
+            _scale_range(first, length, scale, whole)
             for first, length, whole in zip(
                 self._corner, (self.width, self.height), (width, height), strict=True
             )
@@ -200,7 +200,10 @@ class Video:
                     return
                 if rate is not None:
                     due = round(start + (math.floor((time - start) * rate + 1e-6) + 1) / rate, 3)
-        if self.seconds is not None and max(time + self._step, self._reached) < self.seconds * _WHOLE:
+        if (
+            self.seconds is not None
+            and max(time + self._step, self._reached) < self.seconds * _MIN_INTACT_FRACTION
+        ):
             self._note(f"it ends after {time + self._step:.1f} of {self.seconds:.1f} seconds")
 
     def _decode_near(self, start: float) -> Iterator[tuple[float, av.VideoFrame]]:
@@ -332,7 +335,7 @@ class Video:
         self.damage = self.damage or damage
 
 
-def _scaled(first: int, length: int, scale: float, whole: int) -> slice:
+def _scale_range(first: int, length: int, scale: float, whole: int) -> slice:
     """Map a range of rows or columns to its slice in a frame that was resized by `scale` to `whole` lines."""
     start = min(math.ceil(first * scale), whole - 1)
     return slice(start, start + max(1, round(length * scale)))
@@ -349,7 +352,7 @@ def _pixels(frame: av.VideoFrame, width: int, height: int) -> npt.NDArray[np.uin
         frame = av.VideoFrame.from_ndarray(whole[::2])
     scaled = frame.reformat(width, height, "rgb24", src_colorspace=colours, interpolation=_SCALING, threads=1)
     pixels_hw3 = np.asarray(scaled.to_ndarray(), np.uint8)
-    return _upright(hdr.to_srgb(pixels_hw3, curve) if curve in (hdr.PQ, hdr.HLG) else pixels_hw3, matrix)
+    return _turn_upright(hdr.to_srgb(pixels_hw3, curve) if curve in (hdr.PQ, hdr.HLG) else pixels_hw3, matrix)
 
 
 def _matrix(frame: av.VideoFrame) -> tuple[int, int, int, int]:
@@ -366,7 +369,9 @@ def _is_turned(matrix: tuple[int, int, int, int]) -> bool:
     return abs(b) > abs(a)
 
 
-def _upright(pixels_hw3: npt.NDArray[np.uint8], matrix: tuple[int, int, int, int]) -> npt.NDArray[np.uint8]:
+def _turn_upright(
+    pixels_hw3: npt.NDArray[np.uint8], matrix: tuple[int, int, int, int]
+) -> npt.NDArray[np.uint8]:
     """Apply a display matrix to a frame by mirroring it and rotating it by multiples of 90 degrees."""
     a, b, c, d = matrix
     if _is_turned(matrix):

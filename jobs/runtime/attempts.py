@@ -105,7 +105,7 @@ class Attempts:
     def __init__(self, output: Output, unit: str, session: str) -> None:
         self._place = storage.join(output.uri, _FOLDER, unit)
         self._unit, self._session = unit, session
-        begun = list(_logged(self._place))
+        begun = list(_iter_logged_attempts(self._place))
         self._begun = [what for one, what in begun if one == session]
         spans = (_SPAN.fullmatch(what) for _, what in begun)
         self._spans = [Span(int(found["start"]), int(found["end"])) for found in spans if found]
@@ -238,12 +238,13 @@ def close_attempts(output: Output, report: Reporter) -> int:
 def units_tried_again(output: Output) -> list[str]:
     """Return the names of the units in which a span or step was begun more than once, in any session."""
     begun = Counter(
-        (folder.split("/")[0], what) for folder, what in _logged(storage.join(output.uri, _FOLDER))
+        (folder.split("/")[0], what)
+        for folder, what in _iter_logged_attempts(storage.join(output.uri, _FOLDER))
     )
     return sorted({unit for (unit, _), times in begun.items() if times > 1})
 
 
-def _logged(place: str) -> Iterator[tuple[str, str]]:
+def _iter_logged_attempts(place: str) -> Iterator[tuple[str, str]]:
     """Yield the subfolder and the span or step name of each attempt that is logged under `place`.
 
     The attempts of one session are yielded in the order in which they began.

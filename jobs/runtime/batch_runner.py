@@ -96,7 +96,7 @@ class Runner:
     def loading(self) -> AbstractContextManager[None]:
         """Return a context for loading weights, which turns out-of-memory errors into a `UserError`."""
         if self.on_gpu:
-            return self._alone("the weights of a network")
+            return self._explain_gpu_memory("the weights of a network")
         what = "this machine has too little memory for the weights of a network"
         return enough_memory(what, "inference.workers", f"Lower it, {_RESUMES}")
 
@@ -105,7 +105,7 @@ class Runner:
 
         It is for stages that call their networks directly.
         """
-        return self._computing(1)
+        return self._explain_batch_memory(1)
 
     def batch_size(self, network: Network) -> int:
         """Return the current batch size for a network on this device."""
@@ -147,18 +147,18 @@ class Runner:
         """
         start = 0
         while batch := list(prepared[start : start + self.batch_size(network)]):
-            if (results := self._try(network, batch)) is None:
-                # The cache is emptied here and not in `_try`, where the error's traceback still holds the
-                # tensors of the failed batch.
+            if (results := self._try_batch(network, batch)) is None:
+                # The cache is emptied here and not in `_try_batch`, where the error's traceback still holds
+                # the tensors of the failed batch.
                 network.fitting = len(batch) // 2
                 torch.cuda.empty_cache()
             else:
                 yield from results
                 start += len(batch)
 
-    def _try(self, network: Network, batch: list[Any]) -> list[Any] | None:
+    def _try_batch(self, network: Network, batch: list[Any]) -> list[Any] | None:
         """Run one batch and return its results, or None if it is too large for the GPU's memory."""
-        with self._computing(len(batch)), torch.no_grad():
+        with self._explain_batch_memory(len(batch)), torch.no_grad():
             try:
                 with torch.autocast(torch.device(self.device).type, torch.bfloat16, enabled=self.in_bf16):
                     outputs = network.forward(batch)
@@ -168,15 +168,15 @@ class Runner:
                     return None
                 raise
 
-    def _computing(self, count: int) -> AbstractContextManager[None]:
+    def _explain_batch_memory(self, count: int) -> AbstractContextManager[None]:
         if self.on_gpu:
-            return self._alone("a network and one record")
+            return self._explain_gpu_memory("a network and one record")
         what = f"this machine has too little memory for batches of {count}"
         if count > 1:
             return enough_memory(what, "inference.batch_size", f"Set it to {count // 2}, {_RESUMES}")
         return enough_memory(what, "inference.workers", f"Lower it, {_RESUMES}")
 
-    def _alone(self, what: str) -> AbstractContextManager[None]:
+    def _explain_gpu_memory(self, what: str) -> AbstractContextManager[None]:
         """Return a context that explains GPU out-of-memory errors that a smaller batch cannot avoid."""
         key, fix = "device", "Stop other programs on the GPU and run again, or set it to cpu"
         if self.settings.gpus_per_worker < 1:

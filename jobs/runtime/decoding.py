@@ -16,7 +16,7 @@ from nextscale.jobs.runtime.ahead import Load, ahead
 
 R = TypeVar("R")
 
-_MOST_THREADS = 12
+_MAX_THREADS = 12
 """The maximum number of decoding threads per worker.
 
 More threads would only wait for the GIL. To decode faster, let several workers share a GPU.
@@ -41,7 +41,7 @@ def decoding_threads(on_gpu: bool) -> int:
     Without a GPU it is 1, because every core already runs its own worker.
     """
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return max(1, min(cores - 1, _MOST_THREADS)) if on_gpu else 1
+    return max(1, min(cores - 1, _MAX_THREADS)) if on_gpu else 1
 
 
 def prepared_ahead(

@@ -61,7 +61,7 @@ class Earlier(Generic[T]):
             return None
         uri = self._uris[self._files_N[at]]
         if uri not in self._loaded:
-            self._loaded[uri] = _or_nothing(self._load, uri)
+            self._loaded[uri] = _load_or_empty(self._load, uri)
         self._loaded.move_to_end(uri)
         if len(self._loaded) > self._held:
             self._loaded.popitem(last=False)
@@ -76,7 +76,7 @@ def earlier_rows(folders: Sequence[str], suffix: str, column: str = "sample_id")
     """
     manifests = ((folder, find_manifest(folder)) for folder in folders)
     uris = [storage.join(folder, path) for folder, one in manifests if one for path in one.paths(suffix)]
-    keys = partial(_or_nothing, partial(rows_by, column=column, columns=[column, "reason"]))
+    keys = partial(_load_or_empty, partial(rows_by, column=column, columns=[column, "reason"]))
     found = storage._concurrently(keys, uris, folders[0]) if uris else []
     return Earlier(dict(zip(uris, found, strict=True)), partial(rows_by, column=column))
 
@@ -92,7 +92,7 @@ def key_of(value: int | str) -> int:
     return value if isinstance(value, int) else int(value[:16], 16)
 
 
-def _or_nothing(load: Callable[[str], Mapping[int, T]], uri: str) -> Mapping[int, T]:
+def _load_or_empty(load: Callable[[str], Mapping[int, T]], uri: str) -> Mapping[int, T]:
     try:
         return load(uri)
     except _UNREADABLE:

@@ -45,18 +45,18 @@ def load_ahead(load: Callable[[T], R], items: Iterable[T], workers: int) -> Gene
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload([__name__, load.__module__])
     loader = DataLoader(
-        _Loading(load),
+        _FunctionDataset(load),
         batch_size=None,
         sampler=items,
         num_workers=workers,
-        collate_fn=_Parcel,
+        collate_fn=_PickledResult,
         pin_memory=torch.cuda.is_available(),
         worker_init_fn=_end_with_parent,
         multiprocessing_context=context,
         generator=torch.Generator(),  # Otherwise, the loader would advance the training's random generator.
     )
     for found in loader:
-        result = found.open() if isinstance(found, _Parcel) else found
+        result = found.open() if isinstance(found, _PickledResult) else found
         if isinstance(result, UserError):
             raise result
         yield result
@@ -72,7 +72,7 @@ def spare_cores() -> int:
     return min(max(1, cores // trainings - 1), MOST_WORKERS)
 
 
-class _Loading(Dataset[Any]):
+class _FunctionDataset(Dataset[Any]):
     """A torch `Dataset` that applies a load function to each index, so that a `DataLoader` can run it."""
 
     def __init__(self, load: Callable[[Any], Any]) -> None:
@@ -86,7 +86,7 @@ class _Loading(Dataset[Any]):
             return error
 
 
-class _Parcel:
+class _PickledResult:
     """A pickled result that a loader worker sends to the training process through a pipe.
 
     Unpickled tensors would be sent through /dev/shm, which is too small in most containers.

@@ -160,10 +160,15 @@ def _outcomes(
         return
     if len(pending) == 1 and not _needs_ray(resources):
         (unit,) = pending
-        yield unit, _alone(cloudpickle.dumps(partial(_do_alone, unit, output, work, arguments)), unit, tries)
+        yield (
+            unit,
+            _run_without_ray(
+                cloudpickle.dumps(partial(_do_alone, unit, output, work, arguments)), unit, tries
+            ),
+        )
         return
     _IDLE.take(_LONE)  # Dropping the idle child process ends it. Ray's workers do the rest of this run.
-    yield from _on_ray(output, pending, work, resources, arguments, tries, worker_bytes)
+    yield from _run_on_ray(output, pending, work, resources, arguments, tries, worker_bytes)
 
 
 def _start_ahead(module: str) -> None:
@@ -178,7 +183,7 @@ def _needs_ray(resources: Resources) -> bool:
     return bool(ray.is_initialized() or wants_gpu or os.environ.get("RAY_ADDRESS"))
 
 
-def _alone(call: bytes, unit: Unit[Any], tries: int) -> _Outcome:
+def _run_without_ray(call: bytes, unit: Unit[Any], tries: int) -> _Outcome:
     """Run a pickled unit in a child process without Ray, and return its receipt or error.
 
     After a success, the process is kept for the next stage, like an idle actor.
@@ -196,7 +201,7 @@ def _alone(call: bytes, unit: Unit[Any], tries: int) -> _Outcome:
                 ending.pop_all()
                 _IDLE.keep(_LONE, [worker])
             return outcome
-    raise _died(unit, f"{tries} times", "this machine")
+    raise _make_death_error(unit, f"{tries} times", "this machine")
 
 
 def _lone_worker() -> LoneWorker:
@@ -209,7 +214,7 @@ def _lone_worker() -> LoneWorker:
     return worker
 
 
-def _on_ray(
+def _run_on_ray(
     output: Output,
     pending: Sequence[Unit[Any]],
     work: Callable[..., Any],
@@ -226,7 +231,7 @@ def _on_ray(
     options: dict[str, Any] = {"num_gpus": resources.gpus} if resources.gpus else {"num_cpus": 1}
     if worker_bytes and not (resources.gpus or resources.workers):
         nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
-        share, options["memory"] = _within_memory(nodes, worker_bytes)
+        share, options["memory"] = _fit_workers_to_memory(nodes, worker_bytes)
         workers = min(workers, max(1, round(share * capacity("CPU"))))
     if not inspect.isclass(work):  # Tasks can reuse Ray's existing processes.
         task, shared = ray.remote(_do).options(max_retries=tries - 1, **options), ray.put(work)
@@ -240,7 +245,7 @@ def _on_ray(
     if session:
         workers, options = min(workers, _default_workers(resources)), {"num_cpus": 0}
     # Without `max_task_retries`, an actor would fail the calls that arrive while it restarts.
-    new = ray.remote(_Loaded).options(max_restarts=-1, max_task_retries=TRIES - 1, **options)
+    new = ray.remote(_StageActor).options(max_restarts=-1, max_task_retries=TRIES - 1, **options)
     actors = [_IDLE.take(session) or new.remote() for _ in range(workers)]
 
     def worker_of(actor: Any) -> _Worker:
@@ -314,13 +319,13 @@ def _fetch(finished: Any, unit: Unit[Any]) -> _Outcome:
     try:
         outcome: _Outcome = ray.get(finished)
     except _DEATHS as error:
-        raise _died(unit, type(error).__name__, "Ray") from error
+        raise _make_death_error(unit, type(error).__name__, "Ray") from error
     except ray.exceptions.RayError as error:
         raise RuntimeError(f"unit {unit.name} cannot start\n{error}") from error
     return outcome
 
 
-def _died(unit: Unit[Any], how: str, where: str) -> UserError:
+def _make_death_error(unit: Unit[Any], how: str, where: str) -> UserError:
     fix = "Check whether memory ran out, then run again"
     return UserError(f"workers died on unit {unit.name}: {how}", where, fix)
 
@@ -346,12 +351,12 @@ def _do_alone(
     """Run a stage's only unit in the child process, then free anything that it loaded, such as a model."""
     if not inspect.isclass(work):
         return _do(unit, output, work)
-    outcome = (loaded := _Loaded()).do(unit, (output, work, arguments))
+    outcome = (loaded := _StageActor()).do(unit, (output, work, arguments))
     loaded.unload()
     return outcome
 
 
-class _Loaded:
+class _StageActor:
     """A Ray actor that builds a stage's work object, such as a model, once and reuses it for all units."""
 
     def __init__(self) -> None:
@@ -379,7 +384,7 @@ class _Loaded:
             gc.collect()
 
 
-class _Idle:
+class _IdlePool:
     """A pool of idle workers between stages: actors keyed by their Ray session, or a child process.
 
     A worker exits when the last reference to it is dropped.
@@ -406,7 +411,7 @@ class _Idle:
             return None
 
 
-_IDLE = _Idle()
+_IDLE = _IdlePool()
 _LONE = "without Ray"
 """The key of the child process in the pool of idle workers, in place of a Ray session."""
 
@@ -428,7 +433,7 @@ def _default_workers(resources: Resources) -> int:
     raise UserError(what, "recipe", fix)
 
 
-def _within_memory(nodes: Sequence[Mapping[str, float]], worker_bytes: int) -> tuple[float, int]:
+def _fit_workers_to_memory(nodes: Sequence[Mapping[str, float]], worker_bytes: int) -> tuple[float, int]:
     """Return the fraction of cores that have enough memory for a worker, and the bytes to reserve per worker.
 
     The reservation never exceeds the memory of the largest node. Ray would otherwise wait for ever, and

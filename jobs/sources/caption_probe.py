@@ -50,21 +50,23 @@ def count_captionless(source: Source, drops: Sequence[str], max_bytes: int) -> i
 def _search(source: Source, drops: Sequence[str], max_bytes: int) -> Iterator[bool]:
     """Yield, for each image that is checked, whether it may have a caption."""
     if isinstance(source, FolderSource):
-        yield from (one for drop in drops for shard in read_shards(drop) for one in _listed(shard))
+        yield from (
+            one for drop in drops for shard in read_shards(drop) for one in _check_listed_captions(shard)
+        )
         return
     # A part of a mix may lie in a single drop, so all drops of a mix are searched.
-    for drop in drops if isinstance(source, Mix) else _some(drops):
+    for drop in drops if isinstance(source, Mix) else _sample_evenly(drops):
         shards = read_shards(drop)
         for part in dict.fromkeys(shard.part for shard in shards):
             # These sources have no records to read until they are downloaded or imported.
             if isinstance(part_of(source, part), UrlSource | PluginSource):
                 yield True
-            for shard in _some([one for one in shards if one.part == part]):
+            for shard in _sample_evenly([one for one in shards if one.part == part]):
                 records = islice(read_pictures(source, shard, max_bytes), _RECORDS)
                 yield from (bool(one.caption or one.caption_problem) for one in records if not one.reason)
 
 
-def _listed(shard: Shard) -> Iterator[bool]:
+def _check_listed_captions(shard: Shard) -> Iterator[bool]:
     for group in groups_of(shard.files, PICTURES):
         for facts in map(facts_of, group.media):
             yield bool(
@@ -72,5 +74,5 @@ def _listed(shard: Shard) -> Iterator[bool]:
             )
 
 
-def _some(items: Sequence[T]) -> Sequence[T]:
+def _sample_evenly(items: Sequence[T]) -> Sequence[T]:
     return items[:: max(1, -(-len(items) // _SPREAD))]

@@ -78,7 +78,7 @@ def tolerate_changes(
             if is_whole and 0 < shard.records == count and any(map(has_changed, shard.files)):
                 return
             count += 1
-            if _is_spoilt(record, files):
+            if _is_broken_by_change(record, files):
                 _require_source(root)
                 yield make_changed_record(kind, record.source)
             else:
@@ -95,7 +95,7 @@ def tolerate_changes(
             yield make_changed_record(kind, f"{shard.files[0].uri}#{shard.name}-changed-{number:09d}")
 
 
-def _is_spoilt(record: AnyRecord | Link, files: dict[str, FileInfo]) -> bool:
+def _is_broken_by_change(record: AnyRecord | Link, files: dict[str, FileInfo]) -> bool:
     """Return whether a record is unusable, and the file that holds it has changed."""
     if record.reason in (None, "too_many_bytes"):
         return False

@@ -38,7 +38,7 @@ from nextscale.jobs.sources.settings import FolderSource, Listed, Mix, OneSource
 from nextscale.jobs.sources.shards import Shard, publish_shards
 from nextscale.jobs.sources.stamps import revise_versions
 from nextscale.jobs.sources.survey.advice import NoRecordsError
-from nextscale.jobs.sources.survey.inventory import Entry, Summary, publish_inventory, read_summaries
+from nextscale.jobs.sources.survey.inventory import InventoryEntry, Summary, publish_inventory, read_summaries
 from nextscale.jobs.sources.survey.scan import Scan, scan, tree_of
 from nextscale.jobs.sources.survey.setting import Setting
 
@@ -58,11 +58,11 @@ class NoDataYetError(UserError):
 
 
 @dataclass
-class _Found:
+class _ListedSource:
     """The shards and file inventory of all parts of a source. Generated parts contribute only shards."""
 
     shards: list[Shard] = field(default_factory=list)
-    entries: list[Entry] = field(default_factory=list)
+    entries: list[InventoryEntry] = field(default_factory=list)
     summaries: list[Summary] = field(default_factory=list)
     uris: list[str] = field(default_factory=list)
     """The URI of each part that has a summary, in the order of `summaries`."""
@@ -83,13 +83,13 @@ def discover(recipe: Recipe, home: str, families: Container[Family] | None = Non
         UserError: a source has nothing to read, or cannot be reached.
     """
     found: dict[Family, list[str]] = {}
-    listed: dict[str, _Found] = {}
+    listed: dict[str, _ListedSource] = {}
     for family, source in recipe.sources.given().items():
         if families is not None and family not in families:
             continue
         owner = _owner(recipe, family)
         if owner not in listed:
-            listed[owner] = _told(_list(owner, source, home, _settings(recipe), record=True))
+            listed[owner] = _log_summaries(_list(owner, source, home, _settings(recipe), record=True))
         result = listed[owner]
         drops = _drops(recipe, home, family, result.shards)
         stored = {file.uri for file in storage.list_files(storage.join(home, raw_asset(family)))}
@@ -140,7 +140,7 @@ def list_shards(family: str, source: Source) -> list[Shard]:
     Raises:
         UserError: the source has nothing to read.
     """
-    return _told(_list(family, source)).shards
+    return _log_summaries(_list(family, source)).shards
 
 
 def inventory_of(recipe: Recipe, home: str, family: Family) -> tuple[str, list[Summary]]:
@@ -222,9 +222,9 @@ def _list(
     settings: Sequence[Setting] = (),
     *,
     record: bool = False,
-) -> _Found:
+) -> _ListedSource:
     """List the shards and files of all parts of a source. With `record`, store file stamps in the home."""
-    found = _Found()
+    found = _ListedSource()
     for part, one in _parts(source).items():
         if isinstance(one, Listed):
             setting = Setting(family, one, part)
@@ -236,7 +236,7 @@ def _list(
                 if home is None or "current" in storage.list_folders(storage.join(home, raw_asset(family))):
                     raise
                 raise NoDataYetError(error.what, error.where, error.fix) from error
-            shards = [_named(shard, setting.root) for shard in result.shards]
+            shards = [_with_relative_names(shard, setting.root) for shard in result.shards]
             found.entries += result.entries
             found.summaries.append(result.summary)
             found.uris.append(one.uri)
@@ -265,11 +265,11 @@ def _scan_part(
                 raise
 
 
-def _named(shard: Shard, root: Root) -> Shard:
+def _with_relative_names(shard: Shard, root: Root) -> Shard:
     return replace(shard, files=tuple(replace(file, uri=root.name(file.uri)) for file in shard.files))
 
 
-def _told(found: _Found) -> _Found:
+def _log_summaries(found: _ListedSource) -> _ListedSource:
     """Log the inventory summary and any warning for each part of a source, and return `found`."""
     for uri, summary in zip(found.uris, found.summaries, strict=True):
         _log_once(logging.INFO, "\n  ".join([f"{printable(uri)}: {summary.counts}", *summary.details()]))

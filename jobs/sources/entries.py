@@ -37,7 +37,7 @@ class Facts(TypedDict, total=False):
 
 
 @dataclass(frozen=True)
-class Entry(FileInfo):
+class FileWithFacts(FileInfo):
     """A listed file together with its `Facts`, which are stored as JSON.
 
     An entry with a `reason` need not be an existing file: it may stand for a bad row of a list.
@@ -46,16 +46,16 @@ class Entry(FileInfo):
     facts: str
 
 
-def with_facts(file: FileInfo, **more: Unpack[Facts]) -> Entry:
+def with_facts(file: FileInfo, **more: Unpack[Facts]) -> FileWithFacts:
     """Return a listed file with additional facts, and with a new version that covers them.
 
     An edited caption therefore changes the listing.
     """
     facts = json.dumps(facts_of(file) | more, ensure_ascii=False, sort_keys=True, separators=(",", ":"))
-    return Entry(file.uri, file.bytes, digest([file.version, facts])[:32], facts)
+    return FileWithFacts(file.uri, file.bytes, digest([file.version, facts])[:32], facts)
 
 
-def with_columns(file: FileInfo, columns: str) -> Entry:
+def with_columns(file: FileInfo, columns: str) -> FileWithFacts:
     """Return a listed file with the fact `columns` added, in a way that `without_columns` can undo."""
     entry = with_facts(file, columns=columns)
     return replace(entry, version=f"{file.version}+{entry.version}")
@@ -71,4 +71,4 @@ def without_columns(file: FileInfo) -> FileInfo:
 
 def facts_of(file: FileInfo) -> Facts:
     """Return the extra metadata that the listing stores for a file. It is empty for most files."""
-    return cast(Facts, json.loads(file.facts)) if isinstance(file, Entry) else {}
+    return cast(Facts, json.loads(file.facts)) if isinstance(file, FileWithFacts) else {}

@@ -26,7 +26,7 @@ UNREADABLE = (pa.ArrowException, OSError)
 DAMAGE = (OSError, EOFError, lzma.LZMAError)
 """The exceptions that decompressing a damaged file can raise."""
 
-_OF_THE_BYTES = (
+_CONTENT_ERRORS = (
     ValueError,  # This includes ArrowInvalid, and encoding and JSON errors.
     EOFError,
     NotImplementedError,  # This is raised for an unknown compression or encoding.
@@ -68,7 +68,7 @@ def why_damaged(error: Exception, where: str) -> str:
     # Arrow and bz2 report damage as plain OSErrors. A disk's errors have an errno, and `storage` never raises
     # OSError for an object store.
     is_plain = type(error) is OSError and error.errno is None
-    if not is_plain and not isinstance(error, _OF_THE_BYTES):
+    if not is_plain and not isinstance(error, _CONTENT_ERRORS):
         raise error
     return f"not readable {where}: {one_line(error)}"
 

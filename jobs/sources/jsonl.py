@@ -178,7 +178,7 @@ def read_named(
         return None, "no_image", "the line has no path"
     try:
         top = root if storage.is_absolute(path) else folder
-        uris = (_inside(top, place) for place in _places(root, folder, path))
+        uris = (_resolve_inside(top, place) for place in _places(root, folder, path))
         uri = next(filter(storage.exists, uris), None)
     except ValueError as error:
         return None, "bad_path", str(error)
@@ -219,7 +219,7 @@ def _blobs(folder: str) -> str | None:
     return f"{found['repository']}/blobs" if found and os.path.isdir(f"{found['repository']}/blobs") else None
 
 
-def _inside(folder: str, uri: str) -> str:
+def _resolve_inside(folder: str, uri: str) -> str:
     """Resolve the links in an image's path, and check that the real path stays inside `folder`.
 
     Raises:

@@ -139,18 +139,18 @@ def read_links(source: Source, shard: Shard) -> Iterator[Link]:
     """
     one, root = part_of(source, shard.part), root_of_part(source, shard.part)
     assert root is not None, f"{one.kind} lists no URLs"
-    located = _at_places(shard, root)
+    located = _with_locations(shard, root)
 
     def read() -> Iterator[Link]:
         yield from cast(Any, reader_of(one)).links(one, located)
 
-    return (_named(link, root) for link in tolerate_changes(read(), Link, located, root, is_whole=True))
+    return (_with_names(link, root) for link in tolerate_changes(read(), Link, located, root, is_whole=True))
 
 
 def has_changed_files(source: Source, shard: Shard) -> bool:
     """Return whether any local file of a listed shard has changed or vanished since it was listed."""
     root = root_of_part(source, shard.part)
-    return root is not None and any(map(has_changed, _at_places(shard, root).files))
+    return root is not None and any(map(has_changed, _with_locations(shard, root).files))
 
 
 def _read(
@@ -162,25 +162,25 @@ def _read(
         records = reader_of(one).read(one, shard, max_bytes, wanted)
     else:
         places = None if wanted is None else frozenset(map(root.place, wanted))
-        located = _at_places(shard, root)
+        located = _with_locations(shard, root)
 
         # This is a generator because some readers open their file as soon as they are called.
         def read() -> Iterator[AnyRecord]:
             yield from reader_of(one).read(one, located, max_bytes, places)
 
         found = tolerate_changes(read(), kind, located, root, is_whole=wanted is None)
-        records = (_named(record, root) for record in found)
+        records = (_with_names(record, root) for record in found)
     for record in records:
         assert isinstance(record, kind), f"{one.kind} gives {type(record).__name__}"
         yield record
 
 
-def _at_places(shard: Shard, root: Root) -> Shard:
+def _with_locations(shard: Shard, root: Root) -> Shard:
     """Return a shard with its file names converted to absolute locations, as reader modules expect."""
     return replace(shard, files=tuple(replace(file, uri=root.place(file.uri)) for file in shard.files))
 
 
-def _named(record: N, root: Root) -> N:
+def _with_names(record: N, root: Root) -> N:
     """Return a record with the locations in its `source`, `detail` and `group` converted to names."""
     named: dict[str, str] = {"source": root.name(record.source)}
     if record.detail is not None:

@@ -94,7 +94,9 @@ def _refuse_images_elsewhere(index: FileInfo, uri: str, known: Files) -> None:
     """Raise a `UserError` with advice if a table's images are in another folder, or only listed by URL."""
     table, (before, _, after) = _open(index)
     rows = list(islice(table.rows(), SAMPLE_ENTRIES))
-    names = [name for row in rows for column in (before, after) for name in _named(row.cells, column)]
+    names = [
+        name for row in rows for column in (before, after) for name in _image_names_in(row.cells, column)
+    ]
     if folders := find_folders({"": names}, known)[""]:
         fix = f"Set image_folder: {' or '.join(folders[:5])}"
         raise UserError("the images that it names are in another folder", index.uri, fix)
@@ -127,7 +129,7 @@ def _entries(source: RealEditSource, index: FileInfo, start: int) -> Iterator[En
 
 def _row(entry: Entry, row: Row, columns: tuple[str, str, str], uri: str, folder: str) -> Iterator[Entry]:
     """Yield one entry for each edited image in a table row."""
-    before, text, outputs = row.get(columns[0]), row.get(columns[1]), _named(row, columns[2])
+    before, text, outputs = row.get(columns[0]), row.get(columns[1]), _image_names_in(row, columns[2])
     if not outputs:
         yield replace(entry, reason="no_output", detail=f"nothing in {columns[2]}")
     for which, output in enumerate(outputs):
@@ -141,7 +143,7 @@ def _row(entry: Entry, row: Row, columns: tuple[str, str, str], uri: str, folder
         )
 
 
-def _named(row: Row, column: str) -> list[str]:
+def _image_names_in(row: Row, column: str) -> list[str]:
     """Return the image names in a row's column. For a URL column, use the file names of all five URLs."""
     if column not in _URLS:
         return _names(row.get(column) or "")

@@ -21,7 +21,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_format
 from nextscale.infra.manifest import FileEntry, Output, digest, read_table
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.entries import Entry, facts_of
+from nextscale.jobs.sources.entries import FileWithFacts, facts_of
 from nextscale.jobs.sources.places import root_of_part
 from nextscale.jobs.sources.settings import JsonlSource, Source, part_of
 
@@ -92,7 +92,7 @@ def publish_shards(output: Output, shards: Iterable[Shard]) -> FileEntry:
             "uri": storage.way(output.uri, file.uri) if storage.is_absolute(file.uri) else file.uri,
             "bytes": file.bytes,
             "version": file.version,
-            "facts": file.facts if isinstance(file, Entry) else None,
+            "facts": file.facts if isinstance(file, FileWithFacts) else None,
         }
         for shard in shards
         for file in shard.files
@@ -121,7 +121,7 @@ def read_shards(folder: str) -> list[Shard]:
 
 def _file(row: dict[str, Any]) -> FileInfo:
     fields = row["uri"], row["bytes"], row["version"]
-    return Entry(*fields, row["facts"]) if row.get("facts") else FileInfo(*fields)
+    return FileWithFacts(*fields, row["facts"]) if row.get("facts") else FileInfo(*fields)
 
 
 def contents(source: Source, shard: Shard) -> list[tuple[str, str]] | None:
@@ -144,7 +144,7 @@ def contents(source: Source, shard: Shard) -> list[tuple[str, str]] | None:
 
 def _content(file: FileInfo, path: Path) -> str:
     try:
-        if not isinstance(file, Entry):
+        if not isinstance(file, FileWithFacts):
             return checksum(path)
         return digest([file.facts, None if "reason" in facts_of(file) else checksum(path)])
     except (FileNotFoundError, NotADirectoryError, UserError):

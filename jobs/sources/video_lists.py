@@ -82,7 +82,7 @@ def list_shards(source: VideoListSource, files: Sequence[FileInfo]) -> Listing:
     else:
         lists, listing = parquet_files(files), Listing()
     for file in lists:
-        for start, names in _cut(type(source), file, source.shard_records, frozenset(videos)):
+        for start, names in _split_into_shards(type(source), file, source.shard_records, frozenset(videos)):
             members = (file, *(videos[name] for name in names))
             listing.append(Shard(f"{len(listing):06d}", members, start=start))
     return listing
@@ -98,12 +98,12 @@ def read(
         if wanted is None or row.place in wanted:
             record = _koala(row) if isinstance(source, KoalaSource) else VideoRecord(row.place)
             if row.reason is None and record.reason is None:
-                yield _found(record, _names(row.cells), videos, source.address, max_bytes)
+                yield _attach_video(record, _names(row.cells), videos, source.address, max_bytes)
             else:
                 yield replace(record, reason=record.reason or row.reason, detail=record.detail or row.detail)
 
 
-def _found(
+def _attach_video(
     record: VideoRecord, names: tuple[str, ...], videos: Mapping[str, FileInfo], address: str, max_bytes: int
 ) -> VideoRecord:
     """Complete a record with its video's location, or a download URL, or the reason why it has neither.
@@ -133,7 +133,7 @@ def _by_name(files: Sequence[FileInfo]) -> dict[str, FileInfo]:
 
 
 @lru_cache(maxsize=1 << 8)
-def _cut(
+def _split_into_shards(
     kind: type[VideoListSource], file: FileInfo, size: int, known: frozenset[str]
 ) -> tuple[tuple[int, tuple[str, ...]], ...]:
     """Return the start position of each shard of a list, with the `known` videos that its rows refer to.

@@ -101,8 +101,8 @@ def read(
     for key, group in groupby(members, key=lambda member: member.key):
         repeated = key in seen
         for part in in_parts(group, _MAX_MEMBERS, lambda member: member.name):
-            if _is_half(part, kind):
-                strays = _strays(uri, kind) if strays is None else strays
+            if _is_unpaired(part, kind):
+                strays = _find_stray_captions(uri, kind) if strays is None else strays
                 if key in strays and not of_kind(kind, part, _ending):
                     continue  # This caption is used when its image is reached.
                 part = strays.get(key, []) + part
@@ -112,7 +112,7 @@ def read(
             seen.add(key)
 
 
-def _strays(uri: str, kind: frozenset[str]) -> dict[str, list[_Member]]:
+def _find_stray_captions(uri: str, kind: frozenset[str]) -> dict[str, list[_Member]]:
     """Scan a tar for captions that are not adjacent to their key's image, and return them by key."""
     pictured: set[str] = set()
     captions: dict[str, list[_Member]] = {}
@@ -121,13 +121,13 @@ def _strays(uri: str, kind: frozenset[str]) -> dict[str, list[_Member]]:
         for part in in_parts(group, _MAX_MEMBERS, lambda member: member.name):
             if of_kind(kind, part, _ending):
                 pictured.add(key)
-            elif _is_half(part, kind) and held < _MAX_STRAY_BYTES:
+            elif _is_unpaired(part, kind) and held < _MAX_STRAY_BYTES:
                 held += sum(len(member.data or b"") for member in part)
                 captions.setdefault(key, []).extend(part)
     return {key: members for key, members in captions.items() if key in pictured}
 
 
-def _is_half(members: list[_Member], kind: frozenset[str]) -> bool:
+def _is_unpaired(members: list[_Member], kind: frozenset[str]) -> bool:
     """Return whether a key's members are images without a caption, or captions without an image."""
     has_caption = any(member.ending in _CAPTIONS for member in members)
     return members[-1].reason not in _DAMAGE and has_caption != bool(of_kind(kind, members, _ending))

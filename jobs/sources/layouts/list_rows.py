@@ -65,7 +65,7 @@ def has_text_cells(file: FileInfo) -> bool:
     return is_table(file.uri) or split(file.uri)[1] == "txt"
 
 
-def typed(cell: str) -> Any:
+def parse_number(cell: str) -> Any:
     """Convert a text cell to a number if it spells one, and return it unchanged otherwise."""
     return json.loads(cell) if _NUMBER.fullmatch(cell) else cell
 

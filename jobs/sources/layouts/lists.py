@@ -29,7 +29,7 @@ from nextscale.jobs.sources.layouts.list_rows import (
     has_text_cells,
     iter_list,
     may_be_list,
-    typed,
+    parse_number,
 )
 from nextscale.jobs.sources.layouts.paths import Finder, PathError, Tree
 from nextscale.jobs.sources.listing import Listing
@@ -53,7 +53,7 @@ _COCO_OTHERS = re.compile(r".*[/#](instances|person_keypoints|panoptic|stuff|ima
 
 
 @dataclass(slots=True)
-class _Said:
+class _Annotations:
     """The captions and metadata that the rows of lists give for one image or video."""
 
     metadata: Row
@@ -84,7 +84,7 @@ class Lists:
         self._source, self._kind, self._tree, self._captioned = source, kind, tree, captioned
         self._is_told = source.image_key is not None or bool(source.caption_key)
         self._has_caption_files = any(file.uri in captioned for file in tree.files.values())
-        self._said: dict[str, _Said] = {}
+        self._said: dict[str, _Annotations] = {}
         self._seen: list[str] = []
         self._columns: dict[str, str | None] = {}
         self.lost: list[FileInfo] = []
@@ -137,7 +137,9 @@ class Lists:
                     own = _metadata(
                         {name: one for name, one in row.items() if name != column}, has_text_cells(file)
                     )
-                    self._columns |= {one.uri: canonical(own) for one in _found(finder, [row], column)}
+                    self._columns |= {
+                        one.uri: canonical(own) for one in _iter_named_files(finder, [row], column)
+                    }
                 listing.companions.add(file.uri)
                 listing.ignored.pop(file.uri, None)
                 listing.notes.append(
@@ -191,10 +193,14 @@ class Lists:
             raise self._without_rows(file, rows)
         self._seen += guess.columns_of(sample)
         paths = guess.path_columns(sample, self._kind)
-        candidates = self._told(file, sample, self._source.image_key) or paths or guess.name_columns(sample)
-        captions = self._told(file, sample, self._source.caption_key) or guess.likeliest_captions(
-            sample, paths or guess.likeliest_paths(candidates)
+        candidates = (
+            self._find_configured_column(file, sample, self._source.image_key)
+            or paths
+            or guess.name_columns(sample)
         )
+        captions = self._find_configured_column(
+            file, sample, self._source.caption_key
+        ) or guess.likeliest_captions(sample, paths or guess.likeliest_paths(candidates))
         if not candidates:
             raise _UnusedError("no column seems to have paths of these files; image_key can name one")
         if not captions and not self._is_told:
@@ -203,14 +209,14 @@ class Lists:
         finders = self._finders(file, rows, list(dict.fromkeys([*candidates, *paths])))
         chosen = guess.likeliest_paths([name for name in candidates if name in finders] or candidates)
         self._require_relevant(file, rows, chosen[0], finders.get(chosen[0]), bool(paths))
-        column = _only(chosen, "paths", "image_key", file)
-        caption = _only(captions, "captions", "caption_key", file) if captions else None
+        column = _require_one_column(chosen, "paths", "image_key", file)
+        caption = _require_one_column(captions, "captions", "caption_key", file) if captions else None
         finder = finders.pop(column, None) or Finder(self._tree, file, (), True)
         before = len(self.lost)
         for number, row in enumerate(rows):
-            self._take(file, number, row, column, caption, finder)
+            self._assign_row(file, number, row, column, caption, finder)
         for name, other in finders.items():
-            self.auxiliary.update(one.uri for one in _found(other, rows, name))
+            self.auxiliary.update(one.uri for one in _iter_named_files(other, rows, name))
         said = [f"{len(rows):,} rows", f'paths in "{column}"', caption and f'captions in "{caption}"']
         lost = len(self.lost) - before
         return ", ".join(filter(None, [*said, finder.note, f"{lost:,} without a file" if lost else None]))
@@ -224,7 +230,7 @@ class Lists:
             return UserError(rows[0].detail, file.uri, "Repair or remove it")
         return _UnusedError(f"cannot be read as a list ({rows[0].reason})")
 
-    def _told(self, file: FileInfo, sample: Sequence[Row], key: str | None) -> list[str]:
+    def _find_configured_column(self, file: FileInfo, sample: Sequence[Row], key: str | None) -> list[str]:
         """Return the column that the setting `key` names, as a list that is empty if the setting is unset."""
         if key is None:
             return []
@@ -239,7 +245,7 @@ class Lists:
         for name in columns:
             sample = [path for row in spread for path in _paths(row, name) if is_text(path)]
             finder = Finder(self._tree, file, sample, _is_metadata(file))
-            if any(_found(finder, rows, name)):
+            if any(_iter_named_files(finder, rows, name)):
                 finders[name] = finder
         return finders
 
@@ -252,13 +258,13 @@ class Lists:
                 return
             raise _UnusedError("names none of the files here")
         if self._has_caption_files and not self._is_told:
-            named = {one.uri for one in _found(finder, rows, column)}
+            named = {one.uri for one in _iter_named_files(finder, rows, column)}
             if 2 * sum(uri in self._captioned for uri in named) > len(named):
                 raise _UnusedError(
                     "the files that it names have caption files; set caption_key to prefer the list"
                 )
 
-    def _take(
+    def _assign_row(
         self, file: FileInfo, number: int, row: Row | Broken, column: str, caption: str | None, finder: Finder
     ) -> None:
         """Assign a row's captions and metadata to the files it refers to, or record the row as lost."""
@@ -267,7 +273,7 @@ class Lists:
         for path in paths:
             assert isinstance(row, dict)
             try:
-                self._tell(finder.find(path), row, column, caption, has_text_cells(file))
+                self._add_row_to_file(finder.find(path), row, column, caption, has_text_cells(file))
             except PathError as error:
                 problem = problem or Broken(error.reason, error.detail)
         if problem or not paths:
@@ -275,11 +281,13 @@ class Lists:
             stand_in = FileInfo(f"{file.uri}#{number:09d}", 0, "")
             self.lost.append(with_facts(stand_in, reason=problem.reason, detail=problem.detail))
 
-    def _tell(self, file: FileInfo, row: Row, column: str, caption: str | None, is_table: bool) -> None:
+    def _add_row_to_file(
+        self, file: FileInfo, row: Row, column: str, caption: str | None, is_table: bool
+    ) -> None:
         """Add a row's captions to a file. The first row for the file also provides its metadata."""
         if file.uri not in self._said:
             others = {name: value for name, value in row.items() if name not in (column, caption)}
-            self._said[file.uri] = _Said(_metadata(others, is_table))
+            self._said[file.uri] = _Annotations(_metadata(others, is_table))
         said, cell = self._said[file.uri], row.get(caption) if caption else None
         for value in cell if isinstance(cell, list) else [cell]:
             text, problem = json_caption(value)
@@ -290,7 +298,7 @@ class Lists:
 
 def _metadata(values: Row, is_table: bool) -> Row:
     if is_table:
-        values = {name: typed(cell) for name, cell in values.items() if cell}
+        values = {name: parse_number(cell) for name, cell in values.items() if cell}
     try:
         return {name: value for name, value in json_value(values).items() if value is not None}
     except RecursionError:
@@ -303,14 +311,14 @@ def _paths(row: Row | Broken, column: str) -> list[str]:
     return [str(cell)] if type(cell) is int else guess.texts_in(cell)
 
 
-def _found(finder: Finder, rows: Sequence[Row | Broken], column: str) -> Iterator[FileInfo]:
+def _iter_named_files(finder: Finder, rows: Sequence[Row | Broken], column: str) -> Iterator[FileInfo]:
     for row in rows:
         for path in _paths(row, column):
             with suppress(PathError):
                 yield finder.find(path)
 
 
-def _only(columns: list[str], what: str, setting: str, file: FileInfo) -> str:
+def _require_one_column(columns: list[str], what: str, setting: str, file: FileInfo) -> str:
     if len(columns) > 1:
         problem = f"several columns may have the {what}: {listed(columns)}"
         raise UserError(problem, file.uri, f"Choose one with the source's {setting}")

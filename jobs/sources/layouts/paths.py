@@ -61,12 +61,12 @@ class Tree:
         """
         if path in self.files:
             return self.files[path]
-        found = self._similar.get(_folded(path), ())
+        found = self._similar.get(_fold_case_and_accents(path), ())
         return self.files[found[0]] if len(found) == 1 else None
 
     def ending_in(self, path: str) -> Sequence[str]:
         """Return the paths of all files whose last components match a relative path."""
-        return self._ends.get(_folded(path), ())
+        return self._ends.get(_fold_case_and_accents(path), ())
 
     @cached_property
     def _similar(self) -> dict[str, list[str]]:
@@ -104,7 +104,7 @@ class Finder:
         self._tree, self._path = tree, tree.path_of(index)
         self._folder = self._path.rpartition("/")[0]
         self._stays_below = stays_below
-        paths = [_plain(path) for path in sample]
+        paths = [_normalise_path(path) for path in sample]
         absolute = [path for path in paths if _ABSOLUTE.match(path) and not path.startswith("http")]
         relative = [path for path in paths if not _ABSOLUTE.match(path)]
         self._base, self._start = self._find_base(relative), ""
@@ -132,14 +132,14 @@ class Finder:
             return found
         if not is_text(written):
             raise PathError("bad_path", f"{written!a:.200} is not UTF-8")
-        path = _plain(written)
+        path = _normalise_path(written)
         if "://" in path and not path.startswith(tuple(self._origins)):
             raise PathError("bad_path", "a URL, not a path")
         if _ABSOLUTE.match(path):
             found, leaves = self._absolute(path), not path.startswith(tuple(self._origins))
         else:
             found = self._search(path) if self._base is None else self._relative(path)
-            leaves = _joined(self._folder if self._base is None else self._base, path) is None
+            leaves = _join_inside(self._folder if self._base is None else self._base, path) is None
         if found is not None:
             return found
         if leaves:
@@ -180,7 +180,7 @@ class Finder:
         return votes.most_common(1)[0][0] if votes else None
 
     def _at(self, base: str, path: str) -> FileInfo | None:
-        joined = _joined(base, path)
+        joined = _join_inside(base, path)
         return self._tree.find(joined) if joined else None
 
     def _relative(self, path: str) -> FileInfo | None:
@@ -190,14 +190,14 @@ class Finder:
         if found is None and "/" in path:
             from_root = f"/{path}".startswith(f"{self._folder}/") or not self._stays_below
             found = self._at(self._folder, path) or (self._at("", path) if from_root else None)
-        return found or self._linked(f"{self._tree.root}{self._base}/{path}")
+        return found or self._find_through_link(f"{self._tree.root}{self._base}/{path}")
 
     def _absolute(self, path: str) -> FileInfo | None:
         starts = (start for start in self._origins if path.startswith(start))
         found = (self._at(self._origins[start], path.removeprefix(start)) for start in starts)
-        return next(filter(None, found), None) or self._linked(path)
+        return next(filter(None, found), None) or self._find_through_link(path)
 
-    def _linked(self, place: str) -> FileInfo | None:
+    def _find_through_link(self, place: str) -> FileInfo | None:
         """Return the listed file that a location reaches through a symlinked folder, or None.
 
         A source lists each file under only one of the paths that lead to it.
@@ -238,7 +238,7 @@ class Finder:
         return named or below or folders
 
 
-def _plain(path: str) -> str:
+def _normalise_path(path: str) -> str:
     """Normalise a path from a list to POSIX form, and remove a caption number as in Flickr8k's `a.jpg#0`."""
     path = path.strip()
     if path.startswith("file://"):
@@ -248,13 +248,13 @@ def _plain(path: str) -> str:
     return posixpath.normpath(re.sub(r"(?<=\w)#\d$", "", path.replace("\\", "/")))
 
 
-def _joined(base: str, path: str) -> str | None:
+def _join_inside(base: str, path: str) -> str | None:
     """Join a base folder and a relative path into a tree path. Return None if that leaves the source."""
     joined = posixpath.normpath(f".{base}/{path}")
     return None if f"{joined}/".startswith("../") else f"/{joined}"
 
 
-def _folded(path: str) -> str:
+def _fold_case_and_accents(path: str) -> str:
     """Normalise a path's case and accents, so that names which Windows and macOS treat as equal match."""
     return normalize("NFC", path).casefold()
 
@@ -264,7 +264,7 @@ def _spellings(path: str) -> set[str]:
 
     They are with and without the extension and, for a member of a zip file, also as if it were unpacked.
     """
-    folded = _folded(path)
+    folded = _fold_case_and_accents(path)
     paths = {folded}
     if ".zip/" in folded:
         paths |= {folded.replace(".zip/", "/", 1), re.sub(r"/[^/]*\.zip/", "/", folded, count=1)}

@@ -79,7 +79,7 @@ def read_file(file: FileInfo, limit: int | None = None) -> bytes:
     member = _Member(*facts["zip"])
     # No compression method doubles the size of its input. The extra MB is for bzip2, which needs a whole
     # block of up to 900 kB before it produces any output.
-    packed = _packed(
+    packed = _read_compressed(
         file.uri[: -len(member.name) - 1], member, min(member.packed_bytes, 2 * size + (1 << 20))
     )
     try:
@@ -137,7 +137,7 @@ def _name(info: zipfile.ZipInfo) -> str:
     return name.replace("\\", "/").removeprefix("./")
 
 
-def _packed(archive: str, member: _Member, length: int) -> bytes:
+def _read_compressed(archive: str, member: _Member, length: int) -> bytes:
     """Read the first `length` compressed bytes of a zip member, usually with a single request."""
     data = storage.read_range(archive, member.offset, _USUAL_HEADER_BYTES + length)
     if len(data) < _HEADER.size or not data.startswith(b"PK\3\4"):

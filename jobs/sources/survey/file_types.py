@@ -66,6 +66,6 @@ def file_type(uri: str) -> FileType:
     return FileType.DOCUMENT if may_be_document and _DOCUMENT.fullmatch(name) else found
 
 
-def counted(number: int, noun: str) -> str:
+def format_count(number: int, noun: str) -> str:
     """Format a number with a singular or plural noun, such as `1 tar` or `1,200 images`."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"

@@ -20,7 +20,7 @@ from nextscale.infra.formats import require_format
 from nextscale.infra.manifest import table_bytes
 from nextscale.infra.terminal_text import printable
 from nextscale.jobs.sources.files import why_damaged
-from nextscale.jobs.sources.survey.file_types import counted
+from nextscale.jobs.sources.survey.file_types import format_count
 
 FORMAT = 1
 
@@ -30,7 +30,7 @@ _FORMAT, _SUMMARIES, _DIGEST = b"nextscale.format", b"nextscale.summaries", b"ne
 Use = Literal["read", "companion", "ignored"]
 
 
-class Entry(NamedTuple):
+class InventoryEntry(NamedTuple):
     """The inventory's row for one file, or for a skipped folder. Only ignored entries have a reason."""
 
     name: str
@@ -63,15 +63,15 @@ class Summary(BaseModel):
     @property
     def counts(self) -> str:
         """The file counts as one line, such as `6 files: 4 read, 1 companion, 1 ignored`."""
-        companions = f", {counted(self.companions, 'companion')}" if self.companions else ""
+        companions = f", {format_count(self.companions, 'companion')}" if self.companions else ""
         ignored = sum(group.files for group in self.ignored)
-        return f"{counted(self.found, 'file')}: {self.read:,} read{companions}, {ignored:,} ignored"
+        return f"{format_count(self.found, 'file')}: {self.read:,} read{companions}, {ignored:,} ignored"
 
     def details(self) -> Iterator[str]:
         """Yield a line for each of the first notes, and for each of the commonest reasons to ignore files."""
         yield from self.notes[:_LINES]
         if rest := self.notes[_LINES:]:
-            yield f"and {counted(len(rest), 'more note')}"
+            yield f"and {format_count(len(rest), 'more note')}"
         for group in self.ignored[:_LINES]:
             more = ", ..." if group.files > len(group.examples) else ""
             yield f"{group.files:,} ignored ({group.reason}): {', '.join(group.examples)}{more}"
@@ -89,7 +89,9 @@ class Summary(BaseModel):
 _LIST = TypeAdapter(list[Summary])
 
 
-def summarise(part: str, entries: Sequence[Entry], notes: Iterable[str], warning: str | None) -> Summary:
+def summarise(
+    part: str, entries: Sequence[InventoryEntry], notes: Iterable[str], warning: str | None
+) -> Summary:
     """Summarise one part's inventory: count its files by use, and pick examples of each reason to ignore."""
     uses = Counter(entry.use for entry in entries)
     by_reason = defaultdict(list)
@@ -110,18 +112,18 @@ def summarise(part: str, entries: Sequence[Entry], notes: Iterable[str], warning
     )
 
 
-def publish_inventory(uri: str, entries: Sequence[Entry], summaries: list[Summary]) -> None:
+def publish_inventory(uri: str, entries: Sequence[InventoryEntry], summaries: list[Summary]) -> None:
     """Write the inventory as Parquet, with the summaries as metadata, unless it is unchanged.
 
     Raises:
         NewerFormatError: a later release wrote the existing file.
     """
-    columns = {field: [getattr(entry, field) for entry in entries] for field in Entry._fields}
+    columns = {field: [getattr(entry, field) for entry in entries] for field in InventoryEntry._fields}
     summary = _LIST.dump_json(summaries)
     digest = hashlib.sha256(summary + repr(columns).encode()).hexdigest().encode()
     if _metadata(uri).get(_DIGEST) != digest:
         metadata = {_FORMAT: str(FORMAT).encode(), _SUMMARIES: summary, _DIGEST: digest}
-        schema = pa.schema([(field, pa.string()) for field in Entry._fields], metadata)
+        schema = pa.schema([(field, pa.string()) for field in InventoryEntry._fields], metadata)
         storage.publish_bytes(uri, table_bytes(pa.table(columns, schema=schema)))
 
 

@@ -55,7 +55,7 @@ class Preview:
 
 
 @dataclass(frozen=True)
-class _Seen:
+class _SampledRecord:
     example: Example
     reason: str | None
 
@@ -96,7 +96,7 @@ def _count(setting: Setting, shards: Sequence[Shard]) -> int | None:
     return sum(map(count_rows, files)) if is_by_row and parquet_files(files) == files else None
 
 
-def _sample(setting: Setting, shard: Shard, most: int) -> list[_Seen]:
+def _sample(setting: Setting, shard: Shard, most: int) -> list[_SampledRecord]:
     source, reader = setting.source, setting.reader
     records: Iterator[AnyRecord | Link] = (
         cast(Any, reader).links(source, shard)
@@ -105,11 +105,12 @@ def _sample(setting: Setting, shard: Shard, most: int) -> list[_Seen]:
     )
     # Only the records that may become examples are decoded.
     return [
-        _see(record, setting.root, number < EXAMPLES) for number, record in enumerate(islice(records, most))
+        _inspect_record(record, setting.root, number < EXAMPLES)
+        for number, record in enumerate(islice(records, most))
     ]
 
 
-def _see(record: AnyRecord | Link, root: Root, decode: bool) -> _Seen:
+def _inspect_record(record: AnyRecord | Link, root: Root, decode: bool) -> _SampledRecord:
     images, text = _content(record)
     about = record.url if isinstance(record, Link | VideoRecord) else None
     reason, detail = record.reason or getattr(record, "caption_problem", None), record.detail
@@ -122,7 +123,7 @@ def _see(record: AnyRecord | Link, root: Root, decode: bool) -> _Seen:
         text = " ".join(text.split())
         text = text if len(text) <= _TEXT_LENGTH else f"{text[:_TEXT_LENGTH]}..."
     problem = f"{reason}: {root.names_in(detail)}" if reason and detail else reason
-    return _Seen(Example(root.name(record.source), about, text, problem), reason)
+    return _SampledRecord(Example(root.name(record.source), about, text, problem), reason)
 
 
 def _content(record: AnyRecord | Link) -> tuple[Sequence[bytes], str | None]:

@@ -20,7 +20,7 @@ from nextscale.jobs.sources.survey.contents import (
     Contents,
     contents_of,
 )
-from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, counted, file_type
+from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type, format_count
 
 _OPENED = 8
 """The number of evenly spaced files of each type that are opened to recognise their content.
@@ -49,7 +49,7 @@ class Find:
 
     def __str__(self) -> str:
         is_plain = not self.contents.holds or self.contents.holds == f"{self.type}s"
-        return counted(len(self.files), self.type) + ("" if is_plain else f" with {self.contents.holds}")
+        return format_count(len(self.files), self.type) + ("" if is_plain else f" with {self.contents.holds}")
 
     def serves(self, family: str) -> bool:
         """Return whether a family can use these files. A folder of images serves `t2i` and `subject`."""

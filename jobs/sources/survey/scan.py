@@ -15,7 +15,7 @@ from nextscale.jobs.sources.listing import Listing
 from nextscale.jobs.sources.names import CAPTIONS, split
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.survey.advice import explain_refusal, not_a_folder, require_records, warning
-from nextscale.jobs.sources.survey.inventory import Entry, Summary, summarise
+from nextscale.jobs.sources.survey.inventory import InventoryEntry, Summary, summarise
 from nextscale.jobs.sources.survey.setting import Setting
 from nextscale.jobs.sources.survey.tree import Tree, list_tree
 from nextscale.jobs.sources.survey.uses import Uses
@@ -29,7 +29,7 @@ class Scan:
     """
 
     shards: list[Shard]
-    entries: list[Entry]
+    entries: list[InventoryEntry]
     summary: Summary
 
 
@@ -74,7 +74,9 @@ def scan(setting: Setting, tree: Tree, others: Sequence[Setting] = ()) -> Scan:
     require_records(setting, tree, listing)
     # A file that the tree left out may have a name that is not UTF-8.
     entries = sorted(
-        Entry(root.name(uri).encode("utf-8", "backslashreplace").decode(), use, why and root.names_in(why))
+        InventoryEntry(
+            root.name(uri).encode("utf-8", "backslashreplace").decode(), use, why and root.names_in(why)
+        )
         for uri, use, why in uses.entries()
     )
     notes = map(root.names_in, listing.notes)

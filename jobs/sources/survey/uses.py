@@ -9,7 +9,7 @@ from nextscale.infra.walk import BROKEN_LINK
 from nextscale.jobs.sources.listing import Listing
 from nextscale.jobs.sources.names import split
 from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
-from nextscale.jobs.sources.survey.inventory import Entry
+from nextscale.jobs.sources.survey.inventory import InventoryEntry
 from nextscale.jobs.sources.survey.setting import Setting
 from nextscale.jobs.sources.survey.tree import Tree
 
@@ -38,16 +38,16 @@ class Uses:
         names = {split(file.uri)[0] for file in self._ignored}
         self._shared = {name for file in self.read if names and (name := split(file.uri)[0]) in names}
 
-    def entries(self) -> Iterator[Entry]:
+    def entries(self) -> Iterator[InventoryEntry]:
         """Yield an inventory entry for each file in the tree, and for each path that the tree left out."""
         for file in self._tree.files:
             if file.uri in self._held:
-                yield Entry(file.uri, "read")
+                yield InventoryEntry(file.uri, "read")
             elif file.uri in self._listing.companions:
-                yield Entry(file.uri, "companion")
+                yield InventoryEntry(file.uri, "companion")
             else:
-                yield Entry(file.uri, "ignored", self._reason(file.uri))
-        yield from (Entry(uri, "ignored", reason) for uri, reason in self._tree.left_out.items())
+                yield InventoryEntry(file.uri, "ignored", self._reason(file.uri))
+        yield from (InventoryEntry(uri, "ignored", reason) for uri, reason in self._tree.left_out.items())
 
     def unused_data(self) -> list[FileInfo]:
         """Return the files that look like data but are not used.

@@ -50,7 +50,7 @@ def parse_row(lines: Iterable[str | None], dialect: Dialect) -> tuple[int, list[
         return 1, [], f"a line of more than {MAX_ROW_BYTES} bytes"
     taken = [first]
     try:
-        cells = next(_reader(_taking(taken, rest, dialect.width), dialect, strict=True))
+        cells = next(_reader(_take_row_lines(taken, rest, dialect.width), dialect, strict=True))
     except csv.Error as error:
         if "field limit" in str(error) and len(taken) == 1:
             return 1, [], f"a cell of more than {csv.field_size_limit()} characters"
@@ -59,7 +59,7 @@ def parse_row(lines: Iterable[str | None], dialect: Dialect) -> tuple[int, list[
         cells = None
     if cells is not None and _fits(cells, dialect):
         return len(taken), cells[: dialect.width], None
-    if (cells is None or len(taken) == 1) and (repaired := _repaired(first, dialect)):
+    if (cells is None or len(taken) == 1) and (repaired := _parse_nonstandard(first, dialect)):
         return 1, repaired[: dialect.width], None
     if cells is None:
         return 1, [], f"a quote that is not closed where its cell ends: {first.strip()[:80]!a}"
@@ -71,7 +71,7 @@ def _reader(lines: Iterable[str], dialect: Dialect, **options: Any) -> Iterator[
     return csv.reader(lines, delimiter=dialect.separator, **{"skipinitialspace": dialect.spaced, **options})
 
 
-def _taking(taken: list[str], rest: Iterator[str | None], width: int) -> Iterator[str]:
+def _take_row_lines(taken: list[str], rest: Iterator[str | None], width: int) -> Iterator[str]:
     """Yield the first line, then further lines within a row's size limits, appending each to `taken`."""
     yield taken[0]
     size, closed = len(taken[0]), 0
@@ -110,7 +110,7 @@ def _swallows_rows(lines: list[str], cells: list[str], dialect: Dialect) -> bool
     return any(is_location(row[end].strip('"')) for row in rows for end in ends)
 
 
-def _repaired(line: str, dialect: Dialect) -> list[str] | None:
+def _parse_nonstandard(line: str, dialect: Dialect) -> list[str] | None:
     """Parse a line that is not standard CSV by trying other quoting conventions.
 
     Return the first result that has one cell per column, or None.

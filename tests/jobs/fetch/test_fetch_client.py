@@ -306,7 +306,7 @@ def test_a_host_is_asked_by_no_more_connections_than_allowed(
     server: Any, limits: Callable[..., Fetch], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The client's own count shows a fourth request even if the server answers the others before it arrives.
-    ask, changes = Client._ask, []
+    ask, changes = Client._request, []
 
     async def count_and_ask(*arguments: Any, **options: Any) -> Any:
         changes.append(1)
@@ -315,7 +315,7 @@ def test_a_host_is_asked_by_no_more_connections_than_allowed(
         finally:
             changes.append(-1)
 
-    monkeypatch.setattr(Client, "_ask", count_and_ask)
+    monkeypatch.setattr(Client, "_request", count_and_ask)
     urls = [server.url(f"/together/{number}") for number in range(12)]
     found = fetch_all(urls, limits(per_host=3), tmp_path)
     assert {outcome.status for outcome in found} == {"kept"}

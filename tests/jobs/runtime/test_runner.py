@@ -54,7 +54,7 @@ from nextscale.jobs.reinforce.settings import ClipReward, ObjectsReward, Reinfor
 from nextscale.jobs.runtime import units
 from nextscale.jobs.runtime.batch_runner import ON_CPU, Network, Runner
 from nextscale.jobs.runtime.decoding import LazyImage
-from nextscale.jobs.runtime.units import _within_memory
+from nextscale.jobs.runtime.units import _fit_workers_to_memory
 from nextscale.jobs.scenes.truth import Clause, Truth
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.settings import FolderSource
@@ -253,10 +253,10 @@ def test_each_library_says_it_in_its_own_words(words, is_memory):
 
 def test_no_machine_gets_more_workers_than_it_can_hold():
     pod, head = {"CPU": 8, "memory": 22 * GIB}, {"memory": 99 * GIB}
-    assert _within_memory([pod, head], 5 * GIB) == (0.5, 5 * GIB)
-    assert _within_memory([pod], GIB) == (1, GIB)
-    assert _within_memory([pod], 50 * GIB) == (1 / 8, 22 * GIB)
-    assert _within_memory([head], GIB) == (1, 0)
+    assert _fit_workers_to_memory([pod, head], 5 * GIB) == (0.5, 5 * GIB)
+    assert _fit_workers_to_memory([pod], GIB) == (1, GIB)
+    assert _fit_workers_to_memory([pod], 50 * GIB) == (1 / 8, 22 * GIB)
+    assert _fit_workers_to_memory([head], GIB) == (1, 0)
 
 
 # Extraction --------------------------------------------------------------------------------------

@@ -127,7 +127,7 @@ def stage(folder: Path, label: str, *payloads: int, workers: int = 1) -> set[int
 
 def living_actors() -> int:
     actors = ray._private.state.actors().values()
-    return sum(one["ActorClassName"] == "_Loaded" and one["State"] != "DEAD" for one in actors)
+    return sum(one["ActorClassName"] == "_StageActor" and one["State"] != "DEAD" for one in actors)
 
 
 def test_the_next_stage_gets_the_same_process_but_not_what_it_had_loaded(tmp_path: Path) -> None:
