@@ -299,7 +299,9 @@ class Fetch(Section):
     private_addresses: bool = False
     """Also download from loopback and private networks. Enable this only for URL lists that you trust."""
     respect_noai: bool = True
-    """Reject images whose X-Robots-Tag says `noai`, `noimageai`, `noml`, `noindex` or `noimageindex`."""
+    """Reject images whose X-Robots-Tag says `noai`, `noimageai`, `noml`, `noindex`, `noimageindex` or `none`,
+    or whose server sends `TDM-Reservation: 1`.
+    """
     respect_robots: bool = Field(default=False, exclude_if=not_)
     """Skip URLs that their site's robots.txt (RFC 9309) disallows for `nextscale`."""
     robots_agents: tuple[str, ...] = Field(default=(), exclude_if=not_)
