@@ -1,9 +1,12 @@
-"""Liveness files: they tell everyone who shares a folder which processes are still alive.
+"""Track which processes are alive, through liveness files in a shared folder.
 
-A process holds a lock on its file, and the kernel releases the lock when the process ends, however it ends.
-So processes on one machine are told apart without PIDs and host names, which containers reuse. Another
-machine may not see the lock, because network file systems differ. It considers a process dead only if the
-file has not been touched for `SILENCE_SECONDS`, by the file system's clock.
+A process holds a lock on its liveness file, and the kernel releases the lock when the process ends for any
+reason. Processes on one machine are therefore identified without PIDs and host names, which containers reuse.
+Another machine may not see the lock, because network file systems differ, so each process also touches its
+file as a heartbeat. Another machine considers the process dead only if the file has not been touched for
+`SILENCE_SECONDS`, by the file system's clock.
+
+A liveness file contains the id of the machine, followed by a free-form *note* from its process.
 """
 
 from __future__ import annotations
@@ -21,25 +24,26 @@ from pathlib import Path
 from nextscale.infra.permissions import explain_denied_writes
 
 BEAT_SECONDS = 20
-"""Interval between two touches of a file."""
+"""The interval in seconds at which a process touches its liveness file, as a heartbeat."""
 
 SILENCE_SECONDS = 120
-"""How long a file must be untouched before another machine considers its process dead."""
+"""The time in seconds without a heartbeat after which another machine considers a process dead."""
 
 TURN_SECONDS = 1
-"""Interval between two checks whether another process has ended."""
+"""The interval in seconds at which `in_turn` checks whether the other process has released the file."""
 
 
 class TakenError(Exception):
-    """Another live process holds this file; the argument is its note."""
+    """Another live process holds the liveness file. The exception's argument is the note in that file."""
 
 
 @contextmanager
 def show_life(path: Path, note: str = "", keep_on_error: bool = False) -> Iterator[int]:
-    """Mark this process as alive with a file, until the block or the process ends.
+    """Mark this process as alive by holding a liveness file, until the block or the process ends.
 
-    Yields the file's descriptor, for adding notes. A child process that inherits it also holds the lock.
-    With `keep_on_error`, an exception leaves the file behind for `find_dead`, as a kill does.
+    Yields the file's descriptor, through which the caller can write notes. A child process that inherits the
+    descriptor also holds the lock. With `keep_on_error`, an exception leaves the file behind for `find_dead`,
+    just as a killed process does.
 
     Raises:
         TakenError: another live process holds this file.
@@ -68,9 +72,9 @@ def show_life(path: Path, note: str = "", keep_on_error: bool = False) -> Iterat
 
 @contextmanager
 def in_turn(path: Path, on_wait: Callable[[], None] = lambda: None) -> Iterator[int]:
-    """Run the block while no other live process holds the path; call `on_wait` once if it has to wait.
+    """Hold a liveness file as a lock between processes, first waiting until no other process holds it.
 
-    Yields the file's descriptor, as `show_life` does.
+    `on_wait` is called once if this process has to wait. Yields the file's descriptor, as `show_life` does.
     """
     waits = False
     while True:
@@ -86,18 +90,24 @@ def in_turn(path: Path, on_wait: Callable[[], None] = lambda: None) -> Iterator[
 
 
 def find_dead(folder: Path) -> list[Path]:
-    """Files in the folder whose process died without removing them. The caller must delete them."""
+    """Return the liveness files in a folder whose processes died without removing them.
+
+    The caller must delete these files.
+    """
     return [path for path in folder.glob("*") if _is_dead(path)]
 
 
 def replace_note(descriptor: int, note: str) -> None:
-    """Replace the note of a file that this process holds. A shorter note is padded with spaces."""
-    # Overwritten in one call and never truncated, so that a reader does not find it empty.
+    """Replace the note in a liveness file that this process holds. A shorter note is padded with spaces."""
+    # Overwrite the file in one call and never truncate it, so that a reader cannot find it empty.
     os.pwrite(descriptor, f"{machine_id()}\n{note}".encode().ljust(os.fstat(descriptor).st_size), 0)
 
 
 def read_live_notes(folder: Path) -> list[str]:
-    """Return the notes of the files in a folder whose processes are alive. Needs no permission to write."""
+    """Return the notes in the liveness files of a folder whose processes are still alive.
+
+    This needs no write permission.
+    """
     notes = []
     for path in sorted(folder.glob("*")):
         with suppress(OSError), path.open(errors="replace") as file:
@@ -108,7 +118,10 @@ def read_live_notes(folder: Path) -> list[str]:
 
 
 def _is_seen_alive(descriptor: int, machine: str) -> bool:
-    """Like `_is_held`, for a file that is open for reading only. It uses this machine's clock."""
+    """Return whether a live process holds a liveness file that is open for reading only.
+
+    Unlike `_is_held`, this compares the last heartbeat with this machine's clock.
+    """
     try:
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -130,7 +143,7 @@ def _open_unless_taken(path: Path) -> int:
         with suppress(FileNotFoundError):
             if os.path.samestat(os.stat(path), os.fstat(descriptor)):
                 return descriptor
-        os.close(descriptor)  # its last owner deleted it in the meantime
+        os.close(descriptor)  # The previous owner has deleted the file in the meantime, so try again.
 
 
 def _is_dead(path: Path) -> bool:
@@ -140,20 +153,20 @@ def _is_dead(path: Path) -> bool:
     except FileNotFoundError:
         return False
     try:
-        # An empty file is about to be locked by its owner, who must not find it locked.
+        # The owner of an empty file is about to lock it, so we must not take the lock first.
         return os.fstat(descriptor).st_size > 0 and not _is_held(descriptor, path.parent)
     finally:
         os.close(descriptor)
 
 
 def _is_held(descriptor: int, folder: Path) -> bool:
-    """Whether another live process holds an open file. If not, this process now has its lock."""
+    """Return whether another live process holds an open liveness file. If none does, take its lock."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return True
     except OSError:
-        is_sure = False  # a file system without locks
+        is_sure = False  # The file system has no locks.
     else:
         is_sure = True
     machine = os.pread(descriptor, 100, 0).partition(b"\n")[0].decode()
@@ -163,7 +176,7 @@ def _is_held(descriptor: int, folder: Path) -> bool:
 
 
 def _read_clock(folder: Path) -> float:
-    """Return the time of a folder's file system, or of this machine if no file can be created there."""
+    """Return the current time of a folder's file system, or of this machine if the folder is unwritable."""
     try:
         with tempfile.TemporaryFile(dir=folder) as file:
             return os.fstat(file.fileno()).st_mtime
@@ -173,12 +186,12 @@ def _read_clock(folder: Path) -> float:
 
 def _beat(descriptor: int, over: threading.Event) -> None:
     while not over.wait(BEAT_SECONDS):
-        with suppress(OSError):  # the network may be down for a moment
+        with suppress(OSError):  # The network may be down for a moment.
             os.utime(descriptor)
 
 
 def machine_id() -> str:
-    """An id of the running kernel, whatever its containers are called."""
+    """Return an id of the running kernel, which is the same in all containers on this machine."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:

@@ -1,7 +1,7 @@
-"""The outcome of every record: kept, rejected for a reason, or errored. Nothing is lost.
+"""Define the catalogue, which says whether each record was kept, rejected for a reason, or errored.
 
-A catalogue is a Parquet table with one row per *input* record. Rejected records keep their row and
-their measures, so that users can tune thresholds by querying the rejects.
+A catalogue is a Parquet table with one row per *input* record of a stage, so no record is lost. Rejected
+records keep their row and their measurements, so that users can tune thresholds by querying them.
 """
 
 from __future__ import annotations
@@ -13,16 +13,19 @@ import pyarrow as pa
 from pydantic import BaseModel, ConfigDict, model_validator
 
 CATALOGUE = "data/catalogue.parquet"
-"""Its path in a stage's output."""
+"""The path of the catalogue inside a stage's output folder."""
 
 Status = Literal["kept", "rejected", "errored"]
 
 PLUGIN_FAILED = "plugin_failed"
-"""The reason of a record for which a plug-in raised, hung, crashed or returned no usable value."""
+"""The catalogue `reason` for a record on which a plug-in raised, hung, crashed or returned a bad value."""
 
 SOURCE_CHANGED = "source_changed"
-"""The reason of a record whose file changed or vanished during the run. As a key of a manifest's metadata, it
-counts these records, and makes the next run build the output again."""
+"""The catalogue `reason` for a record whose file changed or vanished during the run.
+
+The same string is a key in a manifest's metadata. There it holds the number of such records, and makes the
+next run build the output again.
+"""
 
 BASE_FIELDS = (
     pa.field("sample_id", pa.uint64(), nullable=False),
@@ -31,14 +34,17 @@ BASE_FIELDS = (
     pa.field("reason", pa.string()),
     pa.field("detail", pa.string()),
 )
-"""Columns of every catalogue. `source` is `uri#member`: where the record came from; unique."""
+"""The columns that every catalogue has. `source` is the record's unique location, as `uri#member`."""
 
 MEASURED_FIELDS = (*(one for one in BASE_FIELDS if one.name != "status"), pa.field("shard", pa.string()))
-"""The first columns of what is measured of a source's records, before any of them is judged."""
+"""The first columns of a table of per-record measurements. It has no `status`, as no filter has run yet."""
 
 
 class Counts(BaseModel):
-    """How many records went in, and their outcomes."""
+    """The number of records that entered a stage, and the numbers kept, rejected by reason, and errored.
+
+    Validation fails unless the outcomes add up to `total`.
+    """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     total: int = 0
@@ -53,7 +59,7 @@ class Counts(BaseModel):
         return self
 
     def describe(self) -> str:
-        """The counts as an equation, for tables and errors."""
+        """Format the counts for tables and errors, as in `10 in = 7 kept + 2 rejected + 1 errored`."""
         rejected = sum(self.rejected.values())
         return f"{self.total} in = {self.kept} kept + {rejected} rejected + {self.errored} errored"
 
@@ -68,7 +74,7 @@ class Counts(BaseModel):
 
 
 def count(total: int, outcomes: Iterable[tuple[str, str | None]]) -> Counts:
-    """Count (status, reason) pairs against the number of records that went in.
+    """Tally `(status, reason)` pairs, and check that they add up to the number of input records.
 
     Raises:
         ValueError: the outcomes do not add up to `total`, or a rejection has no reason.
@@ -88,6 +94,6 @@ def count(total: int, outcomes: Iterable[tuple[str, str | None]]) -> Counts:
 
 
 def count_rows(catalogue: pa.Table) -> Counts:
-    """Count the outcomes in a catalogue."""
+    """Count the kept, rejected and errored records in a catalogue."""
     outcomes = zip(catalogue["status"].to_pylist(), catalogue["reason"].to_pylist(), strict=True)
     return count(len(catalogue), outcomes)

@@ -1,4 +1,4 @@
-"""Checksums of local files that are needed repeatedly, such as weights of many gigabytes."""
+"""Cache the checksums of local files that are hashed repeatedly, such as weights of many gigabytes."""
 
 from __future__ import annotations
 
@@ -12,18 +12,21 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import digest
 
 LARGE = 16 << 20
-"""Size in bytes from which a checksum is cached for later processes."""
+"""The minimum size in bytes of a file whose checksum is cached on disk for later processes."""
 
 
 def checksum(file: Path) -> str:
-    """SHA-256 (hex) of a local file. A large file is read again only if its size or times change."""
+    """Return the hex SHA-256 of a local file, from a cache if its size and timestamps are unchanged."""
     stat = file.stat()
     return _known(str(file.absolute()), stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns)
 
 
 @lru_cache(maxsize=1 << 12)
 def _known(path: str, size: int, *times: int) -> str:
-    """The checksum; for a large file, from this user's cache if an earlier process stored it there."""
+    """Return a file's SHA-256. For a large file, read it from or write it to the user's cache folder.
+
+    `size` and `times` are part of the cache key.
+    """
     if size < LARGE:
         return storage.sha256(path)
     caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
@@ -31,6 +34,7 @@ def _known(path: str, size: int, *times: int) -> str:
     with suppress(OSError):
         return kept.read_text()
     found = storage.sha256(path)
-    with suppress(OSError, UserError):  # a full or read-only disk: it will be recomputed
+    # If the disk is full or read-only, the checksum is recomputed next time.
+    with suppress(OSError, UserError):
         storage.publish_bytes(str(kept), found.encode())
     return found

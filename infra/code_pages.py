@@ -1,7 +1,8 @@
-"""Tell the legacy code page of a text that is not UTF-8, or admit that it cannot be told.
+"""Detect the legacy code page of a text that is not UTF-8, and make no guess if the evidence is weak.
 
-Any bytes are valid in most code pages, and statistical detectors are often wrong about one short sentence. So
-Latin scripts are recognised by their spelling, and charset-normalizer is only asked about longer texts.
+Almost any bytes are valid in most code pages, and statistical detectors are often wrong about one short
+sentence. Latin scripts are therefore recognised by spelling rules, and charset-normalizer is used only for
+longer texts.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ _ALPHABETS = {
     "cp1254": ("âçğıİîöşûü",),
     "cp1257": ("ąčęėįšųūž", "āčēģīķļņšūž"),
 }
-"""The letters beyond ASCII of each language that is written in a code page."""
+"""The non-ASCII letters of each language, grouped by the code page in which the language is written."""
 
 _LETTER = "A-Za-zÀ-ÖØ-öø-ÿŒœ"
 _NOT_WESTERN = re.compile(
@@ -39,16 +40,20 @@ _NOT_WESTERN = re.compile(
 )
 
 _OWN_SCRIPTS = {"cp932": ("[ぁ-ヿ]", 0.3), "euc_jp": ("[ぁ-ヿ]", 0.3), "euc_kr": ("[가-힣]", 0.95)}
-"""Kana and Hangul, with a share of the characters beyond ASCII that no other text has by chance."""
+"""The script (Kana or Hangul) that identifies each Japanese or Korean codec, and a threshold.
+
+The threshold is the minimum fraction of a text's non-ASCII characters that must be in that script. It is high
+enough that no other text reaches it by chance.
+"""
 
 _OTHER_SCRIPTS = ("cp1251", "koi8_r", "cp1253", "cp1255", "cp1256", "gb18030", "cp950", "cp932", "cp949")
 _MIN_EVIDENCE = 64
-"""Bytes beyond ASCII that statistics need."""
+"""The minimum number of non-ASCII bytes that statistical detection needs."""
 _SAMPLE_BYTES = 1 << 14
 
 
 def guess_code_page(data: bytes) -> str | None:
-    """The codec of a text that is not UTF-8; None unless the text leaves little doubt."""
+    """Return the codec of a text that is not UTF-8, or None if it cannot be detected with confidence."""
     if is_western(data):
         return "cp1252"
     if fitting := _other_latin(data):
@@ -66,19 +71,20 @@ def guess_code_page(data: bytes) -> str | None:
 
 
 def is_western(data: bytes) -> bool:
-    """Whether bytes read as Windows-1252, which includes Latin-1, are spelled like Western European text."""
+    """Return whether bytes look like Western European text when decoded as Windows-1252 (or Latin-1)."""
     try:
         text = data.decode("cp1252")
     except UnicodeDecodeError:
         return False
     if _NOT_WESTERN.search(text) or not re.search("[A-Za-z0-9]", text):
         return False
-    # Names and loanwords mix languages, which is fine unless another code page makes one language of them.
+    # Names and loanwords mix languages. Accept that, unless another code page decodes the bytes differently
+    # and yields the letters of a single language.
     return _is_one_language(text, "cp1252") or all(data.decode(codec) == text for codec in _other_latin(data))
 
 
 def _other_latin(data: bytes) -> list[str]:
-    """The other Latin code pages in which all letters are of one language."""
+    """Return the Latin code pages other than cp1252 that decode the bytes to the letters of one language."""
     texts = {codec: data.decode(codec, "replace") for codec in _ALPHABETS if codec != "cp1252"}
     return [
         codec
@@ -101,7 +107,7 @@ def _letters(text: str) -> set[str]:
 
 
 def _by_statistics(data: bytes) -> str | None:
-    # Paths, numbers and English words would drown the evidence.
+    # Drop the ASCII words, because paths, numbers and English text would dominate the statistics.
     words = b" ".join(word for word in re.split(rb'[\s,;"]+', data) if not word.isascii())
     if sum(byte > 0x7F for byte in words) < _MIN_EVIDENCE:
         return None

@@ -1,4 +1,7 @@
-"""One document type from curation to training: an ordered list of text and image segments."""
+"""Define `Document`, the training sample that all stages from curation to training exchange.
+
+A document is an ordered list of text and image segments. This file also defines the id of a sample.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from nextscale.infra.families import Family as Family
 
 
 class TextSegment(BaseModel):
-    """Text in a document. `loss` says whether training supervises it."""
+    """A piece of text in a document. `loss` says whether the training loss is computed on it."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     kind: Literal["text"] = "text"
@@ -20,9 +23,10 @@ class TextSegment(BaseModel):
 
 
 class ImageSegment(BaseModel):
-    """A picture in a document: the tar member that holds its original bytes.
+    """An image in a document, given as the name of the tar member that holds its original bytes.
 
-    `width` and `height` are in pixels as displayed, after EXIF rotation.
+    `width` and `height` are in pixels as displayed, after EXIF rotation. `loss` says whether the training
+    loss is computed on the image.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -38,7 +42,7 @@ Segment = Annotated[TextSegment | ImageSegment, Field(discriminator="kind")]
 
 
 class Document(BaseModel):
-    """What curation publishes and every later stage consumes."""
+    """A curated training sample: a sequence of text and image segments that later stages consume."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     sample_id: int
@@ -48,30 +52,32 @@ class Document(BaseModel):
 
     @property
     def origins(self) -> tuple[int, ...]:
-        """64-bit hashes of what the document was made from; those that share content have one in common.
+        """The 64-bit hashes of the content that this document was made from.
 
-        They are of the curated pictures it was made from, of the video of a clip, or of its own pictures;
-        the last one is of what it teaches.
+        Two documents that share content have at least one hash in common. The hashes identify the curated
+        images that the document was derived from, or else the video that its clip was cut from, or else its
+        own images. The last hash identifies the content that the document teaches the model to produce.
         """
         if parents := self.metadata.get("parents"):
             return tuple(map(parse_id, parents))
         if video := self.metadata.get("source", "").rpartition("#t=")[0]:
             return (sample_id(self.family, [video.encode()]),)
         pictures = [segment.sha256 for segment in self.segments if isinstance(segment, ImageSegment)]
-        if self.family == "t2i" or not pictures:  # `parents` of others name a t2i picture by its id
+        # Other documents refer to a t2i image by its sample id in their `parents`, so use that id here.
+        if self.family == "t2i" or not pictures:
             return (self.sample_id,)
         return tuple(int(sha256[:16], 16) for sha256 in pictures)
 
 
 def sample_id(family: Family, parts: list[bytes]) -> int:
-    """64-bit id of a sample: a hash of its content, never a counter.
+    """Compute the 64-bit id of a sample by hashing its family and content.
 
     Args:
-        family: the data family; one picture may be used in several.
-        parts: the content in order: encoded text, original picture bytes.
+        family: the data family. It is hashed too, because several families may use the same image.
+        parts: the sample's content in order, as encoded texts and original image bytes.
 
     Returns:
-        An unsigned 64-bit integer, the same on every machine and in every run.
+        An unsigned 64-bit integer, which is the same on every machine and in every run.
     """
     digest = hashlib.blake2b(family.encode(), digest_size=8)
     for part in parts:
@@ -81,15 +87,15 @@ def sample_id(family: Family, parts: list[bytes]) -> int:
 
 
 def format_id(value: int) -> str:
-    """A sample id as users see and type it: 16 hex digits."""
+    """Format a sample id as the 16 hex digits that users see and type."""
     return f"{value:016x}"
 
 
 def parse_id(text: str) -> int:
-    """The inverse of `format_id`.
+    """Parse a sample id from the 16 hex digits that `format_id` writes.
 
     Raises:
-        ValueError: not 16 hex digits.
+        ValueError: the text is not 16 hex digits.
     """
     if len(text) != 16:
         raise ValueError(f"a sample id has 16 hex digits, got {text!r}")

@@ -1,23 +1,24 @@
-"""Errors a user can act on: what went wrong, where, and how to fix it."""
+"""Define the errors that a user can act on. Each says what went wrong, where, and how to fix it."""
 
 from __future__ import annotations
 
 
 class UserError(Exception):
-    """A failure the user can fix.
+    """An error that the user can fix, such as a wrong setting or a missing file.
 
-    Printed as one line, `where: what. fix.`, without a traceback unless `--debug` is given.
+    It is printed as one line, `where: what. fix.`, without a traceback unless `--debug` is given.
     """
 
     def __init__(self, what: str, where: str = "", fix: str = "") -> None:
-        # Plain arguments keep it picklable, so it passes between Ray workers unchanged.
+        # Passing plain arguments keeps the error picklable, so it travels between Ray workers unchanged.
         super().__init__(what, where, fix)
         self.what = what
-        """What went wrong."""
+        """The description of the problem."""
         self.where = where
-        """The file and line, key or option that it concerns; may be empty."""
+        """The location of the problem, such as a file and line, a recipe key or an option. It may be empty.
+        """
         self.fix = fix
-        """What to do about it; may be empty."""
+        """The advice on how to fix the problem. It may be empty."""
 
     def __str__(self) -> str:
         place = f"{self.where}: " if self.where else ""
@@ -26,7 +27,7 @@ class UserError(Exception):
 
 
 class StoppedError(UserError):
-    """A job has ended early because somebody asked it to. It is reported as stopped, and not as failed."""
+    """A job ended early because somebody asked it to stop. It is reported as stopped, not as failed."""
 
 
 def is_interrupt(error: BaseException) -> bool:
@@ -40,7 +41,7 @@ def is_interrupt(error: BaseException) -> bool:
     while cause is not None and cause not in chain and not isinstance(cause, UserError):
         chain.append(cause)
         cause = cause.__cause__ or cause.__context__
-    # Dagster has an exception of its own, which cannot be imported cheaply.
+    # Dagster has its own exception class. Compare its name, because importing Dagster is slow.
     return any(
         isinstance(one, KeyboardInterrupt) or type(one).__name__ == "DagsterExecutionInterruptedError"
         for one in chain
@@ -48,5 +49,5 @@ def is_interrupt(error: BaseException) -> bool:
 
 
 def one_line(error: BaseException) -> str:
-    """An error's message on one line, shortened if it is long."""
+    """Return an error's message on one line, truncated to 200 characters."""
     return " ".join(str(error).split())[:200]

@@ -1,8 +1,8 @@
-"""The data families, with one record each, from which all other lists of families are derived.
+"""Declare the data families, with one `FamilySpec` each. All other lists of families derive from these.
 
 A family is a type of training task, such as text-to-image or editing. It has its own curation stages and its
-own weight in a training stage's mixture. No field of a record has a default, so that a new family has to
-answer every question. See "Adding a family" in CONTRIBUTING.md.
+own weight in a training stage's mixture. No field of a spec has a default, so that a new family has to set
+every field explicitly. See "Adding a family" in CONTRIBUTING.md.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Literal, get_args
 
 Family = Literal["t2i", "understanding", "edit", "subject", "video", "text", "thinking", "in_context"]
-"""The names in `FAMILY_SPECS`, in the same order. Type checkers need them written out."""
+"""The family names, in the same order as in `FAMILY_SPECS`. Type checkers need them written out."""
 
 RecordKind = Literal["image", "edit", "dialogue", "video", "text"]
 """The type of a source's records. `image` is a single image, with or without texts."""
@@ -20,45 +20,56 @@ RecordKind = Literal["image", "edit", "dialogue", "video", "text"]
 
 @dataclass(frozen=True, kw_only=True)
 class SourceSpec:
-    """The raw data of a family that has a key in the recipe's `sources`."""
+    """The properties of a family's raw dataset, for a family that has a key in the recipe's `sources`."""
 
     description: str
-    """Describes the asset `raw/<family>` in Dagster."""
+    """The description that Dagster shows for the asset `raw/<family>`."""
     record_kind: RecordKind
-    """Selects the reader, the inputs of scores, and how `nextscale forget` recognises a record."""
+    """The type of the source's records.
+
+    It selects the reader, the inputs that scores receive, and how `nextscale forget` recognises a record.
+    """
     measuring_stage: str
-    """The asset that first decodes the records. `nextscale forget` reads the signatures of images from its
-    outputs, and `--purge` removes the thumbnails from them."""
+    """The name of the asset that first decodes the source's records.
+
+    `nextscale forget` reads the signatures of images from this asset's outputs, and `--purge` removes the
+    thumbnails from them.
+    """
     preview_stage: str
-    """The last asset that needs no other source; `nextscale inspect` suggests building it."""
+    """The name of the last asset that needs no other source. `nextscale inspect` suggests building it."""
     default_kind: str | None
-    """The `kind` of a source that states none; None if the recipe must state it."""
+    """The default for the source's `kind` key, or None if the recipe must set that key."""
     required_keys: tuple[str, ...]
-    """The keys that a source plug-in must give for each record."""
+    """The keys that a source plug-in must provide in each record."""
     optional_keys: tuple[str, ...]
-    """The keys that a source plug-in may give, besides `name`."""
+    """The keys that a source plug-in may provide in a record, in addition to `name`."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class FamilySpec:
-    """The properties of a family that code outside of its own modules depends on."""
+    """The properties of one data family that code outside the family's own modules depends on."""
 
     name: Family
     source: SourceSpec | Family
-    """The family's own source. Without one, the name of the family whose documents it is built from."""
+    """The family's raw dataset or, if it has none, the name of the family that it is built from."""
     enabled_by: str
-    """The recipe key that turns the family's curation on."""
+    """The recipe key that enables curation for this family."""
     has_topics: bool
-    """Whether its documents are about curated `t2i` images, and so have their topics and scores."""
+    """Whether the family's documents are about curated `t2i` images, and so have their topics and scores."""
     images: int | None
-    """The number of images in a typical document, for `nextscale plan`; None if the recipe determines it."""
+    """The number of images in a typical document, for `nextscale plan`. None if it depends on the recipe."""
     input_images: int | None
-    """How many of these images the model only reads; None if the recipe determines it."""
+    """The number of images in a typical document that the model reads but does not generate.
+
+    None if it depends on the recipe.
+    """
     teaches_editing: bool
-    """Whether it teaches a model to generate an image after reading one."""
+    """Whether the family teaches a model to generate an image after reading an input image."""
     min_side_settings: Mapping[str, str]
-    """The assets that first know the sizes of the images to be generated, each with the recipe key that
-    rejects small ones. These assets warn of images that are too small for a level."""
+    """The recipe key that rejects small target images, keyed by the asset that first knows their sizes.
+
+    These assets warn about images that are too small for a level (a training resolution).
+    """
 
 
 _IMAGE_KEYS = ("caption", "group", "metadata", "truth")
@@ -212,17 +223,17 @@ assert get_args(Family) == FAMILIES, "`Family` and FAMILY_SPECS must have the sa
 SOURCE_SPECS: dict[str, SourceSpec] = {
     spec.name: spec.source for spec in FAMILY_SPECS if isinstance(spec.source, SourceSpec)
 }
-"""The families that can have a source of their own."""
+"""The `SourceSpec` of each family that can have its own raw dataset, keyed by family name."""
 
 BUILT_FROM: dict[str, Family] = {
     spec.name: spec.source for spec in FAMILY_SPECS if not isinstance(spec.source, SourceSpec)
 }
-"""The other families, each with the family whose documents it is built from."""
+"""A map from each family without a raw dataset to the family whose documents it is built from."""
 
 TEXT_ONLY = tuple(spec.name for spec in FAMILY_SPECS if spec.images == 0)
-"""The families whose documents have no images."""
+"""The names of the families whose documents contain no images."""
 
 
 def families_with_records(*kinds: RecordKind) -> tuple[str, ...]:
-    """Return the families whose source has records of one of these kinds."""
+    """Return the names of the families whose raw dataset has records of one of the given kinds."""
     return tuple(name for name, source in SOURCE_SPECS.items() if source.record_kind in kinds)

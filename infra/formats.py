@@ -1,4 +1,7 @@
-"""Versions of stored files. A reader takes every format up to its own, and refuses later ones."""
+"""Check the format versions of stored files.
+
+A release reads every format up to its own, and refuses files in a newer format.
+"""
 
 from __future__ import annotations
 
@@ -8,20 +11,20 @@ from nextscale.infra.errors import UserError
 
 
 class NewerFormatError(UserError):
-    """A later release wrote the file. It is not damaged, so it must be neither removed nor written again."""
+    """A newer release wrote the file. The file is not damaged, so it must not be removed or rewritten."""
 
 
 def require_format(found: int, newest: int, what: str, where: str) -> None:
-    """Refuse a file that a later release wrote.
+    """Raise an error if a file's format version is newer than this release can read.
 
     Args:
-        found: the file's format.
-        newest: the latest format that this release reads.
+        found: the format version of the file.
+        newest: the newest format version that this release reads.
         what: the kind of file, for example "the manifest".
-        where: its path or URI.
+        where: the path or URI of the file.
 
     Raises:
-        NewerFormatError: says to upgrade.
+        NewerFormatError: `found` is above `newest`. The message tells the user to upgrade.
     """
     if found > newest:
         problem = f"{what} has format {found}, from a newer release; this one reads up to format {newest}"
@@ -29,12 +32,14 @@ def require_format(found: int, newest: int, what: str, where: str) -> None:
 
 
 def require_json_format(data: bytes, newest: int, what: str, where: str) -> bytes:
-    """`require_format` for the key `format` of a JSON object; without the key, it has the earliest format.
+    """Check the version in the `format` key of a JSON object, and return the JSON without that key.
 
-    Call this before parsing the rest, which a later format may have changed.
+    Call this before parsing the other keys, which a newer format may have changed. An object without the key
+    has the earliest format. Malformed JSON is returned unchanged, for the caller's parser to report. The
+    other arguments are those of `require_format`.
 
-    Returns:
-        The content without that key. Malformed content passes unchanged, for the caller's parser to report.
+    Raises:
+        NewerFormatError: the version is above `newest`.
     """
     try:
         values = json.loads(data)

@@ -9,26 +9,26 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 
 POINTER = b"version https://git-lfs.github.com/spec/"
-"""How a pointer starts."""
+"""The bytes with which every Git LFS pointer file starts."""
 
 _POINTER_BYTES = range(100, 200)
 
 
 def pointer_error(uri: str) -> UserError:
-    """The error for a file that is only a pointer."""
+    """Build the error that says that a file is only a Git LFS pointer, and how to download its content."""
     return UserError("only a Git LFS pointer, not the file itself", uri, "Download its content: git lfs pull")
 
 
 def is_pointer(file: FileInfo) -> bool:
-    """Whether a file is a pointer; it is only read if it has the size of one."""
+    """Return whether a file is a Git LFS pointer. The file is read only if it has the size of a pointer."""
     return file.bytes in _POINTER_BYTES and storage.read_range(file.uri, 0, len(POINTER)) == POINTER
 
 
 def refuse_pointers(files: Iterable[FileInfo]) -> None:
-    """Refuse pointers among files that are about to be used.
+    """Raise an error if any of the files is a Git LFS pointer instead of the real content.
 
     Raises:
-        UserError: names the first.
+        UserError: a file is a pointer. The message names the first such file.
     """
     if pointer := next(filter(is_pointer, files), None):
         raise pointer_error(pointer.uri)

@@ -1,4 +1,4 @@
-"""Whether the machines' GPUs can train together."""
+"""Check whether the GPUs of a cluster's machines can train together, and describe their network."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nextscale.infra.machines import Machine
 
 
 def require_bf16(machines: Sequence[Machine]) -> None:
-    """Raise a UserError if a training, which computes in bfloat16 on GPUs, may get a card without it."""
+    """Raise a `UserError` if any GPU of the machines lacks bfloat16, which training on GPUs needs."""
     for machine in machines:
         for gpu in machine.gpus:
             if not gpu.has_bf16:
@@ -20,7 +20,10 @@ def require_bf16(machines: Sequence[Machine]) -> None:
 
 
 def mixed_gpus(machines: Sequence[Machine]) -> str | None:
-    """A warning if the cards differ: Ray gives a worker any of them, and each step waits for the slowest."""
+    """Return a warning if the machines have GPUs of different models or sizes, and otherwise None.
+
+    Ray may give a worker any of the GPUs, and each training step waits for the slowest worker.
+    """
     places = defaultdict(list)
     for machine in machines:
         for gpu in machine.gpus:
@@ -35,7 +38,10 @@ def mixed_gpus(machines: Sequence[Machine]) -> str | None:
 
 
 def transport_report(machines: Sequence[Machine]) -> list[str]:
-    """A line for each way in which NCCL will connect the machines that have GPUs; none for a single one."""
+    """Return one line of text for each network transport that NCCL will use between the GPU machines.
+
+    A last line warns if the transports differ. The list is empty if fewer than two machines have GPUs.
+    """
     connected = [(one.address, one.transport) for one in machines if one.gpus and one.transport]
     places = defaultdict(list)
     for address, transport in connected if len(connected) > 1 else ():

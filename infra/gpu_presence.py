@@ -1,4 +1,4 @@
-"""Rule out a GPU without importing torch or starting Ray, either of which takes seconds."""
+"""Check quickly whether this machine can have a GPU. Importing torch or starting Ray would take seconds."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 
 
 def may_have_gpu() -> bool:
-    """Whether this machine has the driver of CUDA or ROCm; if not, torch finds no `cuda` device."""
+    """Return whether this machine has a CUDA or ROCm driver. Without one, torch finds no `cuda` device."""
     if any(map(os.path.exists, ("/dev/nvidiactl", "/dev/kfd", "/dev/dxg"))):
         return True
     try:

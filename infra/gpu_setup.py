@@ -1,4 +1,4 @@
-"""Why torch cannot use this machine's GPUs, or cannot compile kernels. Imports no torch."""
+"""Diagnose why torch cannot use this machine's GPUs or cannot compile kernels, without importing torch."""
 
 from __future__ import annotations
 
@@ -16,31 +16,33 @@ from pathlib import Path
 from pydantic import BaseModel
 
 LEAST_DRIVER = {12: 525, 13: 580}
-"""NVIDIA's driver for each major version of CUDA; it also runs the later minor versions."""
+"""The minimum NVIDIA driver version for each major version of CUDA, including all its minor versions."""
 
 _TIMEOUT_SECONDS = 60
 _WSL_SMI = "/usr/lib/wsl/lib/nvidia-smi"
-"""Not on the PATH under sudo, ssh or systemd."""
+"""The location of `nvidia-smi` on WSL, where it is not on the PATH under sudo, ssh or systemd."""
 
 
 class Problem(BaseModel, frozen=True):
-    """Something that a machine lacks, and how to get it."""
+    """A fault in a machine's GPU or compiler setup (`what`), with advice on how to fix it (`fix`)."""
 
     what: str
     fix: str
 
 
 def torch_cuda() -> str | None:
-    """The version of CUDA that the installed torch was built for, if any."""
+    """Return the CUDA version that the installed torch was built for, or None for a build without CUDA."""
     spec = importlib.util.find_spec("torch")
     found = runpy.run_path(str(Path(spec.origin).with_name("version.py"))) if spec and spec.origin else {}
     return found.get("cuda")
 
 
 def why_no_gpu() -> Problem | None:
-    """Why torch has found no GPU; None if `nvidia-smi` knows none either, or the user hides them all.
+    """Diagnose why torch has found no GPU on this machine.
 
-    Ask torch first: with NVIDIA's compatibility package, it works with a driver that is too old by number.
+    Returns None if `nvidia-smi` finds no GPU either, or if CUDA_VISIBLE_DEVICES hides all GPUs. Call this
+    only after torch has found none: with NVIDIA's compatibility package, torch works even with a driver whose
+    version number is too low.
     """
     if not _smi() or os.environ.get("CUDA_VISIBLE_DEVICES") in ("", "-1"):
         return None
@@ -50,7 +52,7 @@ def why_no_gpu() -> Problem | None:
         return Problem(what=f"nvidia-smi fails ({names})", fix=fix)
     if not names:
         return None
-    # One at a time, since an old driver refuses a whole query for a field that it does not know.
+    # Query one field at a time, because an old driver refuses a whole query with an unknown field.
     driver, capability = (_version(field) for field in ("driver_version", "compute_cap"))
     cuda, fix = torch_cuda(), install_advice(capability, driver)
     if cuda is None:
@@ -63,7 +65,10 @@ def why_no_gpu() -> Problem | None:
 
 
 def install_advice(capability: tuple[int, int] | None, driver: tuple[int, int] | None = None) -> str:
-    """How to get a torch for a card and a driver. CUDA 12.6 is built for 5.0 to 9.0, and 13 from 7.5 on."""
+    """Return advice on which torch build or driver to install, given a GPU's capability and driver version.
+
+    The CUDA 12.6 build supports compute capabilities 5.0 to 9.0, and the CUDA 13 build 7.5 and later.
+    """
     if capability and capability < (5, 0):
         return "No build of this torch supports it: exclude it with CUDA_VISIBLE_DEVICES"
     has = driver[0] if driver else LEAST_DRIVER[13]
@@ -84,7 +89,11 @@ def _smi() -> str:
 
 
 def _ask_driver(field: str) -> tuple[bool, str]:
-    """Whether `nvidia-smi` succeeds, and its first line: the field of the first card, or its complaint."""
+    """Query one field of the first GPU with `nvidia-smi`.
+
+    Returns:
+        Whether the command succeeded, and its first line of output: the value or the error message.
+    """
     command = [_smi(), f"--query-gpu={field}", "--format=csv,noheader"]
     try:
         done = subprocess.run(command, capture_output=True, errors="replace", timeout=_TIMEOUT_SECONDS)
@@ -99,12 +108,15 @@ def _version(field: str) -> tuple[int, int] | None:
 
 
 def triton_problems() -> dict[str, Problem | None]:
-    """By the name of each thing that Triton needs, what is wrong with it."""
+    """Check each requirement of Triton, and return a map from its name to its problem, or to None if met."""
     return {"C compiler": compiler_problem(), "Python.h": header_problem(), "kernel cache": cache_problem()}
 
 
 def compiler_problem() -> Problem | None:
-    """What is wrong with the C compiler that Triton would take: `CC`, else gcc, else clang."""
+    """Check that Triton's C compiler can build a library, and return the problem or None.
+
+    Triton uses `CC` if it is set, otherwise gcc, otherwise clang.
+    """
     named, install = os.environ.get("CC"), "Install gcc (apt install build-essential)"
     compiler = shutil.which("gcc") or shutil.which("clang") if named is None else shutil.which(named)
     if compiler is None and named is not None:
@@ -124,7 +136,7 @@ def compiler_problem() -> Problem | None:
 
 
 def cpu_compiler_problem() -> Problem | None:
-    """What `torch.compile` lacks for a CPU."""
+    """Return a problem if the C++ compiler or headers for `torch.compile` on a CPU are missing, or None."""
     compiler = os.environ.get("CXX", "clang++" if sys.platform == "darwin" else "g++")
     if not shutil.which(compiler):
         what = f"torch.compile needs a C++ compiler, but {compiler!r} is no program"
@@ -133,7 +145,10 @@ def cpu_compiler_problem() -> Problem | None:
 
 
 def header_problem(user: str = "Triton") -> Problem | None:
-    """Whether the headers of this Python are missing where Triton and the compiler look."""
+    """Return a problem if `Python.h` is not in the folders where Triton and the compiler look, or else None.
+
+    `user` is the name of the tool that needs the header, for the message.
+    """
     own = sysconfig.get_path("include", "posix_prefix")
     others = (one for name in ("CPATH", "C_INCLUDE_PATH") for one in os.environ.get(name, "").split(":"))
     if any(folder and Path(folder, "Python.h").is_file() for folder in (own, *others)):
@@ -143,13 +158,13 @@ def header_problem(user: str = "Triton") -> Problem | None:
 
 
 def cache_problem() -> Problem | None:
-    """Whether Triton cannot write the libraries that it builds, or cannot load them from there."""
+    """Return a problem if Triton's kernel cache is not writable or is mounted with noexec, or else None."""
     variable = "TRITON_CACHE_DIR" if os.environ.get("TRITON_CACHE_DIR") else "TORCHINDUCTOR_CACHE_DIR"
     cache = Path(os.environ.get(variable) or tempfile.gettempdir()).absolute()
     nearest = next(filter(os.path.exists, (cache, *cache.parents)))
     if not (nearest.is_dir() and os.access(nearest, os.W_OK)):
         why = "cannot be written"
-    elif os.statvfs(nearest).f_flag & getattr(os, "ST_NOEXEC", 0):  # only Linux has it
+    elif os.statvfs(nearest).f_flag & getattr(os, "ST_NOEXEC", 0):  # Only Linux has this flag.
         why = "is mounted with noexec"
     else:
         return None

@@ -1,4 +1,4 @@
-"""The recipe's section `inference`, which every job is told."""
+"""Define the recipe section `inference`, which every job receives as part of its `JobSpec`."""
 
 from __future__ import annotations
 
@@ -11,30 +11,41 @@ from nextscale.infra.section import Section
 
 
 class Inference(Section):
-    """Batch inference over records: encoders, reward models, and the tokenizer during extraction.
+    """The settings for batch inference with encoders, reward models, and the tokenizer during extraction.
 
-    These settings change speed, memory and rounding. None is part of a fingerprint, so an interrupted run can
-    resume with other values.
+    These settings affect speed, memory and rounding. They are not part of any fingerprint, so an interrupted
+    run can resume with other values.
     """
 
     device: Literal["auto", "cpu", "cuda"] | None = None
-    """Null: the recipe's `device`. Extraction, RAFT, `vlm` and plug-ins have settings of their own."""
+    """The device for batch inference. Null uses the recipe's `device`.
+
+    Extraction, RAFT, `vlm` and plug-ins have their own settings for this.
+    """
     batch_size: int | None = Field(default=None, ge=1, le=4096)
-    """Records per forward pass. Null: chosen for the network and the device. For extraction and RAFT it is
-    only an upper limit. It is halved when a GPU runs out of memory."""
+    """The number of records per forward pass. Null chooses a size for the network and the device.
+
+    For extraction and RAFT, this is only an upper limit. The size is halved when a GPU runs out of memory.
+    """
     precision: Literal["auto", "fp32", "bf16"] = "auto"
-    """`auto`: bf16 on GPUs that support it, else fp32. Quantisers and heads always compute in fp32."""
+    """The floating-point precision. `auto` uses bf16 on GPUs that support it, and fp32 elsewhere.
+
+    Quantisers and heads always compute in fp32.
+    """
     workers: int | None = Field(default=None, ge=1)
-    """Parallel workers per stage. Null: as many as fit the GPUs; on CPUs, one per core if memory allows."""
+    """The number of parallel workers per stage.
+
+    Null starts as many as fit on the GPUs or, on CPUs, one per core if memory allows.
+    """
     gpus_per_worker: float = Field(default=1.0, gt=0, le=1)
-    """GPUs per worker with `cuda`; below 1, workers share a GPU."""
+    """The number of GPUs per worker when the device is `cuda`. With a value below 1, workers share a GPU."""
 
     @property
     def wants_gpu(self) -> bool:
-        """Whether a GPU is asked for, or would be taken and this machine has one."""
+        """Whether inference will use a GPU: `device` is `cuda`, or `auto` on a machine with a GPU driver."""
         return self.device == "cuda" or (self.device == "auto" and may_have_gpu())
 
     @property
     def gpus(self) -> float | None:
-        """GPUs for each worker, as `Resources` has them."""
+        """The value for `Resources.gpus`: `gpus_per_worker` for `cuda`, None for `auto`, and otherwise 0."""
         return {"auto": None, "cuda": self.gpus_per_worker}.get(self.device or "cpu", 0.0)

@@ -1,4 +1,8 @@
-"""The job interface: `run(spec, report) -> Manifest`, the same function wherever it runs."""
+"""Define the interface of a job: a function `run(spec, report) -> Manifest`.
+
+The same function runs in the local process and on a cluster. `JobSpec` tells it what to read and where to
+write, and `commit` marks its output as finished.
+"""
 
 from __future__ import annotations
 
@@ -20,23 +24,23 @@ S = TypeVar("S", bound=BaseModel)
 
 
 class Resources(BaseModel):
-    """What a job may use. This affects the job's speed, never its output."""
+    """The workers and GPUs that a job may use. They affect the job's speed, never its output."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     workers: int | None = None
-    """Parallel workers; None uses all cores."""
+    """The number of parallel workers. None uses all cores."""
     gpus: float | None = 0.0
-    """GPUs per worker; None stands for one if there are any."""
+    """The number of GPUs per worker. None means one GPU if any is available."""
     without_workers: bool = False
-    """Whether the job's own process runs the model, and so needs these GPUs."""
+    """Whether the model runs in the job's own process instead of in workers, so that process gets `gpus`."""
 
 
 class JobSpec(BaseModel, Generic[S]):
-    """Everything a job needs to know.
+    """The complete description of one run of a job: its inputs, settings, output folder and resources.
 
-    `inputs` maps an upstream asset's name to the output folders that hold its manifests, in order.
-    `settings` is the part of the recipe that determines the job's output; together with the hashes of
-    the input manifests it gives the fingerprint that names `output`.
+    `inputs` maps the name of each upstream asset to its finished output folders, in order. `settings` is the
+    part of the recipe that determines the job's output. The settings and the hashes of the input manifests
+    give the `fingerprint`, which is the name of the folder `output`.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -44,30 +48,31 @@ class JobSpec(BaseModel, Generic[S]):
     partition: str | None = None
     fingerprint: str
     version: str = "1"
-    """Version of the job's code."""
+    """The version of the job's code."""
     earlier_versions: tuple[str, ...] = ()
-    """Versions of the job's code whose checkpoints a training may continue."""
+    """The earlier versions of the job's code whose checkpoints a training may resume from."""
     seed: int = 0
     inputs: dict[str, list[str]] = {}
     output: str
     cache: str | None = None
-    """Folder for what other outputs can reuse, such as a model's answers; never affects the output."""
+    """The folder for results that other outputs can reuse, such as VLM answers. It never affects the output.
+    """
     earlier: tuple[str, ...] = ()
-    """Outputs of the same code and settings, from which the results of unchanged records are taken."""
+    """The folders of earlier outputs with the same code and settings, to reuse for unchanged records."""
     forgotten: str | None = None
-    """The table of the home's forgotten images, if it has any."""
+    """The URI of the table of images taken down with `nextscale forget`, or None if the home has none."""
     settings: S
     resources: Resources = Resources()
     inference: Inference = Inference()
-    """How networks run over records; its `device` is filled in."""
+    """The recipe's settings for batch inference, with `device` already filled in."""
 
     @field_serializer("settings")
     def _as_declared(self, settings: S) -> dict[str, Any]:
-        # With the fields that the job will read back: a section may be of a subclass that has more.
+        # Write only the fields that the job reads back. A section may be of a subclass with more fields.
         return settings.model_dump(mode="json")
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # Workers cannot import a class such as `JobSpec[Settings]`: it exists only where it was made.
+        # Workers cannot import a class such as `JobSpec[Settings]`, which pydantic creates at run time.
         return partial(JobSpec, **dict(self)), ()
 
 
@@ -77,7 +82,11 @@ Job = Callable[[JobSpec[Any], Reporter], Manifest]
 def commit(
     spec: JobSpec[Any], files: Iterable[FileEntry], counts: Counts, metadata: dict[str, Any]
 ) -> Manifest:
-    """Publish a stage's manifest. Counts are those of the stage's own input records."""
+    """Build and write the manifest of a job's output, which marks the output as finished.
+
+    `counts` must describe the stage's own input records. If source files changed during the run, their number
+    is added to the metadata.
+    """
     files = tuple(files)
     if counts.errored and any(file.path == CATALOGUE for file in files):
         reasons = read_table(storage.join(spec.output, CATALOGUE), ["reason"])["reason"].to_pylist()
@@ -96,16 +105,16 @@ def commit(
 
 
 def only_input(spec: JobSpec[Any], name: str) -> str:
-    """The only output folder of an upstream stage."""
+    """Return the output folder of the upstream asset `name`, which must have exactly one folder."""
     (folder,) = spec.inputs[name]
     return folder
 
 
 def load_job(name: str) -> Job:
-    """The function behind a job's name, `nextscale.jobs.module:function`; imports its module.
+    """Import and return the job function with a name of the form `nextscale.jobs.module:function`.
 
     Raises:
-        ValueError: the name is malformed or points outside `jobs`.
+        ValueError: the name is malformed or points outside `nextscale.jobs`.
     """
     module, _, function = name.partition(":")
     if not module.startswith("nextscale.jobs.") or not function:
@@ -114,7 +123,7 @@ def load_job(name: str) -> Job:
 
 
 def spec_type(job: Job) -> type[JobSpec[Any]]:
-    """The concrete JobSpec[...] that a job takes, read from its annotations."""
+    """Return the concrete `JobSpec[...]` class that a job function takes, read from its annotations."""
     from typing import get_type_hints
 
     return cast("type[JobSpec[Any]]", get_type_hints(job)["spec"])

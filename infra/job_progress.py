@@ -1,4 +1,4 @@
-"""The current progress of one job: its count, rate, time left and latest training metrics."""
+"""Track the current progress of one job: its count, rate, time left and latest training metrics."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from datetime import timedelta
 from nextscale.infra.reporter import SilentReporter
 
 RATE_SAMPLES = 120
-"""The rate is the mean over this many samples of the count, which are at least a second apart."""
+"""The number of recent progress reports over which the rate is averaged. They are at least 1 s apart."""
 
 _LOSS_TITLES = {"loss": "loss", "loss/held_out": "held-out loss"}
 _SPEED_TITLES = {"tokens_per_second": "tokens/s", "pictures_per_second": "images/s"}
@@ -21,7 +21,7 @@ class ProgressSnapshot:
     """A job's progress at one moment. `total` is None until the job has reported a count."""
 
     seconds: float = 0.0
-    """The time since the job started."""
+    """The time in seconds since the job started."""
     done: int = 0
     total: int | None = None
     unit: str = ""
@@ -31,13 +31,13 @@ class ProgressSnapshot:
 
     @property
     def seconds_left(self) -> float | None:
-        """The time until the count is complete at the recent rate, or None if the rate is unknown."""
+        """The seconds until the job reaches `total` at its recent rate, or None if the rate is unknown."""
         if not self.per_second or self.total is None:
             return None
         return max(0, self.total - self.done) / self.per_second
 
     def describe_count(self) -> list[str]:
-        """Return the count, the rate and the time left as text, omitting values that are not known."""
+        """Return the count, the rate and the time left as short texts, omitting values that are unknown."""
         if self.total is None:
             return []
         parts = [f"{self.done:,}/{self.total:,} {self.unit}"]
@@ -47,9 +47,10 @@ class ProgressSnapshot:
         return parts
 
     def describe_metrics(self) -> list[str]:
-        """Return the main training metrics as text.
+        """Return the latest losses and throughput as short texts, such as `loss 3.215`.
 
-        Rewards take the place of the losses, because the loss of a policy is about zero whatever it learns.
+        If the job reports rewards, they replace the losses, because the loss of a policy is about zero
+        whatever it learns.
         """
         rewards = {name: name.replace("/", " ", 1) for name in self.metrics if name.startswith("reward/")}
         titles, values = rewards or _LOSS_TITLES, self.metrics
@@ -63,7 +64,7 @@ class ProgressSnapshot:
 
 
 class JobProgress(SilentReporter):
-    """A reporter that keeps the latest reports of a job. Any thread may take a `snapshot` of them."""
+    """A reporter that stores a job's latest count and metrics. Any thread may read them with `snapshot`."""
 
     def __init__(self) -> None:
         self._started = time.monotonic()
@@ -72,7 +73,7 @@ class JobProgress(SilentReporter):
         self._metrics: dict[str, float] = {}
 
     def progress(self, done: int, total: int, unit: str) -> None:
-        """Store the count, and update the rate."""
+        """Store the number of finished items, and update the rate."""
         now, (previous, previous_total, previous_unit, rate) = time.monotonic(), self._count
         if (total, unit) != (previous_total, previous_unit) or done < previous:
             # The job has begun another phase, or a restart has taken it back to a checkpoint.
@@ -88,11 +89,11 @@ class JobProgress(SilentReporter):
         self._count = (done, total, unit, rate)
 
     def figures(self, step: int, values: dict[str, float]) -> None:  # noqa: ARG002
-        """Store the metrics. Earlier values stay, since the held-out loss comes only with checkpoints."""
+        """Store the latest metrics. Others keep their values, as the held-out loss is reported rarely."""
         self._metrics = self._metrics | values
 
     def snapshot(self) -> ProgressSnapshot:
-        """Return the progress at this moment."""
+        """Return the job's current elapsed time, count, rate and metrics."""
         return ProgressSnapshot(time.monotonic() - self._started, *self._count, self._metrics)
 
 

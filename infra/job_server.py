@@ -1,4 +1,4 @@
-"""Requests to Ray's job server, which may sit behind a proxy that fails now and then."""
+"""Send requests to Ray's job server, with retries, because it may sit behind an unreliable proxy."""
 
 from __future__ import annotations
 
@@ -17,35 +17,35 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 FINAL = frozenset({"SUCCEEDED", "FAILED", "STOPPED"})
-"""States of a Ray job that has ended."""
+"""The states of a Ray job that has ended."""
 
 MISSING = "MISSING"
-"""What we call the state of a job that the cluster does not know."""
+"""The state that this module reports for a job that the cluster does not know."""
 
 RECONNECTS = 5
-"""How many times in a row a request is repeated before we give up; the job itself continues."""
+"""The maximum number of retries of a failed request. The job itself keeps running after we give up."""
 
 FIRST_WAIT = 1.0
-"""Seconds before the first repetition; each wait is twice the one before."""
+"""The wait in seconds before the first retry. Each later wait is twice as long as the previous one."""
 
 STOP_SECONDS = 120.0
-"""How long a cancelled job is waited for."""
+"""The maximum time in seconds to wait for a cancelled job to end."""
 
 _STATUS = re.compile(r"Request failed with status code (\d+)")
 
 
 def connect(address: str) -> JobSubmissionClient:
-    """A client of the server at an address.
+    """Connect to the Ray job server at an address, and return a client for it.
 
     Raises:
-        UserError: no server answers, or it refuses our token.
+        UserError: no server answers, or the server refuses the authentication token.
     """
     from ray._raylet import AuthenticationTokenLoader  # type: ignore[attr-defined]
     from ray.exceptions import AuthenticationError
     from ray.job_submission import JobSubmissionClient
 
-    # Clusters started by Ray 2.60 require a token. The client sends it only if RAY_AUTH_MODE=token was set
-    # before Ray was loaded, so we pass it here: RAY_AUTH_TOKEN, or ~/.ray/auth_token.
+    # Clusters started by Ray 2.60 require a token, from RAY_AUTH_TOKEN or ~/.ray/auth_token. The client sends
+    # it only if RAY_AUTH_MODE=token was set before Ray was imported, so we pass it explicitly.
     tokens: Any = AuthenticationTokenLoader.instance()
     has_token = tokens.has_token(ignore_auth_mode=True)
     token = tokens.get_raw_token(ignore_auth_mode=True) if has_token else ""
@@ -65,10 +65,10 @@ def connect(address: str) -> JobSubmissionClient:
 
 
 def patiently(request: Callable[[], T], address: str) -> T:
-    """The result of a request, repeated while the server cannot be reached or is overloaded.
+    """Call `request` and return its result, retrying with backoff while the server is down or overloaded.
 
     Raises:
-        UserError: that goes on for about half a minute.
+        UserError: the request still fails after about half a minute.
     """
     failures = 0
     while True:
@@ -87,12 +87,12 @@ def patiently(request: Callable[[], T], address: str) -> T:
 
 
 def state(client: JobSubmissionClient, name: str) -> str:
-    """The state of a job; see `patiently`."""
+    """Return the state of a Ray job, or `MISSING` for an unknown job. Failed requests are retried."""
     return patiently(partial(state_now, client, name), client.get_address())
 
 
 def state_now(client: JobSubmissionClient, name: str) -> str:
-    """The state of a job, from one request."""
+    """Return the state of a Ray job, or `MISSING` for an unknown job, from one request without retries."""
     try:
         return str(client.get_job_status(name).value)
     except RuntimeError as error:
@@ -102,12 +102,12 @@ def state_now(client: JobSubmissionClient, name: str) -> str:
 
 
 def stop(client: JobSubmissionClient, name: str) -> None:
-    """Stop a job and wait for its end, as the next launch would join a job that is ending.
+    """Stop a Ray job and wait until it has ended, so that the next launch does not attach to a dying job.
 
     Raises:
-        UserError: the server cannot be reached, or the job does not end.
+        UserError: the server cannot be reached, or the job does not end within `STOP_SECONDS`.
     """
-    with suppress(RuntimeError):  # the cluster may have forgotten it
+    with suppress(RuntimeError):  # The cluster may no longer know the job.
         patiently(partial(client.stop_job, name), client.get_address())
     deadline = time.monotonic() + STOP_SECONDS
     while state(client, name) not in FINAL | {MISSING}:
@@ -117,6 +117,6 @@ def stop(client: JobSubmissionClient, name: str) -> None:
 
 
 def _status(error: Exception) -> int:
-    """The HTTP status behind an error of Ray's client, which has it only in its text; 0 if there is none."""
+    """Parse the HTTP status code from the message of an error of Ray's client. Return 0 if there is none."""
     found = _STATUS.match(str(error))
     return int(found[1]) if found else 0

@@ -1,4 +1,7 @@
-"""Run a job in this process, or on a cluster through the Ray Jobs API. Same job, same bytes."""
+"""Run a job either in this process or on a cluster through the Ray Jobs API.
+
+Both launchers call the same job function, and produce identical output files.
+"""
 
 from __future__ import annotations
 
@@ -38,35 +41,35 @@ if TYPE_CHECKING:
     from ray.job_submission import JobSubmissionClient
 
 LOG_TAIL = 40
-"""How many lines of a failed job's own output its error shows."""
+"""The number of lines from the end of a failed job's log that its error message includes."""
 
 
 class Launcher(Protocol):
-    """Runs a job by name and returns what it published."""
+    """The interface for running a job by name, locally or on a cluster, and returning its manifest."""
 
     def run(self, job: str, spec: JobSpec[Any], report: Reporter) -> Manifest:
-        """Run `job` (`nextscale.jobs.module:function`) to its end, passing its reports to `report` live."""
+        """Run `job` (`nextscale.jobs.module:function`) to its end, forwarding its progress to `report`."""
 
     def require_ready(self, home: str, needs_gpus: bool) -> None:
-        """Raise a UserError if jobs that publish to a home would fail for what their machines are like."""
+        """Check that the machines can run jobs that write to `home`, and raise a `UserError` if not."""
 
     def machines(self, home: str) -> list[Machine]:
-        """The machines that run now, without those that an autoscaler may start."""
+        """Return the machines that are running now, excluding any that an autoscaler could still start."""
 
 
 class InProcessLauncher:
-    """Calls the job in this process, and runs its Ray work on this process's Ray."""
+    """A launcher that calls the job in this process. The job's tasks run on this process's Ray."""
 
     def run(self, job: str, spec: JobSpec[Any], report: Reporter) -> Manifest:
-        """Call the job's function."""
+        """Import the job's function, call it in this process, and return its manifest."""
         with _interrupts_as_python_has_them():
             return load_job(job)(spec, report)
 
     def require_ready(self, home: str, needs_gpus: bool) -> None:
-        """Nothing to find out: there is only this machine."""
+        """Do nothing, because a job in this process needs no checks of other machines."""
 
     def machines(self, home: str) -> list[Machine]:  # noqa: ARG002
-        """This machine, or the nodes of the Ray at RAY_ADDRESS."""
+        """Return this machine or, if RAY_ADDRESS is set, all nodes of that Ray cluster."""
         if not os.environ.get("RAY_ADDRESS"):
             return [this_machine()]
         ensure_ray()
@@ -75,13 +78,15 @@ class InProcessLauncher:
 
 @contextmanager
 def _interrupts_as_python_has_them() -> Iterator[None]:
-    """Make Ctrl-C and SIGTERM raise KeyboardInterrupt, which Ray passes on immediately.
+    """Make Ctrl-C and SIGTERM raise KeyboardInterrupt during the block, which Ray propagates immediately.
 
-    Dagster raises its own exception instead. Ray holds that back until the result it is waiting for is ready,
-    a whole unit of work, and then reports it as a system error. Dagster accepts either.
+    Dagster's signal handlers raise their own exception. Ray delays that exception until the result that it is
+    waiting for is ready, which can take a whole unit of work, and then reports it as a system error. Dagster
+    accepts either exception.
     """
     before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
-    ours = threading.current_thread() is threading.main_thread()  # other threads cannot set handlers
+    # Only the main thread can set signal handlers.
+    ours = threading.current_thread() is threading.main_thread()
     handlers = {number: handler for number, handler in before.items() if ours and callable(handler)}
     for number in handlers:
         signal.signal(number, signal.default_int_handler)
@@ -93,30 +98,30 @@ def _interrupts_as_python_has_them() -> Iterator[None]:
 
 
 class RayJobsLauncher:
-    """Runs jobs on the Ray cluster behind a job server, and can be killed and restarted.
+    """A launcher that submits jobs to a Ray cluster's job server, and reattaches to them after a restart.
 
-    A job's submission id is derived from its output, so a launcher that was killed finds its job again
-    and never starts a second one. The cluster's nodes need this package, and storage that they share
-    with this process.
+    A job's submission id is derived from its output, so a launcher that was killed finds its job again and
+    never starts a duplicate. The cluster's nodes need this package, and storage that they share with this
+    process.
     """
 
     def __init__(self, address: str) -> None:
         self.address = address
 
     def run(self, job: str, spec: JobSpec[Any], report: Reporter) -> Manifest:
-        """Submit the job or rejoin it, pass on its messages, and read its manifest at the end.
+        """Submit the job or reattach to it, forward its reports until it ends, and return its manifest.
 
         Raises:
-            UserError: the job reported something the user has to fix, or the server cannot be reached.
+            UserError: the job reported a problem that the user has to fix, or the server cannot be reached.
             StoppedError: somebody has stopped the job, for example with `ray job stop`.
-            RuntimeError: the job failed for another reason; contains the end of its log.
+            RuntimeError: the job failed for another reason. The message contains the end of its log.
         """
         client = server.connect(self.address)
         name = self._start(client, job, spec, report)
         try:
             own_lines = _follow(client, name, report)
         except BaseException as error:
-            # Not an Exception: the run was cancelled, by Ctrl-C or by Dagster.
+            # Anything other than an `Exception` means that Ctrl-C or Dagster has cancelled the run.
             if not isinstance(error, Exception):
                 try:
                     server.stop(client, name)
@@ -137,7 +142,13 @@ class RayJobsLauncher:
         return manifest
 
     def require_ready(self, home: str, needs_gpus: bool) -> None:
-        """Check versions, clocks, disks and the access to the home on every node, once for this process."""
+        """Check every node's software versions, clock, free disk space and access to the home.
+
+        The nodes are checked only once per process.
+
+        Raises:
+            UserError: a node fails a check, or `needs_gpus` is set and the cluster cannot get any GPU.
+        """
         if not _preflight(self.address, home).gpus and needs_gpus:
             fix = "Add GPU workers (if on demand, set NEXTSCALE_MAX_GPUS there), or change `device: cuda`"
             raise UserError(
@@ -145,14 +156,14 @@ class RayJobsLauncher:
             )
 
     def machines(self, home: str) -> list[Machine]:
-        """The nodes that answered the checks of `require_ready`."""
+        """Return the machines of the cluster's nodes, as they answered the checks of `require_ready`."""
         return [node.machine for node in _preflight(self.address, home).nodes if node.machine]
 
     def _start(self, client: JobSubmissionClient, job: str, spec: JobSpec[Any], report: Reporter) -> str:
-        """Submit the job, unless an attempt at it has not ended; return the id of the attempt.
+        """Submit the job unless an attempt is still running, and return the submission id of the attempt.
 
-        Each has its own, because Ray watches an id for a while after its job has ended, and would take the
-        next job for a dead one.
+        Each attempt has its own id. Ray monitors an id for a while after its job has ended, and would mistake
+        a new job with the same id for a dead one.
         """
         first = submission_id(spec)
         names = (f"{first}-{attempt}" if attempt > 1 else first for attempt in count(1))
@@ -179,7 +190,7 @@ class RayJobsLauncher:
 
 
 def submission_id(spec: JobSpec[Any]) -> str:
-    """The name of a job on a cluster: one per asset, partition, fingerprint and output folder."""
+    """Build the Ray submission id of a job from its asset, partition, fingerprint and output folder."""
     place = hashlib.sha256(spec.output.encode()).hexdigest()[:8]
     parts = [spec.asset, spec.partition or "", spec.fingerprint, place]
     return re.sub(r"[^A-Za-z0-9]+", "-", "-".join(part for part in parts if part))
@@ -212,7 +223,8 @@ def _submit(client: JobSubmissionClient, name: str, **options: Any) -> None:
         try:
             client.submit_job(submission_id=name, **options)
         except (RuntimeError, OSError):
-            # Only the answer may have been lost, or another launcher was first; then we join that job.
+            # The job may exist anyway, if only the response was lost or another launcher was faster. In that
+            # case, attach to it.
             if server.state_now(client, name) == MISSING:
                 raise
 
@@ -220,13 +232,17 @@ def _submit(client: JobSubmissionClient, name: str, **options: Any) -> None:
 
 
 def _follow(client: JobSubmissionClient, name: str, report: Reporter) -> deque[str]:
-    """Pass on the job's messages until it ends or is forgotten; return the last of its other lines."""
+    """Forward a job's reports from its log until the job ends or the cluster no longer knows it.
+
+    Returns:
+        The last `LOG_TAIL` lines of the log that were not reports.
+    """
     follower = _Follower(report)
 
     def attempt() -> str:
         is_closed = asyncio.run(follower.tail(client, name))
         state = server.state_now(client, name)
-        # A proxy may also close the stream in good order, before the line that says why the job failed.
+        # A proxy may close the stream cleanly before the line that says why the job failed.
         if state in FINAL and not (is_closed and state == "SUCCEEDED"):
             follower.finish(client.get_job_logs(name))
         return state
@@ -237,7 +253,7 @@ def _follow(client: JobSubmissionClient, name: str, report: Reporter) -> deque[s
 
 
 class _Follower:
-    """Reads a job's log from the start as often as necessary, but passes on each line only once."""
+    """A reader of a job's log that forwards each line only once, even if the log is read again."""
 
     def __init__(self, report: Reporter) -> None:
         self.seen = 0
@@ -245,7 +261,7 @@ class _Follower:
         self._report = report
 
     async def tail(self, client: JobSubmissionClient, name: str) -> bool:
-        """Follow the log; return whether the server closed it after a whole line."""
+        """Stream the job's log and forward new lines. Return whether the stream ended after a whole line."""
         from aiohttp import ClientError
 
         number, rest = 0, ""
@@ -261,7 +277,7 @@ class _Follower:
         return not rest
 
     def finish(self, log: str) -> None:
-        """Pass on what is new in the whole log."""
+        """Given the job's complete log, forward the lines that have not been forwarded yet."""
         for number, line in enumerate(log.split("\n"), 1):
             self._take(number, line)
 
@@ -274,6 +290,9 @@ class _Follower:
 
 
 def _entrypoint(*arguments: str) -> str:
-    """The shell command for the cluster: this interpreter if that machine has it, otherwise its `python`."""
+    """Build the shell command that runs `python -m` with these arguments on the cluster.
+
+    The command uses this process's interpreter path if the node has it, and otherwise the node's `python`.
+    """
     python = f'"$(command -v {shlex.quote(sys.executable)} || echo python)"'
     return f"{python} -P -m {shlex.join(arguments)}"

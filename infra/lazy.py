@@ -1,4 +1,4 @@
-"""A mapping whose values are too large to hold all at once."""
+"""Provide a mapping that loads its values on demand, for values too large to hold in memory together."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ V = TypeVar("V")
 
 
 class LazyMapping(Mapping[str, V]):
-    """Reads a value each time that it is asked for, and keeps none. It pickles if `read` does."""
+    """A read-only mapping that calls `read(name)` on every look-up and caches nothing.
+
+    It can be pickled if `read` can.
+    """
 
     def __init__(self, names: Iterable[str], read: Callable[[str], V]) -> None:
         self._names, self._read = dict.fromkeys(names), read
@@ -19,7 +22,7 @@ class LazyMapping(Mapping[str, V]):
             raise KeyError(name)
         return self._read(name)
 
-    def __contains__(self, name: object) -> bool:  # a Mapping would read the value to find out
+    def __contains__(self, name: object) -> bool:  # The inherited method would load the value.
         return name in self._names
 
     def __iter__(self) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""One local Ray for a whole run, started when the first job needs it."""
+"""Start one local Ray instance for a whole run, when the first job needs it, or connect to a cluster."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from nextscale.infra.errors import UserError
 _ATTEMPTS = 3
 
 _STARTED: set[str] = set()
-"""The sessions of every Ray that this process has started."""
+"""The session names of all Ray instances that this process has started."""
 
 
 def ensure_ray() -> None:
-    """Connect to the Ray this process already uses, or to `RAY_ADDRESS`, or start a local one.
+    """Connect to the Ray cluster at `RAY_ADDRESS`, or start a local Ray, unless Ray is already initialised.
 
-    A local Ray listens on loopback only and shares the cores of this machine. The signal handlers of this
+    A local Ray listens on loopback only and uses the cores of this machine. The signal handlers of this
     process stay in place.
 
     Raises:
-        UserError: no Ray answers at `RAY_ADDRESS`, or a local one does not start in time.
+        UserError: no Ray answers at `RAY_ADDRESS`, or a local Ray does not start in time.
     """
     import ray
     from ray._private import ray_constants
@@ -36,15 +36,15 @@ def ensure_ray() -> None:
 
     if ray.is_initialized():
         return
-    # Ray puts the folder a job is started from first on its workers' path, where a user's `types.py` would
-    # shadow Python's. It does not do this for jobs sent by a client.
+    # Ray puts the driver's current folder first on its workers' `sys.path`, where a user's `types.py` would
+    # shadow Python's. It does not do this for client jobs, so pretend to be one.
     job = JobConfig(_client_job=True)
     address = os.environ.get("RAY_ADDRESS")
-    # These variables are read by the processes Ray starts: quieter logs, no usage reports.
+    # Turn off usage reports. The processes that Ray starts inherit this variable and the next two.
     os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
     # Otherwise a task that runs out of memory is retried forever.
     os.environ.setdefault("RAY_task_oom_retries", "4")
-    # Ray's default of 15 leaves a worker 3% of a core that another process keeps busy.
+    # Ray's default niceness of 15 leaves a worker only 3% of a core that another process keeps busy.
     os.environ.setdefault("RAY_worker_niceness", "0")
     start = partial(ray.init, job_config=job, log_to_driver=False, logging_level="error")
     if address:
@@ -52,18 +52,18 @@ def ensure_ray() -> None:
         with _keep_sigterm_handler():
             start(address=address)
         return
-    # Otherwise workers that share a training would look for each other under this machine's name, which
-    # may lead nowhere, or on a network that the user's settings name for a cluster.
+    # Make training workers connect over loopback. Otherwise they would use this machine's host name, which
+    # may not be reachable, or a network interface that the user has configured for a cluster.
     for library in ("GLOO", "NCCL"):
         os.environ[f"{library}_SOCKET_IFNAME"] = "lo0" if sys.platform == "darwin" else "lo"
-    # Given 127.0.0.1, Ray takes the machine's public address instead, unless told that no node will join.
+    # Ray replaces 127.0.0.1 with the machine's public address, unless cluster mode is turned off.
     ray_constants.ENABLE_RAY_CLUSTER = False
     os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR] = "0"
     try:
         with _keep_sigterm_handler(), _block_hangup_in_children():
             _start_patiently(partial(start, address="local", include_dashboard=False))
     finally:
-        del os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR]  # its processes have inherited it
+        del os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR]  # Ray's processes have inherited it by now.
     _STARTED.add(ray.get_runtime_context().get_session_name())
 
 
@@ -71,9 +71,9 @@ def ensure_ray() -> None:
 def _keep_sigterm_handler() -> Iterator[None]:
     """Prevent `ray.init` from replacing this process's SIGTERM handler, if it has one.
 
-    Ray installs two handlers. The one in Python exits at once, without a checkpoint, and would be active
-    for the many seconds that the start takes. The one in C++ is invisible to `signal.getsignal`; it prints
-    a stack trace and aborts the process.
+    Ray installs two handlers. Its Python handler exits at once, without a checkpoint, and would be active for
+    the many seconds that the start takes. Its C++ handler is invisible to `signal.getsignal`; it prints a
+    stack trace and aborts the process.
     """
     from ray._private import utils
 
@@ -105,12 +105,16 @@ def _block_hangup_in_children() -> Iterator[None]:
 
 
 def _start_patiently(start: Callable[[], object]) -> None:
-    """A node gives up if its agent takes 15 s to import, as on a busy machine. Ray has no setting for it."""
+    """Call `start` to start a local Ray, and try again if the start times out.
+
+    A Ray node gives up if its agent takes 15 s to import, as happens on a busy machine. Ray has no setting
+    for this timeout.
+    """
     for attempt in range(1, _ATTEMPTS + 1):
         try:
             start()
             return
-        except Exception as error:  # Ray has no class for this one
+        except Exception as error:  # Ray has no exception class for this timeout.
             if "timed out during startup" not in str(error):
                 raise
             # The node's constructor has failed, so `ray.shutdown` does not know its processes.
@@ -123,7 +127,7 @@ def _start_patiently(start: Callable[[], object]) -> None:
 
 
 def own_ray() -> str | None:
-    """The session of the connected Ray, if this process started it and so has it to itself."""
+    """Return the session name of the connected Ray if this process started it, or None if it is shared."""
     import ray
 
     session: str = ray.get_runtime_context().get_session_name()
@@ -131,9 +135,9 @@ def own_ray() -> str | None:
 
 
 def has_lost_own_ray() -> bool:
-    """Return whether this process started a Ray whose raylet or GCS server has ended since.
+    """Return whether this process started a Ray instance whose raylet or GCS server has since died.
 
-    Any call to such a Ray blocks for a minute, after which Ray ends this process.
+    Any call to such an instance blocks for a minute, after which Ray ends this process.
     """
     from ray._private import ray_constants, worker
 
@@ -143,9 +147,10 @@ def has_lost_own_ray() -> bool:
 
 
 def capacity(resource: Literal["CPU", "GPU"]) -> float:
-    """How many the cluster has, or may start: it grows only if it gets more work than it has room for.
+    """Return the number of CPUs or GPUs that the Ray cluster has or can reach by autoscaling.
 
-    Ray's autoscaler hides its limits, so nodes have them in NEXTSCALE_MAX_CPUS and NEXTSCALE_MAX_GPUS.
+    Jobs need the larger number, because a cluster grows only if it gets more work than it can run. Ray's
+    autoscaler does not expose its limits, so they are read from NEXTSCALE_MAX_CPUS and NEXTSCALE_MAX_GPUS.
     """
     import ray
 
@@ -154,9 +159,12 @@ def capacity(resource: Literal["CPU", "GPU"]) -> float:
 
 
 def _require_answer(address: str) -> None:
-    """Fail now if no Ray answers: Ray itself would wait for minutes and then end this process."""
+    """Raise a `UserError` if nothing accepts connections at a Ray address.
+
+    Ray itself would wait for minutes and then end this process.
+    """
     host, _, port = address.removeprefix("ray://").rpartition(":")
-    if not port.isdecimal():  # such as `auto`
+    if not port.isdecimal():  # An address such as `auto` has no port to test.
         return
     try:
         socket.create_connection((host.strip("[]"), int(port)), timeout=10).close()

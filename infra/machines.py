@@ -1,7 +1,7 @@
-"""The memory, GPUs and network of the machines that jobs run on.
+"""Describe the memory, GPUs and network of the machines that jobs run on.
 
-`python -m nextscale.infra.machines` prints this machine's GPUs as JSON. Others start it as a process, so
-that they neither import torch nor initialise CUDA.
+`python -m nextscale.infra.machines` prints this machine's GPUs as JSON. `local_gpus` runs that command in a
+subprocess, so that its caller neither imports torch nor initialises CUDA.
 """
 
 from __future__ import annotations
@@ -25,37 +25,44 @@ T = TypeVar("T")
 
 _GIB = 1 << 30
 _TIMEOUT_SECONDS = 300
-"""For importing torch from a network disk. A driver that has lost a card never answers."""
+"""The time limit in seconds for listing the GPUs.
+
+It is long enough to import torch from a network disk. A limit is needed because a driver that has lost a GPU
+never answers.
+"""
 
 
 class Gpu(BaseModel, frozen=True):
-    """A card, or a MIG slice of one."""
+    """The name, memory and compute capability of one GPU or MIG slice."""
 
     name: str
     gib: float
     capability: tuple[int, int]
     has_kernels: bool = True
-    """Whether the installed torch was built for it. If not, torch lists it, and its first kernel fails."""
+    """Whether the installed torch was built for this GPU. If not, torch lists it but fails to run kernels."""
 
     @property
     def has_bf16(self) -> bool:
-        """Whether it multiplies in bfloat16: NVIDIA's cards since Ampere. AMD's report 9 or more."""
+        """Whether the GPU supports bfloat16, which needs compute capability 8.0 (Ampere) or more.
+
+        AMD's GPUs report a capability of 9 or more.
+        """
         return self.capability >= (8, 0)
 
 
 class Machine(BaseModel):
-    """What a machine offers to jobs."""
+    """The memory, GPUs and network transport of one machine, and any problems with its GPU setup."""
 
     address: str
     gib: float
-    """Main memory, or a container's limit."""
+    """The main memory in GiB, or the memory limit if the process runs in a container."""
     gpus: list[Gpu] = []
     transport: Transport | None = None
-    """None if it has no GPUs."""
+    """The network transport that NCCL will use on this machine, or None if the machine has no GPUs."""
     gpu_problem: Problem | None = None
-    """Why torch cannot use a card that it has."""
+    """The reason why torch cannot use a GPU that is installed in this machine, if there is one."""
     compile_problems: list[Problem] = []
-    """What Triton lacks; empty if it has no card."""
+    """The requirements of Triton that this machine does not meet. Empty if the machine has no GPU."""
 
 
 _GPUS = TypeAdapter(list[Gpu])
@@ -63,7 +70,7 @@ _GPUS = TypeAdapter(list[Gpu])
 
 @cache
 def local_gpus() -> list[Gpu]:
-    """The GPUs that torch can use here, within CUDA_VISIBLE_DEVICES.
+    """Return the GPUs that torch can use on this machine, respecting CUDA_VISIBLE_DEVICES.
 
     Raises:
         UserError: the driver fails or does not answer.
@@ -81,7 +88,7 @@ def local_gpus() -> list[Gpu]:
 
 
 def gpu_problem(gpus: Sequence[Gpu]) -> Problem | None:
-    """Why torch cannot use a card of this machine, given the `local_gpus`."""
+    """Return why torch cannot use a GPU of this machine, or None. `gpus` is the result of `local_gpus`."""
     for gpu in gpus:
         if not gpu.has_kernels:
             what = "torch has no kernels for the {} (compute capability {}.{})"
@@ -90,7 +97,7 @@ def gpu_problem(gpus: Sequence[Gpu]) -> Problem | None:
 
 
 def this_machine() -> Machine:
-    """The machine of this process."""
+    """Inspect the machine that this process runs on, and return its memory, GPUs and network transport."""
     from ray._common.utils import get_system_memory
 
     gpus = local_gpus()
@@ -106,7 +113,10 @@ def this_machine() -> Machine:
 
 
 def this_node() -> Machine:
-    """The node of this Ray task, without the GPUs that it keeps from Ray, as a head often does."""
+    """Inspect the Ray node that this task runs on, counting only the GPUs that the node offers to Ray.
+
+    A head node often has GPUs that it does not offer.
+    """
     import ray
 
     node = ray.get_runtime_context().get_node_id()
@@ -119,7 +129,7 @@ def this_node() -> Machine:
 
 
 def on_every_node(function: Callable[..., T], *arguments: Any) -> list[T]:
-    """Call a function on each node of the connected Ray. One that is just going away is left out."""
+    """Call a function once on each live Ray node and return the results, skipping nodes that shut down."""
     import ray
     from ray.exceptions import RayError, RayTaskError
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
@@ -155,7 +165,11 @@ def _ask_torch() -> list[Gpu]:
 
 
 def _is_built_for(major: int, minor: int, architectures: Sequence[str]) -> bool:
-    """`sm_80` runs on later cards of its major version, `compute_80` on all later ones. AMD's always pass."""
+    """Return whether a torch built for `architectures` runs on a GPU of compute capability `major.minor`.
+
+    `sm_80` runs on later GPUs of the same major version, and `compute_80` on all later GPUs. A build for AMD
+    always passes.
+    """
     built = re.findall(r"(sm|compute)_(\d+)(\d)", " ".join(architectures))
     return not built or any(
         (int(first), int(second)) <= (major, minor) and (kind == "compute" or int(first) == major)

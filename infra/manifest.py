@@ -1,14 +1,14 @@
-"""What a stage publishes: files with checksums, a receipt per unit of work, and a manifest at the end.
+"""Write and read a stage's output: checksummed files, a receipt per work unit, and a final manifest.
 
-A stage's output folder is named by its *fingerprint*: a hash of the settings, the code version and
-the hashes of the input manifests. So a folder with a manifest is finished and correct, a folder
-without one is resumed unit by unit, and a changed recipe writes elsewhere. Nothing is overwritten.
+A stage's output folder is named by its *fingerprint*: a hash of the settings, the code version and the hashes
+of the input manifests. A folder with a manifest is therefore finished and correct, and a folder without one
+is resumed unit by unit. A changed recipe writes to another folder, so nothing is overwritten.
 
     <home>/<area>/<name>/<partition>/<fingerprint>/
         data/<unit>.*           the stage's output
-        units/<unit>.json       receipt: files, checksums, counts; published after the unit's files
-        pictures/*              pictures for people to look at, PNG or WebP
-        manifest.parquet        published last; one row per file, the rest in the schema's metadata
+        units/<unit>.json       receipt: files, checksums, counts; written after the unit's files
+        pictures/*              preview images, PNG or WebP
+        manifest.parquet        written last; one row per file, other fields in the schema's metadata
 """
 
 from __future__ import annotations
@@ -32,12 +32,19 @@ from nextscale.infra.formats import require_format, require_json_format
 
 MANIFEST = "manifest.parquet"
 INPUTS = "inputs"
-"""Metadata key of trainings: hashes of the outputs they were made from, by asset."""
+"""The key in a training's manifest metadata that holds the hashes of its inputs, by asset name."""
 UNAVAILABLE = "unavailable"
-"""Metadata key: the settings whose models a job had to do without. Every run then tries that job again."""
+"""The key in a manifest's metadata that lists the settings whose models the job could not load.
+
+While that list is not empty, every run tries the job again.
+"""
 SCHEMA_VERSION = 1
 _RECEIPT_FORMAT = 1
-"""Not written while it is 1: release 0.1.1 repeats a unit whose receipt has a key that it does not know."""
+"""The newest receipt format that this release reads.
+
+It is not written into receipts while it is 1, because release 0.1.1 repeats a unit whose receipt has an
+unknown key.
+"""
 _KEY = b"nextscale"
 
 _SMALL_BYTES = 8_000
@@ -45,7 +52,7 @@ _AT_ONCE = 100
 
 
 class FileEntry(BaseModel):
-    """A published file. `path` is relative to the output folder."""
+    """The path, size, checksum and row count of one output file. `path` is relative to the output folder."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     path: str
@@ -55,7 +62,7 @@ class FileEntry(BaseModel):
 
 
 class Receipt(BaseModel):
-    """Proof that one unit of work is done: what it published and the outcome of its records."""
+    """The completion record of one work unit: the files that it wrote and the outcomes of its records."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     unit: str
@@ -65,9 +72,9 @@ class Receipt(BaseModel):
 
 
 class Manifest(BaseModel):
-    """Everything a later stage needs to know about an earlier one.
+    """The index of a finished output: its files, record counts and metadata, which later stages read.
 
-    `metadata` holds figures that are a pure function of content and recipe, never a timestamp.
+    `metadata` holds only values that are a pure function of the content and the recipe, never a timestamp.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -80,58 +87,69 @@ class Manifest(BaseModel):
 
     @property
     def hash(self) -> str:
-        """The data version: changes exactly when the published content does."""
+        """The hash of the output's files and counts, which changes exactly when its content does.
+
+        Dagster uses it as the asset's data version.
+        """
         body = {"files": [f.model_dump() for f in self.files], "counts": self.counts.model_dump()}
         return digest(body)
 
     def paths(self, suffix: str) -> list[str]:
-        """Relative paths of the files with a suffix, in order."""
+        """Return the relative paths of the output's files that end in `suffix`, in the manifest's order."""
         return [f.path for f in self.files if f.path.endswith(suffix)]
 
 
 def digest(value: Any) -> str:
-    """SHA-256 (hex) of a JSON value in canonical form."""
+    """Return the hex SHA-256 of a JSON-serialisable value, independent of the order of its keys."""
     text = json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
     return hashlib.sha256(text.encode()).hexdigest()
 
 
 def fingerprint(asset: str, version: str, settings: dict[str, Any], inputs: dict[str, list[str]]) -> str:
-    """16 hex digits that identify a stage's output, from recipe settings, code version and input hashes."""
+    """Compute an output's 16-digit cache key from its asset, code version, settings and input hashes."""
     return digest({"asset": asset, "version": version, "settings": settings, "inputs": inputs})[:16]
 
 
 class Output:
-    """The folder a job publishes into. Cheap to create; safe to send to Ray workers."""
+    """A job's output folder, with methods to write its files, receipts and manifest.
+
+    The object is cheap to create and safe to send to Ray workers.
+    """
 
     def __init__(self, uri: str) -> None:
         self.uri = uri
 
     def publish(self, path: str, data: bytes, rows: int = 0) -> FileEntry:
-        """Write one file atomically and return its entry."""
+        """Write one file into the output folder atomically, and return its manifest entry."""
         checksum = storage.publish_bytes(storage.join(self.uri, path), data)
         return FileEntry(path=path, bytes=len(data), sha256=checksum, rows=rows)
 
     def publish_table(self, path: str, table: pa.Table, group_rows: int | None = None) -> FileEntry:
-        """Write a Parquet file atomically; the same table gives the same bytes.
+        """Write a table into the output folder as Parquet, atomically, and return its manifest entry.
 
-        Readers hold one row group in memory: `group_rows` limits its size if rows are large.
+        The same table always gives the same bytes. Readers hold one row group in memory, so set `group_rows`
+        to limit the rows per group if rows are large.
         """
         return self.publish(path, table_bytes(table, group_rows), table.num_rows)
 
     def picture(self, name: str, data: bytes) -> str:
-        """Store a PNG or WebP for people to look at; return its URI."""
+        """Write a PNG or WebP preview image into the output's `pictures` folder, and return its URI."""
         ending = "webp" if data[8:12] == b"WEBP" else "png"
         uri = storage.join(self.uri, "pictures", f"{name}.{ending}")
         storage.publish_bytes(uri, data)
         return uri
 
     def pictures(self) -> dict[str, str]:
-        """URIs of the pictures stored so far, by name."""
+        """Return the URIs of the preview images written so far, keyed by image name."""
         found = storage.list_files(storage.join(self.uri, "pictures"))
         return {f.uri.rsplit("/", 1)[1].rpartition(".")[0]: f.uri for f in found}
 
     def finish_unit(self, receipt: Receipt) -> Receipt:
-        """Publish a unit's receipt, after its files; return it as later runs will read it."""
+        """Mark a work unit as finished by writing its receipt. Call this after writing the unit's files.
+
+        Returns:
+            The receipt after a round trip through JSON, exactly as later runs will read it.
+        """
         data = receipt.model_dump_json(indent=1).encode()
         storage.publish_bytes(storage.join(self.uri, "units", f"{receipt.unit}.json"), data)
         return Receipt.model_validate_json(data)
@@ -141,10 +159,10 @@ class Output:
         storage.remove(storage.join(self.uri, "units", f"{unit}.json"))
 
     def receipts(self) -> dict[str, Receipt]:
-        """Receipts of the units that earlier runs finished, by name. Damaged receipts are ignored.
+        """Return the receipts of all finished work units, keyed by unit name. Damaged receipts are ignored.
 
         Raises:
-            UserError: a newer release wrote one.
+            UserError: a newer release wrote one of the receipts.
         """
         found = {}
         uris = [file.uri for file in storage.list_files(storage.join(self.uri, "units"))]
@@ -156,7 +174,7 @@ class Output:
         return found
 
     def changed(self, files: Iterable[FileEntry]) -> list[str]:
-        """Paths of published files that are missing or have changed since they were published."""
+        """Return the paths of the given files that are missing or no longer match their checksums."""
         changed = []
         for file in files:
             uri = storage.join(self.uri, file.path)
@@ -165,7 +183,7 @@ class Output:
         return changed
 
     def commit(self, manifest: Manifest) -> Manifest:
-        """Publish the manifest: from now on the stage is done."""
+        """Remove leftover temporary files and write the manifest, which marks the output as finished."""
         storage.clear_unfinished(self.uri)
         table = pa.Table.from_pylist([f.model_dump() for f in manifest.files], schema=_FILE_SCHEMA)
         header = manifest.model_dump(mode="json", exclude={"files"}) | {"schema_version": SCHEMA_VERSION}
@@ -180,23 +198,24 @@ _FILE_SCHEMA = pa.schema(
 
 
 def find_manifest(uri: str) -> Manifest | None:
-    """The manifest of an output folder, or None if the stage is not finished."""
+    """Read the manifest of an output folder, or return None if the output is not finished."""
     data = storage.find_bytes(storage.join(uri, MANIFEST))
     return None if data is None else _manifest(uri, data)
 
 
 def read_manifest(uri: str) -> Manifest:
-    """The manifest of a finished output folder.
+    """Read the manifest of a finished output folder.
 
     Raises:
         UserError: the manifest is missing or damaged, or a newer release wrote it.
     """
-    # If there is none, the second attempt says why.
+    # If the manifest is missing, `read_bytes` raises an error that says why.
     return find_manifest(uri) or _manifest(uri, storage.read_bytes(storage.join(uri, MANIFEST)))
 
 
 def _manifest(uri: str, data: bytes) -> Manifest:
-    # One command looks at the same manifests many times. Callers may change the figures of their copy.
+    # Cache small manifests, because one command reads them many times. Return a copy, because callers may
+    # change its metadata.
     return _remembered(uri, data).model_copy(deep=True) if len(data) < _SMALL_BYTES else _parsed(uri, data)
 
 
@@ -214,7 +233,9 @@ def _parsed(uri: str, data: bytes) -> Manifest:
 
 
 def read_files(uri: str, columns: list[str]) -> pa.Table:
-    """Columns of a manifest's list of files, for outputs with so many that an object for each takes too much.
+    """Read some columns of a manifest's file list as an Arrow table.
+
+    Use this for outputs with so many files that one `FileEntry` object each would be too expensive.
 
     Raises:
         UserError: see `read_manifest`.
@@ -224,7 +245,7 @@ def read_files(uri: str, columns: list[str]) -> pa.Table:
 
 
 def _read(uri: str, stream: IO[bytes], columns: list[str] | None = None) -> tuple[pa.Table, dict[str, Any]]:
-    """The list of files, and the other fields of a manifest."""
+    """Parse a manifest file into its table of files and a dictionary of its other fields."""
     path = storage.join(uri, MANIFEST)
     try:
         parquet = pq.ParquetFile(stream)
@@ -241,29 +262,29 @@ def _damaged(uri: str, error: Exception) -> UserError:
 
 
 def input_hashes(inputs: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:
-    """Manifest hashes of finished outputs, given by folder."""
+    """Return the manifest hashes of each input asset, given the asset's finished output folders."""
     return {asset: [one.hash for one in _read_manifests(folders)] for asset, folders in inputs.items()}
 
 
 def _read_manifests(folders: Sequence[str]) -> Iterator[Manifest]:
-    """`read_manifest` of many folders, of which only some are in memory at a time."""
+    """Yield the manifest of each folder in order, reading them in batches to limit memory use."""
     for start in range(0, len(folders), _AT_ONCE):
         yield from storage._concurrently(read_manifest, folders[start : start + _AT_ONCE], folders[start])
 
 
 def table_bytes(table: pa.Table, group_rows: int | None = None) -> bytes:
-    """A table as Parquet bytes, a pure function of its content."""
+    """Serialise a table as Parquet. The same table always gives the same bytes."""
     buffer = io.BytesIO()
     pq.write_table(table, buffer, compression="zstd", write_statistics=True, row_group_size=group_rows)
     return buffer.getvalue()
 
 
 def read_table(uri: str, columns: list[str] | None = None) -> pa.Table:
-    """A Parquet file from local or S3 storage."""
+    """Read a Parquet file from a local path or an object store, optionally only some of its columns."""
     with storage.open_input(uri) as stream:
         return _table(pq.ParquetFile(stream), columns)
 
 
 def _table(parquet: pq.ParquetFile, columns: list[str] | None) -> pa.Table:
-    # On this thread: an Arrow thread that releases the stream while Python exits aborts the process.
+    # Use no Arrow threads: if one releases the stream while Python exits, the process aborts.
     return parquet.read(columns=columns, use_threads=False)

@@ -1,7 +1,7 @@
-"""Messages that a job on a cluster writes to its log, in Dagster Pipes' format.
+"""Carry the reports of a job on a cluster to its launcher, as Dagster Pipes messages in the job's log.
 
-One JSON object per line, among whatever else the job prints. The launcher reads them from the job's
-log and passes them on to its own reporter; any other Dagster Pipes reader can read them too.
+Each message is a JSON object on its own line, among whatever else the job prints. The launcher reads the
+messages from the log and forwards them to its own reporter. Any other Dagster Pipes reader can read them too.
 """
 
 from __future__ import annotations
@@ -23,30 +23,30 @@ _KINDS = {"progress", "figures", "picture", "log", "error"}
 
 
 class MessageReporter:
-    """A Reporter that writes everything it receives to a stream, as messages."""
+    """A `Reporter` that writes each report to a text stream, as one Dagster Pipes message per line."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
         self._channel = PipesStreamMessageWriterChannel(stream)
 
     def progress(self, done: int, total: int, unit: str) -> None:
-        """Send progress."""
+        """Write a message that says that `done` of `total` items are finished."""
         self._send("progress", done=done, total=total, unit=unit)
 
     def figures(self, step: int, values: dict[str, float]) -> None:
-        """Send live measurements."""
+        """Write a message with the metrics of a training step."""
         self._send("figures", step=step, values=values)
 
     def picture(self, name: str, uri: str) -> None:
-        """Send the location of a picture."""
+        """Write a message with the name and URI of a preview image."""
         self._send("picture", name=name, uri=uri)
 
     def log(self, message: str) -> None:
-        """Send a line of text."""
+        """Write a message with one line of log text."""
         self._send("log", message=message)
 
     def error(self, error: UserError) -> None:
-        """Send an error that the user has to fix; the receiver raises it."""
+        """Write a message with a `UserError`, which the launcher raises again when it reads the message."""
         stopped = {"stopped": True} if isinstance(error, StoppedError) else {}
         self._send("error", what=error.what, where=error.where, fix=error.fix, **stopped)
 
@@ -61,13 +61,13 @@ class MessageReporter:
 
 
 def deliver(line: str, report: Reporter) -> bool:
-    """Pass one line of a log on to a reporter.
+    """Parse one line of a job's log and, if it is a message, call the matching method of `report`.
 
     Returns:
-        Whether the line was a message; other lines are the job's own output.
+        Whether the line was a message. Other lines are the job's ordinary output.
 
     Raises:
-        UserError: the message is an error.
+        UserError: the message reports an error.
     """
     if PIPES_PROTOCOL_VERSION_FIELD not in line:
         return False

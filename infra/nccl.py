@@ -1,6 +1,7 @@
-"""Which transport NCCL will choose between machines, without taking a GPU that another run may be using.
+"""Predict which network transport NCCL will use between machines, without running NCCL.
 
-NCCL tries a network plug-in, then InfiniBand verbs (also RoCE), and otherwise falls back to TCP silently.
+Running NCCL would take a GPU that another run may be using. NCCL tries a network plug-in, then InfiniBand
+verbs (also for RoCE), and otherwise silently falls back to TCP.
 """
 
 from __future__ import annotations
@@ -14,21 +15,27 @@ from typing import Literal
 from pydantic import BaseModel
 
 _MIN_LOCKED_BYTES = 1 << 30
-"""NCCL pins the buffers of every connection. Containers often allow 8 MiB."""
+"""The minimum limit on locked memory for RDMA, in bytes.
+
+NCCL pins the buffers of every connection, and containers often allow only 8 MiB.
+"""
 
 
 class Transport(BaseModel, frozen=True):
-    """How a machine's GPUs reach those of others."""
+    """The network transport over which NCCL connects a machine's GPUs to the GPUs of other machines."""
 
     name: Literal["plug-in", "InfiniBand", "RoCE", "TCP"]
     detail: str
-    """The devices, or for TCP the reason."""
+    """The names of the devices or the plug-in library in use or, for TCP, the reason for falling back."""
     problem: str = ""
-    """What will make it fail."""
+    """The description of a condition that will make this transport fail. Empty if there is none."""
 
 
 def nccl_transport(root: Path = Path("/")) -> Transport:
-    """The transport of this process, from its variables and libraries, and `sys` and `dev` below `root`."""
+    """Predict NCCL's transport for this process from its environment, libraries and RDMA devices.
+
+    The devices are looked up in `sys` and `dev` below `root`.
+    """
     if os.environ.get("NCCL_NET", "").lower() == "socket":
         return Transport(name="TCP", detail="NCCL_NET is Socket")
     if plugin := _plugin():
@@ -58,7 +65,7 @@ def nccl_transport(root: Path = Path("/")) -> Transport:
 
 
 def _plugin() -> str | None:
-    """The library of a cloud's own network, such as AWS's EFA."""
+    """Return the name of the NCCL network plug-in that loads here, such as that for AWS's EFA, or None."""
     named = os.environ.get("NCCL_NET_PLUGIN", "")
     if named.lower() == "none":
         return None
@@ -75,19 +82,23 @@ def _loads(library: str) -> bool:
 
 
 def _ports(root: Path) -> dict[str, tuple[str, str]]:
-    """State and link layer, by `device:port`."""
+    """Return the state and link layer of each RDMA port, keyed by `device:port`."""
     found = {}
     for port in sorted(root.glob("sys/class/infiniband/*/ports/*")):
         try:
             state, layer = ((port / name).read_text().split()[-1] for name in ("state", "link_layer"))
-        except OSError:  # a device of another container
+        except OSError:  # The device belongs to another container.
             continue
         found[f"{port.parents[1].name}:{port.name}"] = state, layer
     return found
 
 
 def _is_chosen(port: str) -> bool:
-    """NCCL_IB_HCA lists `device[:port]`, by prefix; `^` in front excludes them, and `=` matches exactly."""
+    """Return whether NCCL_IB_HCA allows NCCL to use an RDMA port, given as `device:port`.
+
+    The variable lists `device[:port]` entries, and devices match by prefix. A leading `^` excludes the
+    entries, and a leading `=` requires exact names.
+    """
     chosen = os.environ.get("NCCL_IB_HCA", "")
     excludes, chosen = chosen.startswith("^"), chosen.removeprefix("^")
     is_exact, chosen = chosen.startswith("="), chosen.removeprefix("=")
@@ -101,7 +112,7 @@ def _is_chosen(port: str) -> bool:
 
 
 def _may_lock_any(root: Path) -> bool:
-    """Whether the process has CAP_IPC_LOCK, which lifts the limit."""
+    """Return whether this process has CAP_IPC_LOCK, which lifts the limit on locked memory."""
     lines = (root / "proc/self/status").read_text().splitlines()
     [mask] = (line.split()[1] for line in lines if line.startswith("CapEff:"))
     return bool(int(mask, 16) >> 14 & 1)

@@ -1,4 +1,4 @@
-"""Warnings that are meant for users. The command line prints these and ignores all others."""
+"""Define the warnings that are meant for users. The command line prints these and ignores all others."""
 
 from __future__ import annotations
 
@@ -7,15 +7,18 @@ import warnings
 
 
 class Notice(UserWarning):
-    """Something that works, but that the user should change."""
+    """A warning about a setting or usage that still works, but that the user should change."""
 
 
 class OldSpelling(Notice, DeprecationWarning):
-    """A name of an earlier release; the message gives today's."""
+    """A warning that the user has used a name from an earlier release. The message gives the current name."""
 
 
 def warn(notice: Notice) -> None:
-    """Warn at the user's own line: Python hides a DeprecationWarning that points into a library."""
+    """Issue a warning that points at the first calling line outside nextscale and pydantic.
+
+    Python hides a DeprecationWarning that points into a library.
+    """
     frame, level = inspect.currentframe(), 1
     while frame and frame.f_globals.get("__name__", "").startswith(("nextscale.", "pydantic.")):
         frame, level = frame.f_back, level + 1

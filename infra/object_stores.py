@@ -1,4 +1,7 @@
-"""Object stores through fsspec: how each is reached and listed, and what its errors mean."""
+"""Connect to and list object stores through fsspec, and translate their errors into `UserError`s.
+
+The supported stores are S3, Google Cloud Storage, Azure Blob Storage and datasets on the Hugging Face Hub.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ _NO_ANSWER = frozenset({
     "ReadTimeoutError", "ResponseStreamingError", "FSTimeoutError", "ClientConnectorError", "ConnectError",
     "ServiceRequestError",
 })
-"""Names of the clients' errors about the network; most are no OSErrors."""
+"""The class names of the storage clients' network errors. Most of them are not subclasses of OSError."""
 
 _DENIED = (
     "AccessDenied", "Forbidden", "Unauthorized", "GatedRepoError", "ClientAuthenticationError",
@@ -42,7 +45,7 @@ _CHECKSUMS = ("request_checksum_calculation", "response_checksum_validation")
 
 
 def connect(uri: str, s3_attempts: int) -> tuple[Any, str]:
-    """The file system of a remote URI, and the path in it.
+    """Return the fsspec file system for a remote URI, and the path within that file system.
 
     Raises:
         UserError: the store is not supported, or its package is not installed.
@@ -56,11 +59,14 @@ def connect(uri: str, s3_attempts: int) -> tuple[Any, str]:
         retries = {"mode": "standard", "max_attempts": s3_attempts}
         fs = fsspec.filesystem("s3", config_kwargs={"retries": retries, **checksums})
     elif scheme == "gs":
-        token = "anon" if os.environ.get("STORAGE_EMULATOR_HOST") else None  # as in Google's own client
-        # The class that `gcsfs` exports also asks a second, experimental service about each bucket.
+        # Google's own client is anonymous with an emulator, too.
+        token = "anon" if os.environ.get("STORAGE_EMULATOR_HOST") else None
+        # Use the core class, because the class that `gcsfs` exports also queries a second, experimental
+        # service about each bucket.
         fs = _imported("gcsfs.core", "gcs", uri).GCSFileSystem(token=token)
     elif scheme == "az":
-        # Left to itself, adlfs 2025.8 is anonymous and ignores `az login`. Later versions read it like this.
+        # By default, adlfs 2025.8 is anonymous and ignores `az login`. Parse the variable as its later
+        # versions do.
         anon = os.environ.get("AZURE_STORAGE_ANON", "").lower() not in ("", "0", "f", "false")
         fs = _imported("adlfs", "azure", uri).AzureBlobFileSystem(anon=anon)
     else:
@@ -80,7 +86,10 @@ def _imported(module: str, extra: str, uri: str) -> ModuleType:
 
 
 def _hub(uri: str, path: str) -> tuple[Any, str]:
-    """A branch or tag is replaced by its commit. That never changes, so its listings can stay cached."""
+    """Return the file system and path for an `hf://` dataset URI, with the revision pinned to a commit.
+
+    A commit never changes, so its listings can stay cached.
+    """
     from huggingface_hub import HfApi, HfFileSystem, parse_hf_uri
 
     if not path.startswith("datasets/") or path.strip("/").count("/") < 2:
@@ -92,26 +101,31 @@ def _hub(uri: str, path: str) -> tuple[Any, str]:
     fs, pinned = HfFileSystem(), f"datasets/{found.id}@{commit}/{found.path_in_repo}".rstrip("/")
     try:
         fs.resolve_path(pinned)
-    except FileNotFoundError as error:  # also its error for a refused token, which is no missing file
+    # It is also raised for a refused token, which must not look like a missing file.
+    except FileNotFoundError as error:
         fs.invalidate_cache()
         raise explain(uri, error.__cause__ or error) from error
     return fs, pinned
 
 
 def objects(uri: str, fs: Any, folder: str) -> Iterator[tuple[str, int, str]]:
-    """Path, size and version of every object below a folder, except those that only stand for a folder."""
+    """Yield the path, size and version of every object below a folder, skipping folder markers."""
     own = {"s3": _s3_objects, "az": _azure_objects}.get(uri.partition("://")[0])
     listed = own(fs, folder) if own else fs.find(folder, detail=True).values()
     found = [(one["name"], int(one["size"]), version(one)) for one in listed if one["type"] == "file"]
     folders = {name.rpartition("/")[0] for name, *_ in found}
     for name, size, mark in found:
-        # As consoles and Hadoop write them.
+        # Web consoles and Hadoop write such marker objects to stand for folders.
         if not (name.endswith("/") or (size == 0 and (name.endswith("_$folder$") or name in folders))):
             yield name, size, mark
 
 
 def _azure_objects(fs: Any, folder: str) -> Iterator[dict[str, Any]]:
-    """The `find` of adlfs turns folder markers into files, and a missing container into an empty one."""
+    """Yield an fsspec-style entry for every Azure blob below a folder.
+
+    The `find` of adlfs is not used, because it reports folder markers as files and a missing container as
+    empty.
+    """
     container, _, prefix = folder.partition("/")
 
     async def blobs() -> list[Any]:
@@ -125,7 +139,10 @@ def _azure_objects(fs: Any, folder: str) -> Iterator[dict[str, Any]]:
 
 
 def _s3_objects(fs: Any, folder: str) -> Iterator[dict[str, Any]]:
-    """Page by page: the `find` of s3fs compares each subfolder with all others."""
+    """Yield an fsspec-style entry for every S3 object below a folder, listing one page at a time.
+
+    The `find` of s3fs is not used, because it compares each subfolder with all others.
+    """
     bucket, _, prefix = folder.partition("/")
     wanted = {"Bucket": bucket, "Prefix": prefix}
     while True:
@@ -138,13 +155,16 @@ def _s3_objects(fs: Any, folder: str) -> Iterator[dict[str, Any]]:
 
 
 def version(info: dict[str, Any]) -> str:
-    """Whatever changes with the content of an object, from fsspec's details about it."""
+    """Return a string that changes with an object's content, such as its ETag, from fsspec's `info`."""
     marks = (info.get(name) for name in ("ETag", "md5Hash", "generation", "blob_id", "etag", "LastModified"))
     return str(next(filter(None, marks), "")).strip('"')
 
 
 def explain(uri: str, error: BaseException) -> UserError:
-    """Any failure of a store as one line. It is no OSError, which decoders take for damaged content."""
+    """Convert any exception from an object store into a one-line `UserError` with advice.
+
+    The result is deliberately not an OSError, which decoders would take as a sign of damaged content.
+    """
     scheme, _, path = uri.partition("://")
     name = type(error).__name__
     text = f"{name} {error} {error.__cause__ or ''} {error.__context__ or ''}"

@@ -1,4 +1,4 @@
-"""Recognise that memory ran out, whichever library says so, and report it in one line."""
+"""Recognise the out-of-memory errors of all libraries, and report them as one-line user errors."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _SAYINGS = re.compile(
     r"(CUDA|HIP|MPS backend)( error:| failure 2:| driver error:)? out of memory"
     r"|_STATUS_ALLOC_FAILED|ALLOCATION_FAILED"  # cuBLAS, cuDNN
     r"|DefaultCPUAllocator|Cannot allocate memory|std::bad_alloc"  # torch on a CPU
-    r"|could not create a primitive$"  # oneDNN, when it finds no room for a kernel's code
+    r"|could not create a primitive$"  # oneDNN, when it cannot allocate a kernel's code
     r"|Failed to allocate (memory|\d+ bytes)"  # onnxruntime, OpenCV
 )
 
@@ -25,11 +25,11 @@ _VMSTAT = Path("/proc/vmstat")
 
 
 class OutOfMemoryError(UserError):
-    """Memory ran out. That is never the fault of a record."""
+    """A GPU or the host ran out of memory. This error is never blamed on an individual record."""
 
 
 def is_out_of_memory(error: BaseException | None) -> bool:
-    """Whether an error, or one that it was raised from, says that a GPU or the host has too little memory."""
+    """Return whether an error, or any error in its chain of causes, reports a lack of GPU or host memory."""
     seen = set()
     while error is not None and id(error) not in seen:
         seen.add(id(error))
@@ -45,14 +45,17 @@ def is_out_of_memory(error: BaseException | None) -> bool:
 
 
 def refuse(problem: UserError) -> None:
-    """Raise a problem that is only foreseen, unless the user has turned the check off."""
+    """Raise an error about a predicted lack of memory, unless NEXTSCALE_MEMORY_CHECK is `off`."""
     if os.environ.get(CHECK_VARIABLE, "").lower() not in ("off", "0", "false"):
         fix = f"{problem.fix}. To try anyway, set {CHECK_VARIABLE}=off"
         raise UserError(problem.what, problem.where, fix)
 
 
 def oom_kills() -> int:
-    """How many processes Linux has killed for lack of memory, also at a container's limit; 0 elsewhere."""
+    """Return the number of processes that Linux's OOM killer has killed since boot, or 0 on other systems.
+
+    The number includes kills at a container's memory limit.
+    """
     with suppress(OSError):
         if found := re.search(r"^oom_kill (\d+)", _VMSTAT.read_text(), re.MULTILINE):
             return int(found[1])
@@ -61,7 +64,7 @@ def oom_kills() -> int:
 
 @contextmanager
 def enough_memory(what: str, where: str, fix: str) -> Iterator[None]:
-    """Turn memory that runs out into an `OutOfMemoryError` with these words."""
+    """Convert any out-of-memory error in the block into `OutOfMemoryError(what, where, fix)`."""
     try:
         yield
     except OutOfMemoryError:

@@ -14,7 +14,7 @@ from nextscale.infra.errors import UserError
 
 
 def nearest_existing(path: Path) -> Path:
-    """Return a path if this user can see it, and otherwise its closest parent that is visible."""
+    """Return the path itself if it exists for this user, and otherwise its closest existing parent."""
     return next(one for one in (path, *path.absolute().parents) if os.path.exists(one))
 
 
@@ -23,7 +23,7 @@ def explain_unwritable(path: Path, scope: Path | None = None, problem: str = "ac
 
     Args:
         path: an existing file or folder.
-        scope: a folder around it whose other files are probably affected too, such as the home. The
+        scope: an enclosing folder whose other files are probably affected too, such as the home. The
             suggested command then changes that whole folder.
         problem: the beginning of the message.
     """
@@ -46,11 +46,14 @@ def explain_unwritable(path: Path, scope: Path | None = None, problem: str = "ac
 
 @contextmanager
 def explain_denied_writes(path: Path) -> Iterator[None]:
-    """Turn a `PermissionError` of a block that writes or removes `path` into `explain_unwritable`'s error."""
+    """Convert a `PermissionError` in a block that writes or removes `path` into a helpful `UserError`.
+
+    The new error names the unwritable file or folder, its owner, and the command that fixes it.
+    """
     try:
         yield
     except PermissionError as error:
-        # The error itself names the entry that was to be created or removed, not the folder that refused.
+        # The original error names the entry to be created or removed, not the unwritable folder.
         folders = (Path(folder, name) for folder, names, _ in os.walk(path) for name in names)
         for candidates in ([nearest_existing(path.parent), nearest_existing(path)], folders):
             if found := next((one for one in candidates if not os.access(one, os.W_OK)), None):

@@ -1,7 +1,8 @@
-"""Find out in seconds what would make a run on a cluster fail after hours.
+"""Check a cluster's nodes in seconds for problems that would otherwise make a run fail after hours.
 
-`python -m nextscale.infra.preflight FILE`, as a Ray job, prints what every node says about itself. The
-launcher judges that. Nodes that join later are held to its version by `require_version`.
+The launcher submits `python -m nextscale.infra.preflight FILE` as a Ray job, which prints a report from every
+node. It then checks each report with `require_healthy`. On nodes that join later, `require_version` checks
+that they have the launcher's software versions.
 """
 
 from __future__ import annotations
@@ -30,7 +31,10 @@ VERSION_VARIABLE = "NEXTSCALE_VERSION"
 MARK = "NEXTSCALE_CLUSTER "
 
 MAX_SKEW_SECONDS = 60
-"""Signs of life count as old after two minutes, and S3 refuses requests that are 15 minutes off."""
+"""The maximum difference in seconds between a node's clock and the launcher's.
+
+Heartbeats of liveness files expire after two minutes, and S3 refuses requests whose time is 15 minutes off.
+"""
 
 MIN_FREE_BYTES = 1 << 30
 
@@ -38,20 +42,20 @@ _SAME = "Install the same commit, with requirements.lock, on every machine"
 
 
 class Node(BaseModel):
-    """What a machine says about itself."""
+    """The report of one cluster node: its software versions, clock, free disk space and storage access."""
 
     address: str
     version: str
     time: float
     free_bytes: dict[str, int]
-    """By temporary folder."""
+    """The free disk space in bytes, keyed by the path of each temporary folder."""
     storage_error: str
     machine: Machine | None = None
-    """None if its GPUs cannot be listed."""
+    """The node's memory, GPUs and network, or None if its GPUs cannot be listed."""
 
 
 class Cluster(BaseModel):
-    """Its nodes, and how many GPUs it has or may start."""
+    """The reports of all nodes of a cluster, and the number of GPUs that it has or can add by autoscaling."""
 
     nodes: list[Node]
     gpus: float
@@ -59,7 +63,10 @@ class Cluster(BaseModel):
 
 @cache
 def own_version() -> str:
-    """Of the code that jobs run, by its content, and of what must match for it to give the same results."""
+    """Return a hash of the code that jobs run, with the versions of Python, Ray and torch, as one string.
+
+    The string must be the same on all machines for jobs to give the same results.
+    """
     root = Path(__file__).parents[1]
     files = sorted(file for folder in ("infra", "model", "jobs") for file in (root / folder).rglob("*.py"))
     code = digest([file.read_text("utf-8") for file in files])[:12]
@@ -68,7 +75,7 @@ def own_version() -> str:
 
 
 def require_version() -> None:
-    """Raise a UserError in a process that a launcher of another version has started."""
+    """Raise a `UserError` if this process's software versions differ from those of the job's launcher."""
     if wanted := os.environ.get(VERSION_VARIABLE):
         _compare(own_version(), wanted, socket.gethostname())
 
@@ -80,10 +87,12 @@ def _compare(found: str, wanted: str, where: str) -> None:
 
 
 def require_healthy(node: Node, asked: float, answered: float) -> None:
-    """Judge what a node said between two moments, by this machine's clock.
+    """Check a node's report, and raise an error if jobs would fail on that node.
+
+    `asked` and `answered` are the times, by this machine's clock, between which the node wrote the report.
 
     Raises:
-        UserError: it has another version, a wrong clock or a full disk, or cannot use the home.
+        UserError: the node has other versions, a wrong clock or a full disk, or cannot use the home.
     """
     _compare(node.version, own_version(), node.address)
     where = f"node {node.address}"
@@ -99,7 +108,10 @@ def require_healthy(node: Node, asked: float, answered: float) -> None:
 
 
 def describe_node(probe: str) -> str:
-    """This node as JSON. `probe` is a file that the launcher has put into the home."""
+    """Inspect the Ray node that this task runs on, and return its `Node` report as JSON.
+
+    `probe` is the URI of a file that the launcher has written to the home, to test that the node sees it.
+    """
     import ray
 
     error, own = "", f"{probe}-{secrets.token_hex(4)}"
@@ -114,7 +126,7 @@ def describe_node(probe: str) -> str:
         error = str(failure)
     try:
         machine = this_node()
-    except UserError:  # a driver that hangs must not stop work that needs no GPU
+    except UserError:  # A GPU driver that hangs must not block work that needs no GPU.
         machine = None
     folders = (tempfile.gettempdir(), ray._private.worker._global_node.get_temp_dir_path())
     return Node(
@@ -128,7 +140,7 @@ def describe_node(probe: str) -> str:
 
 
 def describe_cluster(probe: str) -> Cluster:
-    """Ask every node. One that is just going away is left out."""
+    """Collect the report of every node in the Ray cluster, skipping nodes that are shutting down."""
     import ray
 
     ray.init(logging_level="error")
@@ -138,7 +150,7 @@ def describe_cluster(probe: str) -> Cluster:
 
 
 if __name__ == "__main__":
-    # Imported, so that each node runs its own code: Ray would send it a copy of `__main__`'s.
+    # Import the module so that each node runs its own code. Ray would send a copy of `__main__`'s code.
     from nextscale.infra import preflight
 
     print(MARK + preflight.describe_cluster(sys.argv[1]).model_dump_json())

@@ -1,4 +1,4 @@
-"""Child processes that end with their parent, and leave no descendants behind."""
+"""Start and stop child processes so that they end with their parent and leave no descendants behind."""
 
 from __future__ import annotations
 
@@ -20,20 +20,21 @@ from nextscale.infra import tether
 from nextscale.infra.terminal_text import printable
 
 GRACE_SECONDS = 15
-"""How long processes may take to end before they are killed."""
+"""The time in seconds that processes get to exit after a request to stop, before they are killed."""
 
 _PR_SET_CHILD_SUBREAPER = 36  # <linux/prctl.h>
 
 
 class Child:
-    """A command and its process group, which end with `close`, this object or this process, even by SIGKILL.
+    """A subprocess whose whole process group is stopped when its owner goes away.
 
-    It has a session of its own, so Ctrl-C reaches only the parent.
+    The group is stopped on `close`, when this object is garbage-collected, and when this process ends, even
+    by SIGKILL. The subprocess has its own session, so Ctrl-C reaches only the parent.
 
     Args:
-        grace: seconds between SIGTERM and SIGKILL; with 0, it is killed at once.
-        log: a file that is closed with this object; default: a temporary one.
-        options: for `subprocess.Popen`. By default, it has no input, and prints to the log.
+        grace: the seconds between SIGTERM and SIGKILL. With 0, the group is killed at once.
+        log: the file for the subprocess's output, closed with this object. Defaults to a temporary file.
+        options: arguments for `subprocess.Popen`. By default, stdin is empty and output goes to the log.
     """
 
     def __init__(
@@ -55,26 +56,32 @@ class Child:
                 **options,
             )
         self.close = weakref.finalize(self, _end, self.process, grace, lifeline)
-        """End it, and wait until it has ended."""
+        """A function that stops the process group and waits until the subprocess has ended."""
 
     def is_running(self) -> bool:
-        """Whether the command itself has not ended."""
+        """Return whether the subprocess itself, ignoring its descendants, is still running."""
         return self.process.poll() is None
 
     def printed(self) -> str:
-        """The end of the log."""
+        """Return the last 64 KiB of the subprocess's log as text."""
         file, size = self._log.fileno(), 1 << 16
         return os.pread(file, size, max(0, os.fstat(file).st_size - size)).decode(errors="replace")
 
     def last_words(self) -> str:
-        """A colon and the last lines of the log, as the end of a one-line error; empty if the log is."""
+        """Return the last three lines of the log, formatted as a suffix for a one-line error message.
+
+        The result starts with a colon, or is empty if the log is empty.
+        """
         lines = [line.strip() for line in self.printed()[-600:].splitlines() if line.strip()][-3:]
         return printable(f": {' | '.join(lines)}") if lines else ""
 
     def how_ended(self) -> str:
-        """Such as `exit status 3` or `Segmentation fault`. Catalogues store these words."""
+        """Describe how the subprocess ended, such as `exit status 3` or `Segmentation fault`.
+
+        This text is stored in catalogues.
+        """
         with suppress(subprocess.TimeoutExpired):
-            self.process.wait(10)  # its pipes close before it has ended
+            self.process.wait(10)  # The pipes of a process close shortly before it ends.
         status = self.process.returncode or 0
         how = signal.strsignal(-status) if status < 0 else f"exit status {status}"
         return f"{how}{', probably out of memory' if status == -signal.SIGKILL else ''}"
@@ -82,7 +89,7 @@ class Child:
 
 def _end(process: subprocess.Popen[bytes], grace: float, lifeline: int) -> None:
     def send(number: int) -> bool:
-        process.poll()  # until it is reaped, it counts as running
+        process.poll()  # A process counts as running until it is reaped.
         return tether.signal_group(process.pid, number)
 
     with open(lifeline, "wb"), process:
@@ -90,26 +97,26 @@ def _end(process: subprocess.Popen[bytes], grace: float, lifeline: int) -> None:
 
 
 def adopt_orphans() -> None:
-    """Adopt descendants that lose their parent, so that none escapes (Linux)."""
+    """Make this process the parent of any descendants that become orphans, so that none escapes (Linux)."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
 def end_descendants() -> None:
-    """Interrupt all descendants, kill those that do not end in time, and wait until all are gone."""
+    """Send SIGINT to all descendant processes, kill any left after a grace period, and wait for them all."""
     tether.escalate(_signal_descendants, signal.SIGINT, GRACE_SECONDS)
     kill_descendants()
 
 
 def kill_descendants() -> None:
-    """Kill all descendants and wait until they are gone."""
+    """Send SIGKILL to all descendant processes, and wait until they are gone."""
     adopt_orphans()
     while _signal_descendants(signal.SIGKILL):
         time.sleep(0.05)
 
 
 def reap() -> None:
-    """Reap children that have ended, adopted ones too: until then they count as running."""
+    """Reap all ended child processes, including adopted ones, so that they no longer count as running."""
     with suppress(ChildProcessError):
         while os.waitpid(-1, os.WNOHANG)[0]:
             pass

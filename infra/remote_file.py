@@ -1,4 +1,4 @@
-"""A file of an object store, read in blocks, whose failures cannot be taken for damage of its content."""
+"""Read a file in an object store in blocks, so that a network failure never looks like a damaged file."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from nextscale.infra.object_stores import explain
 
 
 class RemoteFile(AbstractBufferedFile):  # type: ignore[misc]
-    """Gives exactly the bytes that were asked for, or raises a `UserError`."""
+    """A read-only file in an object store that returns exactly the requested bytes or raises `UserError`."""
 
     def __init__(self, uri: str, fs: Any, path: str, block_bytes: int) -> None:
         self._uri = uri
@@ -22,7 +22,7 @@ class RemoteFile(AbstractBufferedFile):  # type: ignore[misc]
         try:
             self._file.seek(start)
             data: bytes = self._file.read(wanted)
-            if len(data) != wanted:  # a proxy cut the answer short, or ignored the range
+            if len(data) != wanted:  # A proxy cut the response short, or ignored the range.
                 raise OSError(f"received {len(data)} bytes instead of {wanted}")
         except Exception as error:
             raise explain(self._uri, error) from error

@@ -1,7 +1,7 @@
-"""How a job reports to the people waiting for it: progress, figures, pictures, messages.
+"""Define the interface through which a job reports progress, metrics, preview images and log messages.
 
-A job calls these as often as it likes; the reporter decides what to show and how often. A reporter
-never affects a job's output.
+A job may call a reporter as often as it likes. The reporter decides what to show and how often, and never
+affects the job's output.
 """
 
 from __future__ import annotations
@@ -10,32 +10,32 @@ from typing import Protocol
 
 
 class Reporter(Protocol):
-    """Where a job's progress goes."""
+    """The interface that receives a running job's progress, metrics, preview images and log messages."""
 
     def progress(self, done: int, total: int, unit: str) -> None:
-        """`done` of `total` units (`records`, `pictures`, `steps`) are finished."""
+        """Report that `done` of `total` items are finished. `unit` names them, as `records` or `steps`."""
 
     def figures(self, step: int, values: dict[str, float]) -> None:
-        """Live measurements at a step, such as a loss per scale or tokens per second."""
+        """Report the metrics of a training step, such as the loss per scale or the tokens per second."""
 
     def picture(self, name: str, uri: str) -> None:
-        """A picture was stored at `uri`."""
+        """Report that a preview image with this name has been stored at `uri`."""
 
     def log(self, message: str) -> None:
-        """One line of text."""
+        """Report one line of log text."""
 
 
 class SilentReporter:
-    """Shows nothing; for tests and for jobs called as plain functions."""
+    """A reporter that discards all reports, for tests and for jobs that are called as plain functions."""
 
     def progress(self, done: int, total: int, unit: str) -> None:
-        """Ignore."""
+        """Discard a progress report."""
 
     def figures(self, step: int, values: dict[str, float]) -> None:
-        """Ignore."""
+        """Discard the metrics of a step."""
 
     def picture(self, name: str, uri: str) -> None:
-        """Ignore."""
+        """Discard the report of a preview image."""
 
     def log(self, message: str) -> None:
-        """Ignore."""
+        """Discard a log message."""

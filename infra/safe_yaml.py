@@ -1,4 +1,7 @@
-"""Parse untrusted YAML within limits of size and nesting, which are checked before anything is built."""
+"""Parse untrusted YAML, checking limits on size and nesting before any value is constructed.
+
+Scalars are read as strings, so that the type of the setting, and not YAML's rules, decides what they mean.
+"""
 
 from __future__ import annotations
 
@@ -13,34 +16,37 @@ from yaml.constructor import ConstructorError
 from yaml.reader import Reader
 
 MAX_BYTES = 8_000_000
-"""Of a file, and of its keys and values with every alias written out."""
+"""The maximum size of a YAML file in bytes, and of its keys and values after expanding all aliases."""
 
 MAX_VALUES = 200_000
-"""Keys, values and groups, with every alias written out."""
+"""The maximum number of keys, values, mappings and lists in a YAML file, after expanding all aliases."""
 
 MAX_DEPTH = 32
-"""Groups and lists within each other."""
+"""The maximum nesting depth of mappings and lists in a YAML file."""
 
 _SMALL = 30_000
-"""Characters that the parser written in Python reads within a second."""
+"""The maximum length of a text that the pure-Python parser may retry. It reads this much in a second."""
 
 
 LITERAL = re.compile(r"(-?(0|[1-9][0-9]{0,99})(\.[0-9]+)?([eE][-+]?[0-9]{1,2})?|[Tt]rue|[Ff]alse)\Z")
-"""What is a number or a switch where no model says so: JSON's rules, which hold fewer surprises."""
+"""The pattern of unquoted scalars that are read as numbers or booleans where no type is declared.
+
+It follows JSON's rules, which have fewer surprises than YAML's.
+"""
 
 
 class Unquoted(str):
-    """A text that was typed without quotes and matches `LITERAL`."""
+    """A YAML string that was written without quotes and looks like a number or a boolean (`LITERAL`)."""
 
 
 class LimitError(yaml.MarkedYAMLError):
-    """Valid YAML that is too large or too deep."""
+    """The YAML is valid, but it is too large or too deeply nested."""
 
 
 class _AsTyped(yaml.constructor.SafeConstructor, yaml.resolver.Resolver):
-    """Reads keys and values as the text that was typed; only the values `null` and `~` mean nothing.
+    """A YAML constructor that keeps every scalar as a string, except that null values become None.
 
-    YAML's own rules would make `off` 0 where a number is expected, `4:1` 241 and `0100` 64.
+    YAML's own rules would read `off` as 0 where a number is expected, `4:1` as 241 and `0100` as 64.
     """
 
     yaml_implicit_resolvers = {  # noqa: RUF012
@@ -62,7 +68,8 @@ class _AsTyped(yaml.constructor.SafeConstructor, yaml.resolver.Resolver):
     def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
         try:
             return super().construct_object(node, deep)
-        except (ValueError, LookupError, AttributeError, TypeError) as error:  # such as `!!int many`
+        # An explicit tag may not fit its value, as in `!!int many`.
+        except (ValueError, LookupError, AttributeError, TypeError) as error:
             problem = f"not a value of the type {node.tag.rpartition(':')[2]}"
             raise ConstructorError(problem=problem, problem_mark=node.start_mark) from error
 
@@ -82,10 +89,10 @@ _FastLoader: Any = type("_FastLoader", (_AsTyped, _LibYaml), {})
 
 
 def compose(text: str) -> yaml.Node | None:
-    """A document as nodes, which have line numbers; None if it is empty.
+    """Parse YAML into a tree of nodes, which have line numbers. Return None for an empty document.
 
     Raises:
-        yaml.MarkedYAMLError: it is not valid, or a `LimitError`.
+        yaml.MarkedYAMLError: the YAML is invalid, or exceeds a limit (`LimitError`).
     """
     if found := Reader.NON_PRINTABLE.search(text):
         mark = yaml.Mark("", found.start(), text.count("\n", 0, found.start()), 0, None, 0)
@@ -95,11 +102,13 @@ def compose(text: str) -> yaml.Node | None:
     except yaml.YAMLError as error:
         if isinstance(error, LimitError) or len(text) > _SMALL:
             raise
-    return _compose(text, _Loader)  # accepts a little more than libyaml, and explains itself better
+    return _compose(text, _Loader)  # The Python parser accepts slightly more, and has better errors.
 
 
 def construct(node: yaml.Node | None) -> Any:
-    """The plain values of nodes, as typed. Keys that they merge (`<<`) are added to the nodes.
+    """Convert a tree of YAML nodes to dictionaries, lists and strings, without guessing scalar types.
+
+    As a side effect, keys that a mapping merges with `<<` are added to its node.
 
     Raises:
         yaml.MarkedYAMLError: a key or a tag is not valid.
@@ -108,7 +117,10 @@ def construct(node: yaml.Node | None) -> Any:
 
 
 def with_types(values: Any) -> Any:
-    """Constructed values that no model has types for, with numbers and switches where they had no quotes."""
+    """Convert the `Unquoted` strings in nested values from `construct` to numbers and booleans.
+
+    Use this for values whose types no pydantic model declares, such as a plug-in's options.
+    """
     if isinstance(values, dict):
         return {key: with_types(value) for key, value in values.items()}
     if isinstance(values, list | tuple):
@@ -117,16 +129,16 @@ def with_types(values: Any) -> Any:
 
 
 def dump(values: Any, allow_unicode: bool) -> str:
-    """Like `yaml.safe_dump`, in the given order, with quotes around every text that matches `LITERAL`."""
+    """Serialise values as YAML, keeping the key order and quoting strings that look like a `LITERAL`."""
     return yaml.dump(values, Dumper=_Dumper, sort_keys=False, allow_unicode=allow_unicode)
 
 
 def load_stored(stored: bytes) -> Any:
-    """Like `yaml.safe_load`, for files that nextscale wrote, but ten times as fast."""
+    """Load a YAML file that nextscale wrote, like `yaml.safe_load` but with limits and ten times as fast."""
     try:
         _check_limits(stored, _LibYaml)
         return yaml.load(stored, _LibYaml)
-    except yaml.scanner.ScannerError:  # such as the escape of a lone surrogate
+    except yaml.scanner.ScannerError:  # libyaml refuses some escapes, such as a lone surrogate.
         _check_limits(stored, yaml.SafeLoader)
         return yaml.safe_load(stored)
 
@@ -139,7 +151,7 @@ def _compose(text: str, loader: Any) -> yaml.Node | None:
 
 @dataclass
 class _Extent:
-    """How much a value holds with every alias written out."""
+    """The size of a YAML value after expanding all aliases: its values, characters and nesting depth."""
 
     values: int = 1
     characters: int = 0
@@ -147,7 +159,10 @@ class _Extent:
 
 
 def _check_limits(text: str | bytes, loader: Any) -> None:
-    """Go through the parser's events, which neither recurse nor follow aliases."""
+    """Raise a `LimitError` if a YAML document is too large or too deep, or has a recursive alias.
+
+    This reads only the parser's events, which involves no recursion and does not expand aliases.
+    """
     anchored: dict[str | None, _Extent] = {}
     groups, total = [_Extent(0)], _Extent(0)
     for event in yaml.parse(text, loader):

@@ -1,4 +1,4 @@
-"""The base class of every recipe section."""
+"""Define the base class of every recipe section, and helpers for declaring its fields."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from pydantic import BaseModel, ConfigDict, model_validator
 
 
 class Section(BaseModel):
-    """A section of a recipe: immutable, with finite numbers; unknown keys are errors."""
+    """The base class of recipe sections, which are immutable and reject unknown keys, NaN and infinity."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", allow_inf_nan=False)
 
     @model_validator(mode="after")
     def _limits_admit_something(self) -> Self:
-        """No `min_...` is above its `max_...`, which nothing could meet."""
+        """Reject a section in which a `min_...` field is above its `max_...` field, as nothing could pass."""
         limits = {name: value for name, value in self if name.startswith(("min_", "max_"))}
         for name, least in limits.items():
             other = name.replace("min_", "max_", 1)
@@ -26,22 +26,26 @@ class Section(BaseModel):
 
 
 def is_none(value: object) -> bool:
-    """For `exclude_if` of a setting that is not stored while it has no value."""
+    """Return whether a value is None. Use it as `exclude_if` to omit an unset setting from stored recipes."""
     return value is None
 
 
 def _is_empty(value: object) -> bool:
-    """The same for a mapping."""
+    """Return whether a collection is empty. Use it as `exclude_if` to omit an empty setting when storing."""
     return not value
 
 
 @dataclass(frozen=True)
 class Weights:
-    """Marks a setting that names weights or a text tokenizer, as `Annotated[str, Weights()]`.
+    """An annotation that marks a setting as naming weights or other files: `Annotated[str, Weights()]`.
 
-    If it is a local path, the files there affect the output as much as the path does.
+    If the setting is a local path, the content of the files there affects the output as much as the path
+    does.
     """
 
     kind: Literal["model", "text", "pipeline", "path", "dataset"] = "model"
-    """What is named. `model`, `text` (a text tokenizer) and `pipeline` (of diffusers) may be on the hub; a
-    `path` only after `hf-hub:`."""
+    """The kind of files that the setting names.
+
+    A `model`, a `text` tokenizer and a diffusers `pipeline` may be named by their Hugging Face Hub id. A
+    `path` refers to the Hub only if it starts with `hf-hub:`.
+    """

@@ -1,10 +1,11 @@
-"""Where a project lives, from arguments and the environment.
+"""Locate a project's home and its Dagster storage, from arguments and environment variables.
 
-`NEXTSCALE_HOME` is the folder or `s3://` prefix under which everything is published; `NEXTSCALE_RECIPE` is
-the recipe whose graph Dagster shows. Dagster's own records (runs, events) go to `<home>/dagster`, or to this
-user's state folder if the home is on S3. If `NEXTSCALE_DAGSTER` names a folder, its `dagster.yaml` applies to
-every home instead, and each home has its own records below that folder. `DAGSTER_HOME`, which other projects
-use, is ignored; we set it for the Dagster processes that we start.
+- `NEXTSCALE_HOME` is the home: the folder or `s3://` prefix under which all outputs are written.
+- `NEXTSCALE_RECIPE` is the recipe whose graph Dagster shows.
+- `NEXTSCALE_DAGSTER` may name a folder whose `dagster.yaml` applies to every home. Each home then keeps its
+  Dagster storage (runs and events) below that folder. Otherwise the storage is in `<home>/dagster`, or in the
+  user's state folder if the home is on S3.
+- `DAGSTER_HOME` is ignored, because other projects use it. We set it for the Dagster processes that we start.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ SHARED_VARIABLE = "NEXTSCALE_DAGSTER"
 DEFAULT_HOME = ".nextscale"
 
 _OLD_STORAGES = frozenset({"run_storage", "event_log_storage", "schedule_storage"})
-"""Other keys under which a dagster.yaml can configure a database."""
+"""The older keys with which a `dagster.yaml` can configure a database, instead of `storage`."""
 
 _DAGSTER_YAML = """\
 # Written once; edit it as you like. Events and runs are stored in SQLite next to this file.
@@ -56,10 +57,11 @@ run_monitoring:
 
 
 def resolve_home(home: str | None = None) -> str:
-    """The project's home: the argument, else the environment, else `.nextscale`; always absolute.
+    """Return the absolute location of the project's home: `home`, else NEXTSCALE_HOME, else `.nextscale`.
 
     Raises:
-        UserError: the home is relative and the current folder was removed, or it is in a store other than S3.
+        UserError: the home is in an object store other than S3, or it is relative and the current folder was
+            removed.
     """
     chosen = home or os.environ.get(HOME_VARIABLE) or DEFAULT_HOME
     if is_remote(chosen) and not chosen.startswith("s3://"):
@@ -77,10 +79,10 @@ def resolve_home(home: str | None = None) -> str:
 
 
 def dagster_home(home: str) -> str:
-    """The local folder for Dagster's records of a resolved home."""
+    """Return the local folder in which Dagster stores the runs and events of a home (an absolute URI)."""
     if shared := _shared_folder():
         return str(shared / _short_name(home))
-    # Dagster addresses its databases by URL, where the path ends at a question mark and %20 is a space.
+    # Dagster opens its databases by URL, where a question mark ends the path and %20 means a space.
     if not is_remote(home) and "?" not in home and unquote(home) == home:
         return str(Path(home) / "dagster")
     state = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state")
@@ -88,7 +90,10 @@ def dagster_home(home: str) -> str:
 
 
 def prepare_dagster_home(home: str) -> str:
-    """Create the folder for Dagster's records; return it, for `DagsterInstance.from_config` or DAGSTER_HOME.
+    """Create a home's Dagster folder with its `dagster.yaml`, and return the path to use as DAGSTER_HOME.
+
+    The path also suits `DagsterInstance.from_config`. With Postgres, this also creates and selects the home's
+    own schema.
 
     Raises:
         UserError: the folder cannot be written, or its database cannot be used.
@@ -98,7 +103,7 @@ def prepare_dagster_home(home: str) -> str:
     try:
         folder.mkdir(parents=True, exist_ok=True)
         chosen = (_shared_folder() or folder) / "dagster.yaml"
-        # Published atomically, because Dagster processes may read the file at the same time.
+        # Write the file atomically, because Dagster processes may read it at the same time.
         if not chosen.exists():
             publish_bytes(str(chosen), _DAGSTER_YAML.encode())
         if chosen != config:
@@ -111,7 +116,10 @@ def prepare_dagster_home(home: str) -> str:
 
 
 def default_history(home: str) -> Path | None:
-    """The folder of a home's SQLite files, unless its `dagster.yaml` is missing or may put them elsewhere."""
+    """Return the folder with the SQLite files of a home's Dagster run history.
+
+    Returns None if the home's `dagster.yaml` is missing or unreadable, or configures its own storage.
+    """
     folder = Path(dagster_home(home))
     try:
         keys = set(yaml.safe_load(((_shared_folder() or folder) / "dagster.yaml").read_bytes()) or ())
@@ -122,7 +130,10 @@ def default_history(home: str) -> Path | None:
 
 
 def has_custom_history(home: str) -> bool:
-    """Return whether a home has a `dagster.yaml` that may replace the SQLite files, as PostgreSQL does."""
+    """Return whether a home's `dagster.yaml` may store the run history elsewhere than in SQLite files.
+
+    An example is a configuration for PostgreSQL.
+    """
     config = (_shared_folder() or Path(dagster_home(home))) / "dagster.yaml"
     return os.path.exists(config) and default_history(home) is None
 
@@ -137,9 +148,10 @@ def _short_name(home: str) -> str:
 
 
 def _use_own_schema(config: Path, schema: str) -> None:
-    """Give each home its own tables in a Postgres database, because all homes use the same asset names.
+    """Create and select a Postgres schema for one home, if the Dagster config uses Postgres.
 
-    PGOPTIONS points every connection of this process, and of those it starts, to these tables.
+    Homes need separate tables, because they all use the same asset names. PGOPTIONS points every connection
+    of this process and its children to the schema.
     """
     settings = yaml.safe_load(config.read_text()) or {}
     storage = settings.get("storage") or {}
@@ -154,11 +166,11 @@ def _use_own_schema(config: Path, schema: str) -> None:
         postgres: Any = importlib.import_module("dagster_postgres.utils")
         url = postgres.pg_url_from_config(_with_variables(storage["postgres"]))
         with postgres.create_engine(url, poolclass=sql.NullPool).begin() as connection:
-            # Two processes that create a schema at the same time would both find it missing.
+            # Take a lock, or two processes could both find the schema missing and both create it.
             connection.execute(sql.text("SELECT pg_advisory_xact_lock(1)"))
             connection.execute(sql.schema.CreateSchema(schema, if_not_exists=True))
     except ImportError as error:
-        if error.name == "psycopg":  # which SQLAlchemy takes a plain `postgresql` to mean
+        if error.name == "psycopg":  # SQLAlchemy picks this driver for a plain `postgresql` scheme.
             raise UserError("names no driver", str(config), "Use the scheme postgresql+psycopg2") from error
         fix = "Install it: pip install 'nextscale[postgres]'"
         raise UserError("needs the extra `postgres`", str(config), fix) from error
@@ -169,7 +181,7 @@ def _use_own_schema(config: Path, schema: str) -> None:
 
 
 def _with_variables(value: Any) -> Any:
-    """A part of dagster.yaml with each `{env: NAME}` replaced by that environment variable."""
+    """Return a part of `dagster.yaml` with each `{env: NAME}` replaced by that environment variable."""
     if not isinstance(value, dict):
         return value
     if value.keys() == {"env"}:

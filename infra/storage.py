@@ -1,9 +1,11 @@
-"""A single way to name, read, list and publish files, local or in an object store.
+"""Read, list and write files through one interface, whether they are local or in an object store.
 
-A URI is a plain string: a local path, or `s3://bucket/key`; sources may also be on `gs://`, `az://` or
-`hf://`. Every failure of a store is a `UserError`, also in mid-stream. Publishing is atomic: a reader sees
-the whole file or nothing. Locally that means a temporary file, `fsync` and a rename; on S3, a single PUT,
-which the service makes visible only once it is complete.
+A URI is a plain string: a local path or `s3://bucket/key`. Data sources may also be on `gs://`, `az://` or
+`hf://`. Every failure of an object store is raised as a `UserError`, even in the middle of a stream.
+
+To *publish* a file is to write it atomically, so that a reader sees the whole file or nothing. Locally, that
+takes a temporary file, `fsync` and a rename. On S3, it is a single PUT, which becomes visible only once it is
+complete.
 """
 
 from __future__ import annotations
@@ -40,36 +42,39 @@ R = TypeVar("R")
 _LOG = logging.getLogger(__name__)
 
 TEMPORARY_PREFIX = ".publishing-"
-"""Prefix of files that are still being published; listings leave them out, like all hidden files."""
+"""The name prefix of temporary files that are still being written. Listings skip them as hidden files."""
 
 _OWN = (TEMPORARY_PREFIX, ".validate_storage_marker")
-"""Hidden files that we and Ray Train create in a home; they are left out without a warning."""
+"""The names of hidden files that nextscale and Ray Train create. Listings skip them without a warning."""
 
 # fmt: off
 _LEFTOVERS = frozenset({
     "__macosx", "@eadir", "thumbs.db", "ehthumbs.db", "desktop.ini", "lost+found", "$recycle.bin",
     "system volume information", "#recycle", "@recycle", "#snapshot", "~snapshot", "@recently-snapshot",
 })
-"""In lower case; see `is_leftover`."""
+"""The lower-case names of files and folders that operating systems and file servers add to user data."""
 # fmt: on
 
 _UP = "../"
 
 _BLOCK_BYTES = 8 << 20
-"""Fetched from S3 at every jump. The default of s3fs, 50 MB, is much for a column or a clip of a video."""
+"""The number of bytes fetched from an object store after each seek.
+
+The default of s3fs, 50 MB, is too much for reading one Parquet column or one clip of a video.
+"""
 
 _REQUESTS = 10
-"""In flight at a time: botocore keeps this many connections."""
+"""The maximum number of concurrent requests to an object store. botocore keeps this many connections."""
 
 _HIDDEN = "hidden, or left by an operating system or an archiver"
 
 S3_ATTEMPTS = 8
-"""Attempts per S3 request before its error is shown; botocore waits between them, with jitter."""
+"""The maximum number of attempts per S3 request. botocore waits between attempts, with jitter."""
 
 
 @dataclass(frozen=True)
 class FileInfo:
-    """One stored file: its URI, its size in bytes, and a version that changes with its content."""
+    """The URI of a stored file, its size in bytes, and a version string that changes with its content."""
 
     uri: str
     bytes: int
@@ -77,7 +82,7 @@ class FileInfo:
 
 
 def is_remote(uri: str) -> bool:
-    """Whether the URI names an object store rather than a local path."""
+    """Return whether a URI refers to an object store rather than a local path."""
     return "://" in uri
 
 
@@ -85,8 +90,8 @@ def join(uri: str, *parts: str) -> str:
     """Append path parts to a URI.
 
     Raises:
-        ValueError: a part is absolute or contains `..`, so that names read from untrusted files
-            cannot leave their folder.
+        ValueError: a part is absolute or contains `..`. This keeps names read from untrusted files inside
+            their folder.
     """
     for part in parts:
         if part.startswith("/") or ".." in part.split("/"):
@@ -95,44 +100,47 @@ def join(uri: str, *parts: str) -> str:
 
 
 def absolute(uri: str) -> str:
-    """A URI that means the same in every working directory, with one spelling for each local path.
+    """Return a local path in absolute, normalised form with `~` expanded, or a remote URI unchanged.
 
     Raises:
-        FileNotFoundError: the URI is relative and the current folder was removed.
+        FileNotFoundError: the path is relative and the current folder was removed.
     """
     if is_remote(uri):
         return uri
     path = os.path.abspath(os.path.expanduser(uri))
-    return path[1:] if path.startswith("//") else path  # POSIX keeps a double slash
+    return path[1:] if path.startswith("//") else path  # POSIX preserves a leading double slash.
 
 
 def is_absolute(uri: str) -> bool:
-    """Whether a URI does not depend on the current folder."""
+    """Return whether a URI is remote or an absolute path, and so does not depend on the current folder."""
     return is_remote(uri) or uri.startswith("/")
 
 
 def is_way(text: str) -> bool:
-    """Whether a text is a relative path as returned by `way`."""
+    """Return whether a string is a relative path of the form that `way` returns, which starts with `../`."""
     return text.startswith(_UP)
 
 
 def way(start: str, uri: str) -> str:
-    """The relative path between two places in a home: `../data/a.tar` stays valid if the home is moved."""
+    """Return the path of `uri` relative to `start`, such as `../data/a.tar`. It always starts with `../`.
+
+    A relative path between two locations in a home stays valid if the home is moved.
+    """
     return _UP + posixpath.relpath(uri, posixpath.dirname(start))
 
 
 def follow(start: str, way: str) -> str:
-    """The place that a relative path from `way` leads to."""
+    """Resolve a relative path, as the function `way` returns it, against `start`, and return the URI."""
     store, mark, path = start.rpartition("://")
     return f"{store}{mark}{posixpath.normpath(posixpath.join(path, way))}"
 
 
 def exists(uri: str) -> bool:
-    """Whether a file exists. A storage that does not answer is an error, not a missing file."""
+    """Return whether a file (not a folder) exists. An unreachable store raises an error instead of False."""
 
     def find(fs: Any, path: str) -> bool:
         try:
-            return bool(fs.info(path)["type"] == "file")  # `isfile` says no after any error
+            return bool(fs.info(path)["type"] == "file")  # fsspec's `isfile` returns False after any error.
         except (FileNotFoundError, NotADirectoryError):
             return False
 
@@ -140,7 +148,7 @@ def exists(uri: str) -> bool:
 
 
 def is_there(uri: str) -> bool:
-    """Whether a file or folder exists."""
+    """Return whether a file or a folder exists at a URI."""
     return _guard(uri, lambda fs, path: bool(fs.exists(path)))
 
 
@@ -161,11 +169,11 @@ def read_bytes(uri: str, limit: int | None = None) -> bytes:
 
 
 def find_bytes(uri: str) -> bytes | None:
-    """A small file, or None if there is none. On S3 this is one request."""
+    """Read a small file, or return None if it does not exist. On S3, this takes a single request."""
 
     def read(fs: Any, path: str) -> bytes | None:
         try:
-            # To read in parallel, s3fs would first ask for the size.
+            # Turn off parallel reading, for which s3fs would first request the size.
             return bytes(fs.cat_file(path, max_concurrency=1)) if is_remote(uri) else Path(path).read_bytes()
         except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
             return None
@@ -174,7 +182,7 @@ def find_bytes(uri: str) -> bytes | None:
 
 
 def read_range(uri: str, start: int, length: int) -> bytes:
-    """Read `length` bytes from offset `start`, without the rest of the file; fewer only at its end."""
+    """Read `length` bytes of a file from offset `start`, or fewer if the file ends earlier."""
 
     def read(fs: Any, path: str) -> bytes:
         if not is_remote(uri):
@@ -186,11 +194,11 @@ def read_range(uri: str, start: int, length: int) -> bytes:
             raise OSError(f"received {len(data)} bytes instead of {length}")
         return data
 
-    return _guard(uri, read) if length else b""  # stores take an empty range for the whole file
+    return _guard(uri, read) if length else b""  # Stores would return the whole file for an empty range.
 
 
 def _concurrently(read: Callable[[T], R], items: Iterable[T], uri: str) -> list[R]:
-    """`read` of each item, in order; several at a time if the URI is in a store, where each has to wait."""
+    """Apply `read` to each item and return the results in order, using threads if `uri` is remote."""
     if not is_remote(uri):
         return list(map(read, items))
     with ThreadPoolExecutor(_REQUESTS) as threads:
@@ -198,20 +206,19 @@ def _concurrently(read: Callable[[T], R], items: Iterable[T], uri: str) -> list[
 
 
 def open_input(uri: str) -> IO[bytes]:
-    """Open a seekable binary stream that fetches blocks on demand."""
+    """Open a local or remote file as a seekable binary stream. A remote file is fetched block by block."""
     if not is_remote(uri):
         return _guard(uri, lambda fs, path: cast("IO[bytes]", fs.open(path, "rb")))
-    # The streams of s3fs have no `readline(size)`, and copy a whole block for every line.
+    # Add a buffer: the streams of s3fs have no `readline(size)`, and copy a whole block for every line.
     return io.BufferedReader(_guard(uri, lambda fs, path: RemoteFile(uri, fs, path, _BLOCK_BYTES)))
 
 
 def list_files(uri: str) -> list[FileInfo]:
-    """List every file below a folder, including those in linked folders, sorted by URI.
+    """List every file below a folder, including the files in symlinked folders, sorted by URI.
 
-    If a folder can be reached in several ways, directly or by links, its files are listed once: at its real
-    location, or else through the first link by name. Unfinished publishes, broken links and everything that
-    `is_leftover` recognises are left out. A local folder that does not exist has no files; a missing bucket
-    is an error.
+    If a folder can be reached by several paths, its files are listed once: at its real location, or else
+    through the first link by name. Unfinished writes, broken links and everything that `is_leftover`
+    recognises are skipped. A local folder that does not exist has no files, but a missing bucket is an error.
     """
     files, left_out = list_everything(uri)
     for reason, name in ((_HIDDEN, "hidden files and folders"), (BROKEN_LINK, "broken links")):
@@ -221,9 +228,11 @@ def list_files(uri: str) -> list[FileInfo]:
 
 
 def list_everything(uri: str) -> tuple[list[FileInfo], dict[str, str]]:
-    """The files of `list_files`, and by URI the reason for everything else that is below a folder.
+    """List the files below a folder as `list_files` does, and also return what was skipped and why.
 
-    On a disk, a folder that is left out stands for its files. Unfinished publishes are in neither.
+    Returns:
+        The files, and the reason for each skipped entry, keyed by URI. On a local disk, a skipped folder is a
+        single entry. The temporary files of unfinished writes appear in neither result.
     """
 
     def find(fs: Any, path: str) -> tuple[list[FileInfo], dict[str, str]]:
@@ -248,7 +257,7 @@ def list_everything(uri: str) -> tuple[list[FileInfo], dict[str, str]]:
 
 
 def list_folders(uri: str) -> list[str]:
-    """The names of the folders directly below a folder, sorted; none if it does not exist."""
+    """Return the sorted names of a folder's direct subfolders, or an empty list if it does not exist."""
 
     def find(fs: Any, path: str) -> list[str]:
         try:
@@ -262,23 +271,26 @@ def list_folders(uri: str) -> list[str]:
 
 
 def modified(uri: str) -> datetime:
-    """When a file was last written, with its time zone."""
+    """Return the time at which a file was last written, as a timezone-aware datetime."""
     return _guard(uri, lambda fs, path: cast(datetime, fs.modified(path)))
 
 
 @cache
 def warn_once(remark: str) -> None:
-    """Log a warning, but only the first time: several families may list the same source."""
+    """Log a warning, unless this process has already logged the same text.
+
+    Several families may list the same source, and would repeat its warnings.
+    """
     _LOG.warning("%s", remark)
 
 
 def is_leftover(path: str) -> bool:
-    """Whether a path in a folder or an archive is not part of its content.
+    """Return whether a path in a folder or an archive is a hidden or system file that is not user data.
 
-    That applies to hidden files and folders, including unfinished publishes, and to everything that operating
-    systems, file servers and archivers add to people's files: `._a.jpg`, `__MACOSX/`, `Thumbs.db`,
-    `PaxHeaders/`, `lost+found/`, recycle bins and snapshots. The folder `.nextscale` counts as content,
-    because people keep their own files in it too.
+    This covers hidden files and folders, including unfinished writes. It also covers everything that
+    operating systems, file servers and archivers add: `._a.jpg`, `__MACOSX/`, `Thumbs.db`, `PaxHeaders/`,
+    `lost+found/`, recycle bins and snapshots. The folder `.nextscale` counts as user data, because people
+    keep their own files in it too.
     """
     return any(
         (part.startswith(".") and part.strip(".") not in ("", "nextscale"))
@@ -289,7 +301,7 @@ def is_leftover(path: str) -> bool:
 
 
 def file_info(uri: str) -> FileInfo:
-    """Size and version of one file.
+    """Return the size and version of one local or remote file.
 
     Raises:
         UserError: the file does not exist.
@@ -313,13 +325,13 @@ def publish_bytes(uri: str, data: bytes) -> str:
 
 
 def publish_if_changed(uri: str, data: bytes) -> None:
-    """Publish a small file unless it already has this content, in which case a full disk is no obstacle."""
+    """Write a small file atomically, unless it already has this content and so needs no free disk space."""
     if find_bytes(uri) != data:
         publish_bytes(uri, data)
 
 
 def publish_parts(uri: str, parts: Sequence[bytes | memoryview]) -> None:
-    """Write a file from several parts, like `publish_bytes`, but without computing a checksum."""
+    """Write the concatenated parts to a file atomically. Unlike `publish_bytes`, compute no checksum."""
     if is_remote(uri):
         _guard(uri, lambda fs, path: fs.pipe_file(path, b"".join(parts)))
     else:
@@ -337,7 +349,8 @@ def remove(uri: str) -> None:
         except OSError:
             if not is_remote(uri):
                 raise
-            # Deleting in bulk needs a checksum, and some stores do not know the kind that botocore sends.
+            # Delete the files one by one. A bulk delete needs a checksum, and some stores do not support the
+            # kind that botocore sends.
             for one in fs.find(path):
                 fs.rm_file(one)
 
@@ -345,9 +358,9 @@ def remove(uri: str) -> None:
 
 
 def tidy(uri: str) -> None:
-    """Remove what nobody needs any more. What cannot be removed stays, with a warning.
+    """Remove a file or folder that is no longer needed. If that fails, log a warning instead of raising.
 
-    That may be a file of another user, or one that NFS keeps because it is still open.
+    Removal can fail for a file of another user, or for a file that NFS keeps because it is still open.
     """
     try:
         remove(uri)
@@ -356,7 +369,7 @@ def tidy(uri: str) -> None:
 
 
 def sha256(uri: str) -> str:
-    """SHA-256 (hex) of a file's content, read in blocks."""
+    """Return the hex SHA-256 of a local or remote file, reading it in blocks."""
     digest = hashlib.sha256()
     with open_input(uri) as stream:
         while block := stream.read(1 << 20):
@@ -366,9 +379,10 @@ def sha256(uri: str) -> str:
 
 @contextmanager
 def temporary_folder(uri: str) -> Iterator[str]:
-    """A local folder for files that are to be published below a URI.
+    """Yield a temporary local folder in which to prepare files that will be stored below `uri`.
 
-    It is on the same disk if that is local: in many containers, there is no room for a large model in /tmp.
+    If `uri` is local, the folder is created inside it, because many containers have no room for a large model
+    in /tmp. The folder is removed at the end of the block.
     """
     if is_remote(uri):
         with TemporaryDirectory(prefix=TEMPORARY_PREFIX) as folder:
@@ -385,7 +399,10 @@ def temporary_folder(uri: str) -> Iterator[str]:
 
 
 def clear_unfinished(uri: str) -> None:
-    """Remove what interrupted publishes left below a local folder. S3 keeps no partial objects."""
+    """Remove the temporary files that interrupted writes left below a local folder.
+
+    This does nothing for S3, which keeps no partial objects.
+    """
     if not is_remote(uri):
         for leftover in Path(uri).rglob(f"{TEMPORARY_PREFIX}*"):
             tidy(str(leftover))
@@ -407,7 +424,7 @@ def _publish_local(path: Path, parts: Sequence[bytes | memoryview]) -> None:
 
 
 def _guard(uri: str, act: Callable[[Any, str], T]) -> T:
-    """Run a storage action, and turn a failure into one line that says how to fix it."""
+    """Call `act(file_system, path)` for a URI, and convert storage failures into one-line `UserError`s."""
     try:
         if is_remote(uri):
             return act(*object_stores.connect(uri, S3_ATTEMPTS))
@@ -431,6 +448,6 @@ def _explain_local(uri: str, error: Exception) -> Exception:
 
 
 def _refused(uri: str, error: PermissionError) -> str:
-    """The folder below a URI that could not be listed, or else the URI."""
+    """Return the path below `uri` to which a `PermissionError` refers, or else `uri` itself."""
     place = str(error.filename)
     return place if place.startswith(f"{absolute(uri)}/") else uri

@@ -1,4 +1,4 @@
-"""Decode text files as editors and spreadsheets save them."""
+"""Decode text files in the encodings that editors and spreadsheets use, including legacy code pages."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from contextlib import suppress
 from nextscale.infra.code_pages import guess_code_page, is_western
 
 _MARKS = {
-    codecs.BOM_UTF32_LE: "utf-32",  # starts like the mark of UTF-16
+    codecs.BOM_UTF32_LE: "utf-32",  # This must come first, as it starts with the UTF-16 mark.
     codecs.BOM_UTF32_BE: "utf-32",
     codecs.BOM_UTF16_LE: "utf-16",
     codecs.BOM_UTF16_BE: "utf-16",
@@ -19,19 +19,19 @@ _LINE_END = re.compile(r"\r*\n|\r")
 
 
 def decode_text(data: bytes) -> str:
-    """Decode UTF-8, UTF-16 or UTF-32, without the byte order mark that each may start with.
+    """Decode UTF-8, UTF-16 or UTF-32, and drop the byte order mark if there is one.
 
     Raises:
-        UnicodeDecodeError: the data is none of them.
+        UnicodeDecodeError: the data is in none of these encodings.
     """
     return data.decode(wide_encoding(data) or "utf-8-sig")
 
 
 def decode_file(data: bytes) -> str:
-    """Decode a text file: as `decode_text` does, or in a legacy code page if its text shows which.
+    """Decode a text file as UTF-8, UTF-16 or UTF-32, or else in a legacy code page that can be detected.
 
     Raises:
-        UnicodeDecodeError: the encoding cannot be told; `start` is the offset of the first line concerned.
+        UnicodeDecodeError: the encoding cannot be detected. `start` is the offset of the first bad line.
     """
     if wide_encoding(data):
         return decode_text(data)
@@ -49,15 +49,15 @@ def decode_file(data: bytes) -> str:
 
 
 def split_lines(text: str) -> list[str]:
-    """The lines of a text, which end with LF, CRLF or CR; other separators of Unicode stay in their line."""
+    """Split a text into lines at LF, CRLF and CR only, and not at Unicode's other line separators."""
     return _LINE_END.split(text)
 
 
 def wide_encoding(head: bytes) -> str | None:
-    """The codec of a file in UTF-16 or UTF-32, given its first bytes; None for any other file."""
+    """Return the codec name if a file's first bytes show that it is UTF-16 or UTF-32, and otherwise None."""
     if marked := next((codec for mark, codec in _MARKS.items() if head.startswith(mark)), None):
         return marked
-    # Without a mark, Latin letters give UTF-16 away: every other byte is zero.
+    # Without a byte order mark, UTF-16 is recognised by Latin letters, in which every other byte is zero.
     sample = head[:1024]
     even, odd = sample[::2].count(0), sample[1::2].count(0)
     if max(even, odd) >= max(2, len(sample) // 4) and min(even, odd) <= len(sample) // 32:
@@ -66,9 +66,10 @@ def wide_encoding(head: bytes) -> str | None:
 
 
 def line_decoder(head: bytes) -> Callable[[bytes], str | None]:
-    """A function that decodes any line of the file that starts with `head`, or gives None if it cannot.
+    """Detect a file's encoding from its first bytes, and return a function that decodes one line of it.
 
-    Lines are decoded one by one, because files that were joined or edited on two systems mix encodings.
+    The function returns None for a line that it cannot decode. Lines are decoded one by one, because files
+    that were joined or edited on two systems mix encodings.
     """
     lines = [line for line in head.splitlines() if not line.isascii()]
     legacy = [line for line in lines if _decoded(line, "utf-8") is None]

@@ -1,4 +1,4 @@
-"""Walk a local folder, following links."""
+"""List the files below a local folder recursively, following symbolic links."""
 
 from __future__ import annotations
 
@@ -13,13 +13,15 @@ BROKEN_LINK = "a broken link"
 def walk(
     root: str, is_skipped: Callable[[str], bool], left_out: dict[str, str]
 ) -> Iterator[tuple[str, int, str]]:
-    """Path, size and version of every file below a folder; each folder once, real ones before links.
+    """Yield the path, size and version (modification time) of every file below a local folder.
+
+    Symbolic links are followed. Each folder is visited once, and real folders are visited before links.
 
     Args:
-        root: the folder.
-        is_skipped: whether a folder of this name is returned in place of its files. Many are readable only by
-            root, and a folder of snapshots contains everything again.
-        left_out: receives the path of whatever is not returned, with the reason.
+        root: the folder to list.
+        is_skipped: says, given a folder's name, whether to yield the folder itself instead of its files. Many
+            system folders are readable only by root, and a snapshot folder repeats all files.
+        left_out: a dictionary that receives the path of every entry that is not yielded, with the reason.
 
     Raises:
         OSError: a folder cannot be read.
@@ -50,14 +52,14 @@ def _files(folder: str, names: Sequence[str], left_out: dict[str, str]) -> Itera
         status = _status(path)
         if status is None:
             left_out |= {path: BROKEN_LINK} if os.path.islink(path) else {}
-        elif stat.S_ISFIFO(status.st_mode):  # opening it would block forever
+        elif stat.S_ISFIFO(status.st_mode):  # Opening a named pipe would block forever.
             left_out[path] = "a pipe"
         else:
             yield path, status.st_size, str(status.st_mtime_ns)
 
 
 def _status(path: str) -> os.stat_result | None:
-    """The status of a path; None for a broken link or a path that was removed in the meantime."""
+    """Return `os.stat` of a path, or None for a broken link or a path that no longer exists."""
     try:
         return os.stat(path)
     except OSError as error:

@@ -1,7 +1,7 @@
-"""What stands before each of our web servers: it decides who may ask, and how much they may send.
+"""Protect nextscale's web servers with middleware that checks who sends a request, and how large it is.
 
 Listening on loopback is not enough. Any page in the user's browser can send requests there, and can read the
-answers once its own name resolves to 127.0.0.1.
+responses once its own host name resolves to 127.0.0.1 (DNS rebinding).
 """
 
 from __future__ import annotations
@@ -22,23 +22,29 @@ _TOO_LARGE = f"The request has over {MAX_BODY_BYTES:,} bytes. Send fewer or smal
 _LOCAL = ("localhost", "127.0.0.1", "[::1]")
 
 _FROM_CONTAINERS = ("host.docker.internal", "host.containers.internal")
-"""What Docker and Podman call this machine. Nobody can register a name below `.internal`."""
+"""The host names by which Docker and Podman containers reach this machine.
+
+They are safe to trust, because nobody can register a name below `.internal`.
+"""
 
 _API = "/v1/"
 
 
 @dataclass(frozen=True)
 class Guard:
-    """An ASGI application that passes only trusted requests of limited size on to another."""
+    """ASGI middleware that keeps cross-site, unauthorised and oversized requests from reaching `app`."""
 
     app: ASGIApp
     token: str | None = None
-    """What callers must know: as a bearer token, or once as `?token=`. None admits only local addresses."""
+    """The secret that clients must send, as a bearer token or once as `?token=` in the URL.
+
+    With None, only requests addressed to a local host name are accepted.
+    """
     secret_links: str | None = None
-    """Paths below this one cannot be guessed, so they may be read without the token, and from other sites."""
+    """The path prefix of unguessable URLs, which may be read without the token and from other sites."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Handle a request or a websocket."""
+        """Pass an HTTP or websocket request on to `app` if it is allowed, and otherwise answer it here."""
         answer = None if scope["type"] == "lifespan" else self._answer(HTTPConnection(scope))
         if answer is None:
             await self.app(scope, _limited(receive), send)
@@ -48,7 +54,7 @@ class Guard:
             await answer(scope, receive, send)
 
     def _answer(self, request: HTTPConnection) -> Response | None:
-        """The response to a request that is not passed on."""
+        """Return the error or redirect that answers a request, or None if the request may go on to `app`."""
         is_secret = self._is_secret_link(request)
         if _from_another_site(request) and not is_secret:
             return _refusal(request, "Cross-site requests are refused.", 403)
@@ -68,9 +74,10 @@ class Guard:
 
 
 def _is_local(request: HTTPConnection) -> bool:
-    """Whether a request was sent to a name that can only mean this machine."""
+    """Return whether a request's Host header is a name that can only refer to this machine."""
     names: tuple[str, ...] = _LOCAL
-    # A hostile network's resolver could rebind even these. Browsers send an origin with all but plain reads.
+    # A hostile DNS resolver could rebind even the containers' names. Accept them only for API calls without
+    # an Origin header, which browsers send with every request except plain reads.
     if request.scope["path"].startswith(_API) and "origin" not in request.headers:
         names += _FROM_CONTAINERS
     host = request.headers.get("host", "").lower()
@@ -78,29 +85,33 @@ def _is_local(request: HTTPConnection) -> bool:
 
 
 def _refusal(request: HTTPConnection, why: str, status: int) -> Response:
-    """A line for people, or the same where OpenAI's clients look for it."""
+    """Build an error response: JSON in OpenAI's format for API clients, and plain text for everyone else."""
     if request.headers.get("accept") == "application/json" or request.scope["path"].startswith(_API):
         return JSONResponse({"error": {"message": why, "type": "invalid_request_error"}}, status)
     return PlainTextResponse(why, status)
 
 
 def _from_another_site(request: HTTPConnection) -> bool:
-    """Whether a browser sent a request for a foreign page. Following a link to us is fine."""
+    """Return whether a browser sent the request on behalf of another site's page. Links do not count."""
     headers = request.headers
     if site := headers.get("sec-fetch-site"):
         is_link = request.scope.get("method") == "GET" and headers.get("sec-fetch-dest") == "document"
         return site not in ("same-origin", "none") and not is_link
-    # Browsers leave that header out for websockets, and without TLS beyond localhost.
+    # Browsers omit Sec-Fetch-Site for websockets, and for hosts other than localhost without TLS.
     return "origin" in headers and urlsplit(headers["origin"]).netloc != headers.get("host")
 
 
 def _require_token(request: HTTPConnection, token: str) -> Response | None:
-    """Refuse a request without the token; move one from the address into a cookie, out of people's sight."""
+    """Check a request's token, and return None if it may proceed, or else the response to send.
+
+    A missing or wrong token gives a 401. A correct token in the URL gives a redirect that moves the token
+    into a cookie, so that it is not visible in the address bar.
+    """
 
     def is_right(given: str) -> bool:
         return secrets.compare_digest(given.encode(), token.encode())
 
-    # Browsers share cookies between all ports of a host.
+    # Name the cookie after the host and port, because browsers share cookies between all ports of a host.
     cookie = f"nextscale-{hashlib.sha256(request.headers.get('host', '').encode()).hexdigest()[:8]}"
     if is_right(request.query_params.get("token", "")):
         url = request.url.remove_query_params("token")
@@ -115,7 +126,10 @@ def _require_token(request: HTTPConnection, token: str) -> Response | None:
 
 
 def _limited(receive: Receive) -> Receive:
-    """Stop reading a body that turns out too large: one that comes in chunks does not state its length."""
+    """Wrap an ASGI `receive` function so that it raises HTTP 413 once the body exceeds `MAX_BODY_BYTES`.
+
+    This is needed because a chunked body does not state its length in advance.
+    """
     size = 0
 
     async def counted() -> Message:

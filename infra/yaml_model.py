@@ -1,4 +1,9 @@
-"""Load YAML into typed models, with errors that name the line and suggest the right key."""
+"""Load YAML into pydantic models, with errors that name the line and suggest the right key.
+
+In this file, a *location* is the list of keys and list indices that leads to a value. `typed` maps the dotted
+key of each `--set` override to its unparsed text. A *tag* is the value of a `kind` field, which selects one
+member of a union.
+"""
 
 from __future__ import annotations
 
@@ -28,20 +33,21 @@ _PLACEHOLDER = re.compile(r"\{\{[ -z|~]{0,80}\}\}|\{%[ -z|~]{0,80}%\}")
 def load_yaml_model(
     model: type[M], path: str, overrides: list[str] | None = None, *, context: dict[str, Any] | None = None
 ) -> M:
-    """Read a YAML file into a pydantic model.
+    """Read a YAML file into a pydantic model, and apply command-line overrides.
 
-    The model's types decide what a value means, not YAML: `off` is a text or a switch, never the number 0.
+    The model's types decide what a value means, not YAML's rules: `off` is a string or a boolean, never the
+    number 0.
 
     Args:
-        model: the model to fill; it should forbid unknown keys.
-        path: a local YAML file.
-        overrides: `dotted.key=value` settings, with values in YAML; they override the file.
-        context: for the model's validators. They also get `path`, as `written` the file's own values, and
-            as `overridden` the dotted keys of `overrides`, in order.
+        model: the model class to fill. It should forbid unknown keys.
+        path: the path of a local YAML file.
+        overrides: settings of the form `dotted.key=value`, with values in YAML. They override the file.
+        context: the context for the model's validators. Three entries are added: `path`, `written` (the
+            file's own values) and `overridden` (the dotted keys of `overrides`, in order).
 
     Raises:
-        UserError: unreadable file, bad YAML, unknown key (with a suggestion), or invalid value. Its
-            location is `path:line`.
+        UserError: the file is unreadable or not valid YAML, a key is unknown, or a value is invalid. The
+            error's location is `path:line`, and it suggests a correction for an unknown key.
     """
     node, written = _parse(_read(path), path)
     data = deepcopy(written)
@@ -60,7 +66,10 @@ def _validated(
     typed: dict[str, str],
     context: dict[str, Any],
 ) -> M:
-    """The model of `data`, which holds the file's values and the overrides `typed`, and may be changed."""
+    """Validate `data` against the model, repairing what can be repaired, and raise a `UserError` otherwise.
+
+    `data` holds the file's values with the overrides `typed` applied. It may be modified.
+    """
     while True:
         try:
             return model.model_validate(data, context=context)
@@ -70,9 +79,12 @@ def _validated(
                 raise _explain(errors, model, path, node, data, typed) from error
 
 
-@lru_cache(maxsize=16)  # servers read the recipe again for every request
+@lru_cache(maxsize=16)  # Servers read the recipe again for every request.
 def _parse(text: str, path: str) -> tuple[yaml.Node | None, dict[str, Any]]:
-    """A file as nodes, which have line numbers, and as plain values. Callers must change neither."""
+    """Parse YAML into a node tree, which has line numbers, and a dictionary of plain values.
+
+    Both results are cached, so callers must not modify them.
+    """
     try:
         node = safe_yaml.compose(text)
         _refuse_bad_keys(node, path)
@@ -96,7 +108,7 @@ def _not_valid(error: yaml.MarkedYAMLError, text: str, path: str) -> UserError:
 
 
 def _refuse_bad_keys(node: yaml.Node | None, path: str) -> None:
-    """Refuse groups as keys, and repeated keys: YAML would silently keep the last one."""
+    """Raise an error for a mapping or list used as a key, and for a repeated key, which YAML would accept."""
     if isinstance(node, yaml.SequenceNode):
         for item in node.value:
             _refuse_bad_keys(item, path)
@@ -132,7 +144,7 @@ def _read(path: str) -> str:
 
 
 def _split(override: str) -> tuple[str, str]:
-    """Key and value of `dotted.key=value`, as typed."""
+    """Split an override of the form `dotted.key=value` into its key and its unparsed value."""
     key, separator, text = override.partition("=")
     if not separator or not all(key.split(".")):
         raise UserError(f"{override!r} is not of the form key.subkey=value", "--set")
@@ -140,13 +152,13 @@ def _split(override: str) -> tuple[str, str]:
 
 
 def _value(text: str) -> Any:
-    """The value of an override: parsed as YAML, or the text itself."""
+    """Parse the value of an override as YAML, or return the text unchanged if it is a plain string."""
     if not _is_yaml(text):
-        return text  # `*.jpg` and `[draft` can be names
+        return text  # `*.jpg` and `[draft` are invalid YAML, but can be names.
     value = safe_yaml.construct(safe_yaml.compose(text))
     if isinstance(value, safe_yaml.Unquoted) and value == text:
         return value
-    # Outside quotes, YAML would cut off a text at ` #`.
+    # Keep an unquoted string as it was typed, because YAML would treat ` #` as the start of a comment.
     is_quoted = text.lstrip().startswith(("'", '"'))
     return text if text.startswith("#") or (isinstance(value, str) and not is_quoted) else value
 
@@ -168,13 +180,16 @@ def _set(data: dict[str, Any], key: str, value: Any) -> None:
         child = {} if target.get(parent) is None else target[parent]
         if not isinstance(child, dict):
             raise UserError(f"{parent!r} in {key!r} is not a group of settings", "--set")
-        # A copy, because an anchor may reuse the group elsewhere.
+        # Copy the mapping, because a YAML alias may share it with another part of the file.
         target[parent] = target = dict(child)
     target[last] = value
 
 
 def _leave_out_other_kind(errors: list[ErrorDetails], data: dict[str, Any], typed: dict[str, str]) -> bool:
-    """Remove what the file set for its own kind, after `--set source.kind=other`; return whether it did."""
+    """Delete the file's keys that became invalid because an override changed their section's `kind`.
+
+    An example is `--set source.kind=other`. Returns whether any key was deleted from `data`.
+    """
     found = False
     for error in errors:
         if error["type"] != "extra_forbidden":
@@ -191,7 +206,10 @@ def _leave_out_other_kind(errors: list[ErrorDetails], data: dict[str, Any], type
 def _keep_text(
     errors: list[ErrorDetails], node: yaml.Node | None, data: dict[str, Any], typed: dict[str, str]
 ) -> bool:
-    """Restore the typed text where text is expected but YAML read something else; return whether it did."""
+    """Restore the original text in `data` wherever the model expects a string but YAML parsed another type.
+
+    Returns whether any value was restored.
+    """
     found = False
     for error in errors:
         if error["type"] != "string_type":
@@ -210,7 +228,10 @@ def _get(data: Any, location: list[Key]) -> Any:
 
 
 def _text(node: yaml.Node | None, typed: dict[str, str], location: list[Key]) -> str | None:
-    """The text typed at a location; None if it is more than one value."""
+    """Return the text that the user wrote for a location, in an override or in the file.
+
+    Returns None if the location is missing, or holds a mapping or a list in the YAML.
+    """
     for key, text in reversed(typed.items()):
         keys = key.split(".")
         if location == keys:
@@ -234,8 +255,8 @@ def _explain(
     data: dict[str, Any],
     typed: dict[str, str],
 ) -> UserError:
-    # A misspelt key is also a missing one: the unknown key is the better clue. Where several kinds of value
-    # are allowed, the error that lies deepest is that of the kind that was meant.
+    # A misspelt key causes both an unknown-key and a missing-key error, and the first is more helpful. For a
+    # union, the deepest error belongs to the member that the user meant.
     error = min(errors, key=lambda e: (e["type"] != "extra_forbidden", -len(e["loc"])))
     location = list(error["loc"])
     plain = _without_tags(location, data)
@@ -274,9 +295,10 @@ def _explain(
 
 
 def _without_tags(location: list[Key], data: Any) -> list[Key]:
-    """A location without the parts that pydantic adds: union tags and `[key]`.
+    """Return a pydantic error location without the parts that pydantic adds: union tags and `[key]`.
 
-    Those parts do not exist in the data. The last part of a location is kept, because it may be missing.
+    Those parts do not exist in the data. The last part of the location is kept, because it may be a missing
+    key.
     """
     kept: list[Key] = []
     for index, part in enumerate(location):
@@ -284,7 +306,7 @@ def _without_tags(location: list[Key], data: Any) -> list[Key]:
         found = found or (isinstance(data, list) and isinstance(part, int) and part < len(data))
         if found:
             data = data[part]
-        is_added = part in ("[key]", "plugin")  # the kind of a plug-in is never written
+        is_added = part in ("[key]", "plugin")  # Users never write the tag `plugin` themselves.
         last_of_group = index == len(location) - 1 and isinstance(data, dict) and not is_added
         if found or last_of_group:
             kept.append(part)
@@ -292,7 +314,7 @@ def _without_tags(location: list[Key], data: Any) -> list[Key]:
 
 
 def _line(node: yaml.Node | None, location: list[Key]) -> int:
-    """The 1-based line of the deepest part of a location that exists in the file."""
+    """Return the 1-based line number of the deepest key of a location that exists in the file."""
     line = 1
     for part in location:
         child = _child(node, part)
@@ -304,7 +326,7 @@ def _line(node: yaml.Node | None, location: list[Key]) -> int:
 
 
 def _is_written(node: yaml.Node | None, location: list[Key]) -> bool:
-    """Return whether the file has a value at a location."""
+    """Return whether the YAML file has a value at a location."""
     for part in location:
         if (child := _child(node, part)) is None:
             return False
@@ -314,7 +336,7 @@ def _is_written(node: yaml.Node | None, location: list[Key]) -> bool:
 
 def _child(node: yaml.Node | None, part: Key) -> tuple[yaml.Node, yaml.Node] | None:
     if isinstance(node, yaml.MappingNode):
-        # Keys that a group merges from another (`<<: *other`) come before its own.
+        # Search backwards, because merged keys (`<<: *other`) come before the mapping's own keys.
         return next(((k, v) for k, v in reversed(node.value) if k.value == str(part)), None)
     if isinstance(node, yaml.SequenceNode) and isinstance(part, int) and part < len(node.value):
         return node.value[part], node.value[part]
@@ -322,37 +344,40 @@ def _child(node: yaml.Node | None, part: Key) -> tuple[yaml.Node, yaml.Node] | N
 
 
 def _known_keys(model: type[BaseModel], location: list[Key]) -> list[str]:
-    """The keys allowed at a location, across all models that are valid there."""
+    """Return the keys that are allowed at a location, across all models that are valid there."""
     models = [model]
     for part in location:
         fields = [m.model_fields[str(part)].annotation for m in models if str(part) in m.model_fields]
         found = [found for field in fields for found in _models_in(field)]
-        # Mapping keys and union tags are not fields: keep the current models, or only the tag's own.
+        # Mapping keys and union tags are not fields. Keep the current models, or only the tagged one.
         models = found or [m for m in models if _has_tag(m, part)] or models
     return [name for m in models for name in m.model_fields]
 
 
 def _elsewhere(model: type[BaseModel], dotted: str) -> list[str]:
-    """Where a key belongs that was moved or misplaced: the places that share most groups with its own."""
+    """Return the dotted keys in other sections that have the same last part as a misplaced key.
+
+    Only the candidates that share the longest prefix with `dotted` are returned.
+    """
     here = tuple(dotted.split("."))
     places = list(dict.fromkeys(_places(model, here[-1])))
     if any(
         fnmatch(dotted, ".".join(place).replace("<name>", "*")) for place in places if len(place) == len(here)
     ):
-        return []  # only another kind has this key
+        return []  # The key is in the right section, but belongs to another `kind`.
     pairs = [zip(place, here, strict=False) for place in places]
     shared = [len(list(takewhile(lambda pair: pair[0] == pair[1], both))) for both in pairs]
     return [".".join(place) for place, n in zip(places, shared, strict=True) if n == max(shared)]
 
 
 def _find_meant_keys(model: type[BaseModel], data: dict[str, Any], dotted: str) -> list[str]:
-    """Return the keys of these settings that an unknown key may mean: it may lack groups, or be misspelt."""
+    """Return the valid dotted keys that an unknown key may mean, if it is misspelt or lacks parent keys."""
     typed, keys = dotted.split("."), list(dict.fromkeys(_list_keys(model, data)))
-    if any(_places(model, typed[-1])):  # the last part is spelt correctly
+    if any(_places(model, typed[-1])):  # The last part is spelt correctly.
         keys = [key for key in keys if key[-1] == typed[-1]]
 
     def has_typed_parts(key: tuple[str, ...], similarity: float) -> bool:
-        """Return whether the key ends in the last typed part, and has the others before it in their order."""
+        """Return whether a key ends in the last typed part, and contains the other typed parts in order."""
         groups = iter(key[:-1])
         return _is_similar(typed[-1], key[-1], similarity) and all(
             any(_is_similar(part, group, similarity) for group in groups) for part in typed[:-1]
@@ -362,7 +387,8 @@ def _find_meant_keys(model: type[BaseModel], data: dict[str, Any], dotted: str) 
     similar = [key for key in keys if has_typed_parts(key, 0.8)]
     found = exact or [key for key in similar if len(key) == len(typed)] or similar
     found = found or [key for key in keys if key[-1] == typed[-1]]
-    # A section that the settings leave out is often unused, such as the training of a pretrained part.
+    # Prefer sections that the user has written. An omitted section is often unused, such as the training
+    # settings of a pretrained component.
     written = [key for key in found if _has_group(data, key[:-1])]
     return [".".join(key) for key in written or found]
 
@@ -378,7 +404,11 @@ def _is_similar(one: str, other: str, least: float) -> bool:
 
 
 def _list_keys(annotation: Any, value: Any, groups: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
-    """Yield the keys that apply to a value, with its own names and kinds. A null section has no keys."""
+    """Yield the path of every key that is valid for a value of a given type.
+
+    The paths include the value's own dictionary keys, and only the union members that its `kind` selects. A
+    null section has no keys.
+    """
     if isinstance(value, BaseModel):
         annotation, value = type(value), dict(value)
     if not isinstance(value, dict):
@@ -401,7 +431,7 @@ def _list_keys(annotation: Any, value: Any, groups: tuple[str, ...] = ()) -> Ite
 
 
 def _places(annotation: Any, name: str, groups: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
-    """Every place of a key in a model, and in the models of its fields."""
+    """Yield the path of every field called `name` in a model and in its nested models."""
     if isinstance(annotation, type) and issubclass(annotation, BaseModel):
         for key, field in annotation.model_fields.items():
             if key == name:

@@ -1,6 +1,15 @@
-"""What Ray runs: each job is `run(spec, report) -> Manifest`. Imports `model` and `infra`."""
+"""The jobs that Ray runs: reading sources, curation, extraction, packing, training and evaluation.
 
-if __name__ == "jobs":  # its name in 0.1.0, by which Python finds it if the checkout is on `sys.path`
+A *job* is a function `run(spec, report) -> Manifest` that builds one output of the pipeline; `infra/job.py`
+defines this interface. The `settings.py` file of each subpackage defines that package's part of the *recipe*,
+the project's YAML config file, and `recipe` combines these parts. `curate/t2i/filter.py` is a short job to
+read first. `main.py` is the entry point of a job on a cluster.
+
+This package imports from `model` and `infra`, but never from `assets` or `pipelines`. docs/architecture.md
+lists the subpackages in the order in which they build on each other.
+"""
+
+if __name__ == "jobs":  # Python finds this package under its 0.1.0 name if the checkout is on `sys.path`.
     import site
 
     site.addsitedir(f"{__path__[0]}/../src")

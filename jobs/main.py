@@ -1,9 +1,9 @@
-"""The entry point of jobs on a cluster.
+"""Run one job on a cluster. This is the command that the launcher submits to Ray:
 
     python -m nextscale.jobs.main --job nextscale.jobs.curate.t2i.filter:run --spec URI
 
-The spec is the job's JobSpec as JSON. Progress goes to standard output as messages
-(`infra.messages`); the result is the manifest in the spec's output folder.
+URI is the location of the job's JobSpec as JSON. The job writes its progress to standard output as messages
+(see `infra.messages`). Its result is the manifest in the spec's output folder.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from nextscale.infra.preflight import require_version
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run one job; return 0 if its manifest is published, 2 if the user has to fix something."""
+    """Run the job named on the command line. Return the exit status: 0 on success, 2 after a `UserError`."""
     parser = argparse.ArgumentParser(prog="nextscale.jobs.main", description=__doc__)
     parser.add_argument("--job", required=True, help="nextscale.jobs.module:function")
     parser.add_argument("--spec", required=True, help="URI of the spec, JSON")

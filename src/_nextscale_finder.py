@@ -1,6 +1,7 @@
-"""Finds nextscale's packages by their names in 0.1.0, such as `jobs`, if nothing else has that name.
+"""Make nextscale's subpackages importable by their 0.1.0 names, such as `jobs`, if those are free.
 
-Every Python of the environment imports this at its start (`nextscale_finder.pth`), so it imports nothing.
+Every Python process in the environment imports this file at startup, through `nextscale_finder.pth`. It
+therefore imports nothing but `sys` until it is needed.
 """
 
 import sys
@@ -15,7 +16,7 @@ class _Finder:
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> "ModuleSpec | None":
         if name not in ("assets", "infra", "jobs", "model", "pipelines"):
             return None
-        # Finders that were added later, such as those of other editable installs, also go first.
+        # Give precedence to finders that were added later, such as those of other editable installs.
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
             if hasattr(finder, "find_spec") and (spec := finder.find_spec(name, None)):
                 return spec

@@ -1,7 +1,7 @@
-"""The names that jobs had in earlier releases.
+"""Map the names that jobs had in earlier releases to their current names.
 
-A job's name outlives the code that wrote it: it is in Dagster's history, and in the command line of each
-job that was submitted to a Ray cluster.
+A job's name outlives the code that wrote it: it is in Dagster's history, and in the command line of each job
+that was submitted to a Ray cluster.
 """
 
 _RENAMED_MODULES = {
@@ -17,7 +17,10 @@ _RENAMED_MODULES = {
     "tokenizer._copy": "tokenizer.copy_stage",
     "tokenizer._pretrained": "tokenizer.pretrained",
 }
-"""From the name up to 0.3.0 to the current name, both relative to `nextscale.jobs`."""
+"""The current name of each renamed job module, keyed by its name up to release 0.3.0.
+
+Both names are relative to `nextscale.jobs`.
+"""
 
 
 def resolve_job_module(module: str) -> str:

@@ -1,5 +1,5 @@
 # `make image` builds the last commit as nextscale:<commit>.
-# One image for Dagster, its proxy and all of Ray's nodes. torch brings CUDA; the host has the driver.
+# Dagster, its proxy and all Ray nodes use this image. torch includes CUDA, and the host provides the driver.
 FROM debian:bookworm-slim
 
 # torch.compile needs a compiler and Python's headers. tini collects the processes that runs leave behind.
@@ -21,9 +21,9 @@ RUN --mount=type=cache,target=/root/.cache/uv \
 COPY . ./
 RUN uv pip install --no-cache --no-deps --no-build-isolation --editable . && python -m compileall -q .
 
-# Some clouds mount the GPU's driver here, and do not tell the linker.
+# Some clouds mount the GPU driver here without adding it to the linker's path.
 ENV LD_LIBRARY_PATH=/usr/local/nvidia/lib64
-# A number, so that Kubernetes can see that it is not root.
+# The user is given as a number, so that Kubernetes can verify that it is not root.
 USER 1000
 WORKDIR /home/nextscale
 ENV HOME=/home/nextscale PYTHONUTF8=1 PYTHONUNBUFFERED=1 RAY_USAGE_STATS_ENABLED=0

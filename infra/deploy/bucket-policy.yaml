@@ -1,6 +1,6 @@
-# Turn it into JSON, and attach that to the user or role whose keys the cluster has:
+# The S3 policy for the cluster. Convert it to JSON, and attach it to the user or role that the cluster uses:
 #   grep -v '^#' bucket-policy.yaml | BUCKET=... envsubst > policy.json
-# It may read s3://$BUCKET/sources, and change only s3://$BUCKET/home.
+# The cluster may then read s3://$BUCKET/sources, and change only s3://$BUCKET/home.
 {
   "Version": "2012-10-17",
   "Statement": [

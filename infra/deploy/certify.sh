@@ -1,5 +1,5 @@
 #!/bin/sh
-# Before `ray start`: certify.sh AUTHORITY OUT [NAME]
+# Create a Ray node's TLS certificate in the folder OUT. Run before `ray start`: certify.sh AUTHORITY OUT [NAME]
 # Ray's nodes call each other by address, so each gets its certificate when it starts. AUTHORITY is a folder
 # with tls.crt and tls.key. NAME is the name by which workers call the head.
 set -eu

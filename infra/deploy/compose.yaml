@@ -1,5 +1,6 @@
 # After `make image`, write .env into this folder as docs/cluster.md shows, and: docker compose up --wait
-# A team's server on one host: localhost:8000 for `maintainer`, and localhost:8001, read-only, for `reader`.
+# This runs a team's server on one host. `maintainer` logs in at localhost:8000, and `reader` gets a read-only
+# view at localhost:8001.
 name: nextscale
 
 x-keys: &keys
@@ -40,13 +41,13 @@ services:
     shm_size: 1gb
     environment: {POSTGRES_USER: dagster, POSTGRES_PASSWORD: "${POSTGRES_PASSWORD:?}"}
     volumes: ["database:/var/lib/postgresql/data"]
-    # Over TCP: its socket already answers while the database is being created.
+    # Check over TCP, because the Unix socket already answers while the database is being created.
     healthcheck: {<<: *patience, test: pg_isready -h 127.0.0.1 -U dagster}
 
   s3:
     image: chrislusf/seaweedfs:4.09 # 4.12 to 4.20 keep a core busy while idle
     restart: unless-stopped
-    # Its other servers ask for no keys, so they stay on loopback.
+    # SeaweedFS's servers other than S3 have no authentication, so they listen only on loopback.
     command: >-
       server -dir=/data -ip=127.0.0.1 -ip.bind=127.0.0.1 -volume.max=0 -master.volumeSizeLimitMB=1024
       -master.volumePreallocate=false -master.telemetry=false -s3 -s3.ip.bind=0.0.0.0 -s3.port.iceberg=0
@@ -83,8 +84,8 @@ services:
       && exec ray start --block --object-store-memory=4000000000 --address=head:6379'
     depends_on: {head: {condition: service_healthy}}
 
-  # The pages, Dagster's web server and its daemon. The proxy is in here too, so that the full server can
-  # stay on loopback. No --recipe: a restart would undo what people have saved.
+  # This service runs the web UI, Dagster's web server and its daemon. It also runs the proxy, so that the
+  # full-access server can stay on loopback. It gets no --recipe, because a restart would undo saved changes.
   web:
     <<: *image
     command: >-
@@ -100,7 +101,7 @@ services:
       READER_PASSWORD: ${READER_PASSWORD:?}
     volumes: ["web:/home/nextscale", "./dagster.yaml:/home/nextscale/dagster.yaml:ro", "${DATA:?}:/data:ro"]
     ports: ["127.0.0.1:8000:8000", "127.0.0.1:8001:8001"]
-    stop_grace_period: 30s # runs record their end
+    stop_grace_period: 30s # lets runs record that they were stopped
     depends_on:
       database: {condition: service_healthy}
       s3: {condition: service_healthy}

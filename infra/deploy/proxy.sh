@@ -1,6 +1,6 @@
 #!/bin/sh
 # With MAINTAINER_PASSWORD and READER_PASSWORD set: proxy.sh FULL READ_ONLY [options of nginx]
-# Puts the logins of nginx.conf before two servers, each given as host:port.
+# Starts nginx as a password-protected proxy for two servers, each given as host:port. See nginx.conf.
 set -eu
 : "${MAINTAINER_PASSWORD:?}" "${READER_PASSWORD:?}"
 folder=$(mktemp -d)

@@ -11,7 +11,7 @@
 #SBATCH --requeue
 #SBATCH --open-mode=append
 #SBATCH --signal=B:USR1@120
-# Otherwise the login node's limit on locked memory comes along, and RDMA fails.
+# Without this, the job inherits the login node's limit on locked memory, and RDMA fails.
 #SBATCH --propagate=NONE
 set -euo pipefail
 
@@ -40,8 +40,8 @@ if ((SLURM_JOB_NUM_NODES > 1)); then
   port=${NEXTSCALE_RAY_PORT:-6379}
   address=$(hostname):$port
 
-  # Each Ray is a step that blocks, so that Slurm ends it with the job; a daemon may outlive it and keep the port.
-  # Not in $TMPDIR, which may be shared between nodes, or too long for the path of a socket.
+  # Run Ray as a blocking step, so that Slurm ends it with the job. A daemon could outlive the job and keep the port.
+  # Avoid $TMPDIR, which may be shared between nodes, or too long for the path of a socket.
   srun --nodelist "$SLURMD_NODENAME" --nodes 1 --ntasks 1 --cpu-bind none ray start --block --head --port "$port" \
     --include-dashboard=false --disable-usage-stats --temp-dir "/tmp/ray-$SLURM_JOB_ID" >/dev/null &
   until (: <>"/dev/tcp/$(hostname)/$port") 2>/dev/null; do
@@ -68,7 +68,7 @@ print(f"Ray runs on {joined} nodes")
 PYTHON
 fi
 
-# In the background, because bash handles a signal only while it waits.
+# Run in the background, because bash handles a signal only while it waits.
 nextscale run "$@" &
 run=$!
 wait $run

@@ -1,6 +1,6 @@
-"""Takes a plug-in's files to the workers, as a zip file under `recipes/plugins/` of the home.
+"""Send a plug-in's files to the workers, as a zip file under `recipes/plugins/` in the home.
 
-The copies stay: they are the source that each output was made with.
+The archives are never deleted, because they record the source code that each output was made with.
 """
 
 from __future__ import annotations
@@ -24,21 +24,23 @@ from nextscale.infra.plugins.source_slice import parsed
 T = TypeVar("T")
 
 MOST_DATA_BYTES = 10_000_000
-"""Of other files than Python's that travel with a plug-in."""
+"""The maximum total size in bytes of the data (non-Python) files in a plug-in's archive."""
 
 
 def shipped(home: str, settings: T) -> T:
-    """The same settings for a job on any machine that can read the home.
+    """Archive the files of every plug-in in `settings` in the home, and return settings that point to them.
+
+    A job can then load the plug-ins on any machine that can read the home.
 
     Raises:
-        UserError: the files of a plug-in are gone, or were edited after the recipe was read.
+        UserError: the files of a plug-in are missing, or were edited after the recipe was read.
     """
     return map_plugins(settings, partial(_shipped, home))
 
 
 def _shipped(home: str, plugin: Plugin) -> Plugin:
     if plugin.code is None:
-        return plugin  # only the workers have it
+        return plugin  # The plug-in is installed only on the workers.
     name = hashlib.sha256(plugin.target.encode()).hexdigest()[:8]
     uri = storage.join(home, "recipes/plugins", f"{plugin.code.checksum}-{name}.zip")
     source = plugin.source()
@@ -54,13 +56,13 @@ def _shipped(home: str, plugin: Plugin) -> Plugin:
 
 
 def root_here(plugin: Plugin, spare: Path) -> Path | None:
-    """The folder to import a plug-in from; None for the installed packages.
+    """Return the local folder to import a plug-in from, or None if the plug-in is an installed package.
 
-    Its own files are used if this machine has the same source, since it may read large files next to them.
-    Otherwise the archive is unpacked into `spare`.
+    The original folder is used if this machine has the same source code, since the plug-in may read large
+    files next to it. Otherwise the plug-in's archive is unpacked into the folder `spare`.
 
     Raises:
-        UserError: there is neither.
+        UserError: neither matching source files nor an archive exist.
     """
     source, code = plugin.source(), plugin.code
     if source and (code is None or source.checksum == code.checksum):
@@ -83,18 +85,22 @@ def _zipped(source: Source) -> bytes:
     buffer = io.BytesIO()
     with zipfile.ZipFile(buffer, "w") as archive:
         for name, data in sorted(files.items()):
-            archive.writestr(zipfile.ZipInfo(name), data)  # without a date
+            # A bare ZipInfo has a fixed date, so the bytes are reproducible.
+            archive.writestr(zipfile.ZipInfo(name), data)
     return buffer.getvalue()
 
 
 def _data_files(source: Source) -> Iterator[Path]:
-    """Files that the source names in quotes, in or below the folder of the module; none that are hidden."""
+    """Yield the files whose relative paths appear as string literals in a plug-in's source code.
+
+    Only files in or below the folder of the module count. Hidden files are skipped.
+    """
     for name, data in source.files.items():
         tree = parsed(data.decode(errors="replace").removeprefix("\ufeff"))
         nodes = ast.walk(tree) if tree else ()
         texts = {one.value for one in nodes if isinstance(one, ast.Constant) and isinstance(one.value, str)}
         below = [text for text in texts if all(part and part[0] != "." for part in text.split("/"))]
         here = (source.root / name).parent
-        # One level of folders that are named apart, as in `here / "data" / "words.txt"`.
+        # Also look one level down, in folders named by a separate literal: `here / "data" / "words.txt"`.
         folders = [here, *(here / text for text in below if os.path.isdir(here / text))]
         yield from (folder / text for folder in folders for text in below if os.path.isfile(folder / text))

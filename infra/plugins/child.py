@@ -1,4 +1,4 @@
-"""The process in which a plug-in runs. It answers each message of `host` with one of its own."""
+"""The child process in which a plug-in runs. It sends one reply to each request from `host`."""
 
 from __future__ import annotations
 
@@ -27,24 +27,25 @@ from nextscale.infra.out_of_memory import is_out_of_memory
 from nextscale.infra.plugins.return_values import BadValueError, as_list, shown
 
 Frames = tuple[tuple[str, int], ...]
-"""Files and lines, the innermost first."""
+"""A stack trace as `(file, line)` pairs, with the innermost frame first."""
 
 
 @dataclass(frozen=True)
 class Problem:
-    """What went wrong in place of an answer, or of one of its values."""
+    """The description of a plug-in's failure, sent instead of a reply or instead of one value in a reply."""
 
     what: str
     frames: Frames = ()
     is_misshapen: bool = False
-    """Whether a call returned something else than one value for each input."""
+    """Whether the failure is that a call did not return exactly one value per input."""
     is_out_of_memory: bool = False
     refusal: tuple[str, str, str] | None = None
-    """What, where and how to fix it, if the plug-in said so with a `UserError`."""
+    """The `what`, `where` and `fix` of the plug-in's exception if it was a `UserError`, and otherwise None.
+    """
 
 
 class _Loaded:
-    """The plug-in. Its public methods are the requests."""
+    """The plug-in inside the child process. Each public method handles the host's request of that name."""
 
     def __init__(self) -> None:
         self._call: Any = None
@@ -52,7 +53,7 @@ class _Loaded:
         self._stream: Iterator[Any] = iter(())
 
     def find(self, root: str | None, place: str, name: str) -> Frames:
-        """Import the target; return where it is defined."""
+        """Import the object `name` from the file or module `place`, and return where it is defined."""
         _without_bytecode(root, place.partition(".")[0])
         if root:
             sys.path.insert(0, root)
@@ -69,7 +70,7 @@ class _Loaded:
         return (*_definition(self._call), (module.__file__ or place, 1))
 
     def bind(self, options: dict[str, Any], device: str) -> None:
-        """Check the options, and keep them."""
+        """Check that the target accepts the options, and store them. Add `device` if the target takes it."""
         if not callable(self._call):
             raise TypeError(f"the target is {shown(self._call)}, not a function or a class")
         if "device" in _parameters(self._call):
@@ -78,21 +79,25 @@ class _Loaded:
         self._options = options
 
     def build(self) -> None:
-        """Build a class with the options; a function gets them with each call."""
+        """Instantiate the target with the options if it is a class. A function gets them on each call."""
         if inspect.isclass(self._call):
             self._call, self._options = self._call(**self._options), {}
 
     def has(self, method: str) -> bool:
-        """Whether the object has a method."""
+        """Return whether the plug-in object has a method with this name."""
         return callable(getattr(self._call, method, None))
 
     def parameters(self, method: str | None) -> list[str]:
-        """The names of the parameters that no option fills."""
+        """Return the parameter names of the plug-in, or of its `method`, that are not set by its options."""
         return [name for name in _parameters(self._function(method)) if name not in self._options]
 
     def each(self, method: str | None, arguments: Any, keywords: Any, check: Callable[[Any], Any]) -> Any:
-        """Call it with lists, for a list."""
-        count = len(arguments[0])  # before the plug-in can change it
+        """Call the plug-in on a batch of inputs, and return one value per input, each validated by `check`.
+
+        An invalid value is replaced by a `Problem`. If the number of values is wrong, the result is a single
+        `Problem`.
+        """
+        count = len(arguments[0])  # Count now, because the plug-in may modify the list.
         values = self._function(method)(*arguments, **keywords)
         try:
             return [_checked(check, value) for value in as_list(values, count)]
@@ -100,14 +105,14 @@ class _Loaded:
             return Problem(f"returned {error}", is_misshapen=True)
 
     def begin(self, method: str | None, arguments: Any, keywords: Any, check: Callable[[Any], Any]) -> None:
-        """Call it for values that `advance` fetches one by one."""
+        """Call a plug-in that returns a list or generator, and store the result for `advance` to read."""
         values = self._function(method)(*arguments, **keywords)
         if isinstance(values, str | bytes | Mapping) or not isinstance(values, Iterable):
             raise BadValueError(f"{shown(values)}, not a list or a generator")
         self._stream = (_checked(check, value, values) for value in values)
 
     def advance(self) -> list[Any]:
-        """The next value in a list; an empty one at the end."""
+        """Return the next value of the plug-in's stream in a one-item list, or an empty list at the end."""
         return next(([value] for value in self._stream), [])
 
     def _function(self, method: str | None) -> Any:
@@ -116,7 +121,10 @@ class _Loaded:
 
 
 def _without_bytecode(root: str | None, package: str) -> None:
-    """Compile the user's files anew: Python misses an edit that keeps a file's size and second."""
+    """Make Python compile the plug-in's files from source on import, ignoring cached bytecode.
+
+    Python's cache misses an edit that keeps the file's size and happens within the same second.
+    """
     cached = SourceFileLoader.get_code
 
     def get_code(loader: SourceFileLoader, name: str) -> CodeType | None:
@@ -129,7 +137,10 @@ def _without_bytecode(root: str | None, package: str) -> None:
 
 
 def _run_file(path: str) -> ModuleType:
-    """Import a file under its own name, unless that is the name of a module which Python has."""
+    """Import a Python file as a module named after the file.
+
+    If that name is invalid or belongs to a standard or loaded module, use `nextscale_plugin` instead.
+    """
     name = os.path.basename(path).removesuffix(".py")
     if name in sys.modules or name in sys.stdlib_module_names or not name.isidentifier():
         name = "nextscale_plugin"
@@ -157,7 +168,7 @@ def _parameters(function: Any) -> list[str]:
 
 
 def _require_accepted(function: Any, options: dict[str, Any]) -> None:
-    """Raise TypeError for a misspelt option now, instead of for every record."""
+    """Raise TypeError if `function` does not accept the options, so a typo fails once and not per record."""
     if _parameters(function) or inspect.isfunction(function):
         inspect.signature(function).bind_partial(**options)
 
@@ -187,7 +198,10 @@ def _problem(error: BaseException) -> Problem:
 
 
 def _seed(seed: int) -> None:
-    """Make random numbers depend on the request alone, and not on what was asked before a kill."""
+    """Seed Python, NumPy and torch, so that a request's result does not depend on earlier requests.
+
+    A run that was killed and resumed then gives the same results.
+    """
     random.seed(seed)
     if numpy := sys.modules.get("numpy"):
         numpy.random.seed(seed)
@@ -196,13 +210,13 @@ def _seed(seed: int) -> None:
 
 
 def _leave_traces(descriptor: int) -> None:
-    """Write the stack to a file when this process crashes, exits at once, or is asked for it."""
+    """Arrange to write the stack trace to a file descriptor on a crash, on `os._exit`, and on SIGUSR1."""
     faulthandler.enable(descriptor, all_threads=False)
     faulthandler.register(signal.SIGUSR1, descriptor, all_threads=False)
     real_exit, own = os._exit, os.getpid()
 
     def traced_exit(status: int) -> NoReturn:
-        if os.getpid() == own:  # the workers of a process pool end like this, too
+        if os.getpid() == own:  # Forked workers of a process pool also end with `os._exit`.
             faulthandler.dump_traceback(descriptor, all_threads=False)
         real_exit(status)
 
@@ -210,7 +224,12 @@ def _leave_traces(descriptor: int) -> None:
 
 
 def serve(channel: int, traces: int) -> None:
-    """Answer requests until the host closes the channel. The arguments are file descriptors."""
+    """Answer the host's requests until it closes the channel.
+
+    Args:
+        channel: the file descriptor of the connection to the host.
+        traces: the file descriptor of the file that receives stack traces.
+    """
     _leave_traces(traces)
     os.set_inheritable(channel, False)
     host, loaded = Connection(channel), _Loaded()
@@ -222,7 +241,7 @@ def serve(channel: int, traces: int) -> None:
             return
         try:
             request, *arguments = pickle.loads(message)
-            # What is asked while loading holds paths, which must not matter.
+            # The loading requests contain paths, which must not affect the seed.
             _seed(0 if request in ("find", "bind", "build") else zlib.crc32(message))
             answer = pickle.dumps(getattr(loaded, request)(*arguments))
         except BaseException as error:

@@ -1,7 +1,7 @@
-"""Runs a plug-in in a process of its own.
+"""Run a plug-in in a separate process, and turn its failures into errors that point at the user's code.
 
-So code that hangs can be stopped, a crash leaves the worker alive, two files of one name never meet, and an
-edited file is read again by a worker that outlives a run.
+The separate process has four benefits. Code that hangs can be stopped. A crash leaves the worker alive. Two
+plug-in files with the same name never collide. A worker that outlives a run reads an edited file again.
 """
 
 from __future__ import annotations
@@ -30,11 +30,20 @@ from nextscale.infra.processes import Child
 V = TypeVar("V")
 
 LEAST_LOADING_SECONDS = 30.0
-"""A short `timeout` is meant for calls: importing torch on a busy machine takes longer."""
+"""The minimum timeout in seconds for loading a plug-in.
+
+A short `timeout` is meant for calls, but importing torch on a busy machine takes longer.
+"""
 
 HANGS_IN_VAIN = 5
+"""The number of calls on single inputs that may time out before the job fails, if no call has succeeded."""
+
 DEATHS_IN_VAIN = 32
-"""After so many inputs without one good value, the plug-in is to blame. Each of them costs a new process."""
+"""The number of calls on single inputs that may crash the plug-in before the job fails.
+
+This limit and the one on timeouts apply only until the plug-in's first successful call. Until then, repeated
+failures suggest a fault in the plug-in rather than in the inputs, and each failure costs a new process.
+"""
 
 _START = (
     "import sys; sys.path[:] = sys.argv[3:]; fds = map(int, sys.argv[1:3]); del sys.argv[1:];"
@@ -45,28 +54,37 @@ _ADDRESS = re.compile(r" at 0x[0-9a-f]+")
 
 
 class PluginError(UserError):
-    """A plug-in failed. `where` is the user's file and line."""
+    """A failure of a plug-in. `where` is the file and line in the user's code."""
 
     detail: str = ""
-    """For catalogues: the same without folders or addresses, as `mine.py:7: ValueError: too dark`."""
+    """The message for catalogues, without folders or memory addresses: `mine.py:7: ValueError: too dark`."""
     cause: str = "raised"
-    """Or `misshapen`, `hung`, `died` or `memory`."""
+    """The kind of failure: `raised`, `misshapen` (wrong number of values), `hung`, `died` or `memory`."""
     refusal: tuple[str, str, str] | None = None
-    """See `Problem`."""
+    """The `what`, `where` and `fix` of the plug-in's exception if it was a `UserError`, and otherwise None.
+    """
 
 
 class Host:
-    """A loaded plug-in. Use it in `with`, or keep it for the life of an actor; from one thread at a time.
+    """A handle to a plug-in that runs in a child process, with methods to call the plug-in.
 
-    Arguments and results are pickled. A `check` runs in the plug-in's process on what it returned: a function
-    of a light module, like those of `return_values`. `method` names a method of the class to call instead.
+    Use it in a `with` block, or keep it for the life of an actor. Only one thread may use it at a time. After
+    a hang or a crash, the next call loads the plug-in again.
+
+    Arguments and results are pickled. The argument `check` is a function that validates each returned value
+    inside the plug-in's process. It must come from a module that is quick to import, such as `return_values`.
+    The argument `method` names a method of a plug-in class to call instead of the object itself.
 
     Raises:
-        PluginError: it cannot be loaded; also from any call, which loads it again after a hang or a crash.
+        PluginError: the plug-in cannot be loaded. Any call can raise this too, because it may reload.
     """
 
     def __init__(self, plugin: Plugin, *, only_imports: bool = False) -> None:
-        """With `only_imports`, it checks the options, but builds no class, and so cannot be called."""
+        """Start the child process and load the plug-in.
+
+        With `only_imports`, the options are checked but a class is not instantiated, so the plug-in cannot be
+        called.
+        """
         self._plugin, self._only_imports = plugin, only_imports
         self._spare = Path(tempfile.mkdtemp(prefix="nextscale-plugin-"))
         self._tidy = weakref.finalize(self, shutil.rmtree, self._spare, ignore_errors=True)
@@ -74,9 +92,9 @@ class Host:
         self._definition: Frames = ()
         self._process: _Process | None = None
         self._in_vain: list[str] | None = []
-        """The causes of all failures of single inputs; None after the first good value."""
+        """The `cause` of each failed call on a single input so far, or None once any call has succeeded."""
         self._fitting: int | None = None
-        """The length to which lists were halved, because a GPU's memory ran out."""
+        """The reduced batch size after a GPU ran out of memory, or None if that has not happened."""
         self._load()
 
     def __enter__(self) -> Self:
@@ -86,23 +104,28 @@ class Host:
         self.close()
 
     def close(self) -> None:
-        """End its process, and those that it started."""
+        """End the plug-in's process and any processes that it started, and delete its temporary folder."""
         self._stop()
         self._tidy()
 
     def has(self, method: str) -> bool:
-        """Whether the plug-in has a method."""
+        """Return whether the plug-in object has a method with this name."""
         return bool(self._ask("has", method))
 
     def parameters(self, method: str | None = None) -> list[str]:
-        """The names of its parameters that no option fills, for inputs that it gets only if it asks."""
+        """Return the parameter names of the plug-in, or of its `method`, that are not set by its options.
+
+        Callers use this to pass optional inputs only to a plug-in that declares them.
+        """
         return list(self._ask("parameters", method))
 
     def stream(self, *arguments: Any, check: Callable[[Any], V], method: str | None = None) -> Iterator[V]:
-        """The values of a list or generator that it returns, with a `timeout` for each.
+        """Call the plug-in, and yield each value of the list or generator that it returns.
+
+        The plug-in's `timeout` applies to each value separately.
 
         Raises:
-            PluginError: it raised, hung, died, or a value failed the check.
+            PluginError: the plug-in raised, hung or crashed, or a value failed the check.
         """
         for value in self.stream_each(*arguments, check=check, method=method):
             if isinstance(value, PluginError):
@@ -116,7 +139,10 @@ class Host:
         method: str | None = None,
         keywords: Mapping[str, Any] | None = None,
     ) -> Iterator[V | PluginError]:
-        """Like `stream`, but a value that fails the check gives an error, and the rest follows."""
+        """Call the plug-in and yield its values, with a `PluginError` in place of each that fails `check`.
+
+        Unlike `stream`, this continues after an invalid value.
+        """
         self._ask("begin", method, arguments, keywords or {}, check)
         while values := self._ask("advance"):
             yield self._error(values[0]) if isinstance(values[0], Problem) else values[0]
@@ -128,16 +154,16 @@ class Host:
         method: str | None = None,
         keywords: Mapping[str, Sequence[Any]] | None = None,
     ) -> list[V | PluginError]:
-        """Call it with lists of one length, for one value each. If that fails, each input is tried alone.
+        """Call the plug-in on a batch, given as lists of equal length, and return one result per input.
 
-        If memory runs out, the lists are halved instead.
+        If the call fails, each input is retried alone. If memory runs out, the batch is halved instead.
 
         Returns:
-            For each input its value, or why it has none.
+            For each input, the plug-in's value or the `PluginError` that says why there is none.
 
         Raises:
-            PluginError: no single input is to blame.
-            OutOfMemoryError: there is too little memory even for one.
+            PluginError: the plug-in itself is at fault, and not a single input.
+            OutOfMemoryError: there is too little memory even for one input.
         """
 
         def ask(start: int, end: int) -> list[V | PluginError]:
@@ -155,7 +181,8 @@ class Host:
                 if end - start == 1:
                     raise
                 size = (end - start) // 2
-                # On a CPU, what a call gets must not depend on the calls before a kill.
+                # Remember the size only on a GPU. On a CPU, batches must not depend on earlier calls, so that
+                # a resumed run gives the same results.
                 self._fitting = size if self._plugin.gpus else None
         return values
 
@@ -171,7 +198,7 @@ class Host:
         return alone
 
     def _values(self, method: str | None, columns: list[Any], named: Any, check: Any) -> list[Any]:
-        """The values of one call, or one error for them all."""
+        """Call the plug-in once, and return one result per input, or a single error if the call fails."""
         self._load()
         try:
             values = self._ask("each", method, columns, named, check)
@@ -191,7 +218,8 @@ class Host:
     def _load(self) -> None:
         if self._process is not None:
             return
-        self._root = root_here(self._plugin, self._spare)  # every time: it may have been edited since
+        # Look up the folder on every load, because the plug-in may have been edited since the last one.
+        self._root = root_here(self._plugin, self._spare)
         plugin, root = self._plugin, str(self._root) if self._root else None
         seconds = max(plugin.timeout, LEAST_LOADING_SECONDS)
         self._process = _Process(self._root)
@@ -217,7 +245,7 @@ class Host:
         except (EOFError, OSError):
             problem, cause = self._process.post_mortem(), "died"
         except BaseException:
-            self._stop()  # its answer would be taken for that of the next request
+            self._stop()  # A late reply would be mistaken for the reply to the next request.
             raise
         else:
             if isinstance(answer, Problem):
@@ -232,7 +260,10 @@ class Host:
             self._process = None
 
     def _error(self, problem: Problem, cause: str = "raised") -> PluginError:
-        """An error at the innermost line of the user's own files; else at the definition of the target."""
+        """Convert a `Problem` into a `PluginError` that points at the innermost line of the user's own code.
+
+        If the stack trace has no such line, the error points at the definition of the target.
+        """
         place, _ = split_target(self._plugin.target)
         own = ((self._own_name(file), line) for file, line in (*problem.frames, *self._definition))
         name, line = next(((name, line) for name, line in own if name), (place, 0))
@@ -248,7 +279,10 @@ class Host:
         return error
 
     def _own_name(self, file: str) -> str | None:
-        """The path of one of the plug-in's files below its root. A virtual environment may be there, too."""
+        """Return a file's path relative to the plug-in's root, or None if the file is not the plug-in's own.
+
+        Files of a virtual environment inside the root do not count as the plug-in's own.
+        """
         if self._root:
             name = file.removeprefix(f"{self._root}/")
             return name if name != file and "site-packages/" not in name and _is_not_ours(file) else None
@@ -262,7 +296,7 @@ def _is_not_ours(file: str) -> bool:
 
 
 class _Process:
-    """The process of a plug-in. Its log has the stacks that `faulthandler` writes."""
+    """The child process of a plug-in and the pipe to it. Its log holds stack traces from `faulthandler`."""
 
     def __init__(self, folder: Path | None) -> None:
         self._channel, theirs = Pipe()
@@ -274,8 +308,8 @@ class _Process:
                 [sys.executable, "-P", "-c", _START, *map(str, passed), *paths],
                 grace=0,
                 log=traces,
-                cwd=folder,  # so that its relative paths mean the same, whatever started the run
-                stdout=2,  # the output of a job on a cluster carries its messages
+                cwd=folder,  # Relative paths then do not depend on how the run was started.
+                stdout=2,  # On a cluster, a job's standard output carries its messages.
                 stderr=None,
                 pass_fds=passed,
                 env=os.environ | {"PYTHONHASHSEED": "0", "PYTHONUNBUFFERED": "1"},
@@ -284,10 +318,10 @@ class _Process:
         self._is_up, self._oom_kills = False, oom_kills()
 
     def ask(self, request: tuple[Any, ...], seconds: float) -> Any:
-        """Send a request and return the answer.
+        """Send a request to the child process, and return its reply.
 
         Raises:
-            TimeoutError: there is none in time.
+            TimeoutError: no reply arrives within `seconds`.
             EOFError, OSError: the process has ended.
         """
         if not self._is_up:
@@ -295,7 +329,8 @@ class _Process:
             self._is_up = True
         self._channel.send(request)
         deadline = time.monotonic() + seconds
-        # In steps, because a process that it forked may keep the channel open after its death.
+        # Poll in short steps, because a process that the plug-in forked may keep the channel open after the
+        # plug-in's own process has died.
         while not self._channel.poll(min(1.0, max(0.0, deadline - time.monotonic()))):
             if not self._child.is_running():
                 raise EOFError
@@ -304,21 +339,21 @@ class _Process:
         return self._channel.recv()
 
     def stack(self) -> Frames:
-        """Where it is now."""
+        """Make the running child process dump its stack trace, and return the frames."""
         self._child.process.send_signal(signal.SIGUSR1)
         deadline = time.monotonic() + 10
-        # Until the outermost frame is written.
+        # Wait until the outermost frame has been written.
         while '"<string>"' not in self._child.printed() and time.monotonic() < deadline:
             time.sleep(0.02)
         return self._frames()
 
     def post_mortem(self) -> Problem:
-        """How and where it ended."""
+        """Return a `Problem` that describes the crashed process: its exit status and its last stack trace."""
         what = f"crashed its process ({self._child.how_ended()})"
         by_kernel = self._child.process.returncode == -signal.SIGKILL and oom_kills() > self._oom_kills
         return Problem(what, self._frames(), is_out_of_memory=by_kernel)
 
     def _frames(self) -> Frames:
-        # The file is ASCII, with escapes for the rest.
+        # `faulthandler` writes ASCII, and escapes all other characters.
         text = self._child.printed().encode().decode("unicode_escape", "replace")
         return tuple((file, int(line)) for file, line in _FRAME.findall(text))

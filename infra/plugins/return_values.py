@@ -1,6 +1,7 @@
-"""Checks of what a plug-in returns. They run in its process, so that only plain values leave it.
+"""Validate the values that a plug-in returns, and convert them to plain Python values.
 
-Each raises `BadValueError`, whose message continues "returned ...".
+These functions run in the plug-in's process, so that only plain values leave it. Each raises `BadValueError`,
+whose message is written to follow the word "returned".
 """
 
 from __future__ import annotations
@@ -12,11 +13,11 @@ from typing import Any
 
 
 class BadValueError(Exception):
-    """A plug-in returned something else than it should."""
+    """A plug-in returned a value of the wrong type or shape."""
 
 
 def shown(value: object) -> str:
-    """A short description that is the same in every process."""
+    """Describe a value briefly for an error message, without memory addresses that differ between runs."""
     if value is None or isinstance(value, str | bytes | int | float):
         return reprlib.repr(value)
     shape = getattr(value, "shape", None)
@@ -25,10 +26,10 @@ def shown(value: object) -> str:
 
 
 def as_list(values: Any, count: int) -> list[Any]:
-    """One value for each of `count` inputs, from a list, an array, a tensor or a generator."""
+    """Convert a list, array, tensor or generator to a list, and check that it has `count` values."""
     is_one = getattr(values, "ndim", 1) == 0 or isinstance(values, str | bytes | Mapping | Set)
     if count == 1 and (isinstance(values, int | float) or getattr(values, "ndim", 1) == 0):
-        return [values]  # what `squeeze()` leaves of the last batch
+        return [values]  # `squeeze()` turns a last batch of one input into a scalar.
     if is_one or not isinstance(values, Iterable):
         raise BadValueError(f"{shown(values)}, not a list with one value for each input")
     found = list(values.tolist() if hasattr(values, "tolist") else values)
@@ -38,7 +39,7 @@ def as_list(values: Any, count: int) -> list[Any]:
 
 
 def number(value: Any) -> float:
-    """A finite float, from a number, a truth value, or an array or tensor of one element."""
+    """Convert a number, a boolean, or an array or tensor with one element to a finite float."""
     plain = value.tolist() if hasattr(value, "tolist") else value
     while isinstance(plain, list | tuple) and len(plain) == 1:
         plain = plain[0]
@@ -54,7 +55,7 @@ def number(value: Any) -> float:
 
 
 def text(value: Any) -> str:
-    """A string that UTF-8 can encode."""
+    """Check that a value is a string that can be encoded as UTF-8, and return it as a plain `str`."""
     if not isinstance(value, str):
         raise BadValueError(f"{shown(value)}, not a string")
     if value.encode("utf-8", "replace").decode() != value:
@@ -63,7 +64,7 @@ def text(value: Any) -> str:
 
 
 def labelled(value: Any) -> tuple[float, str]:
-    """A number and a text."""
+    """Check that a value is a tuple of a finite number and a string, and return it as `(float, str)`."""
     if not isinstance(value, tuple) or len(value) != 2:
         raise BadValueError(f"{shown(value)}, not a number and a string")
     return number(value[0]), text(value[1])

@@ -1,4 +1,4 @@
-"""The section of a recipe that names a plug-in. Reading it imports nothing of the plug-in."""
+"""Define the recipe section that names a plug-in. Reading the section does not import the plug-in."""
 
 from __future__ import annotations
 
@@ -18,31 +18,45 @@ _TIMEOUT = 300.0
 
 
 class Code(Section):
-    """A plug-in's source, as found when the recipe was read. With it, a home opens without the files."""
+    """The checksum and location of a plug-in's source code, recorded when the recipe was read.
+
+    This record lets a home be opened on a machine that does not have the plug-in's files.
+    """
 
     checksum: str = Field(pattern="^[0-9a-f]{16}$")
-    """Checksum of the source that the target uses."""
+    """The checksum of the part of the source code that the target uses."""
     folder: str | None = Field(default=None, exclude_if=is_none)
-    """Where its file or package is; null for an installed package."""
+    """The folder that contains the plug-in's file or package. Null for an installed package."""
     archive: str | None = Field(default=None, exclude_if=is_none)
-    """For jobs only: a copy of the files, for machines that lack them."""
+    """The URI of a zip file of the source code, for machines that lack the files. It is set only for jobs."""
 
 
 class Plugin(Section):
-    """A function, called as `f(items, **options)`, or a class, built once as `C(**options)`, then called."""
+    """A function or class of your own that the pipeline calls.
+
+    A function is called as `f(items, **options)`. A class is instantiated once as `C(**options)`, and the
+    instance is then called with the items.
+    """
 
     target: str
-    """`mine.py:name`, next to the recipe or in the current folder, or `my_package.module:name`."""
+    """The function or class to load, as `mine.py:name` or `my_package.module:name`.
+
+    A file is looked up next to the recipe, and then in the current folder.
+    """
     options: dict[str, JsonValue] = Field(default={})
-    """Keyword arguments for the function or the class."""
+    """The keyword arguments to pass to the function, or to the constructor of the class."""
     version: str | None = Field(default=None, coerce_numbers_to_str=True)
-    """Replaces the source's checksum in fingerprints: only a new version recomputes outputs."""
+    """A version label that replaces the checksum of the source code in fingerprints.
+
+    If it is set, editing the code does not recompute outputs until you change the label.
+    """
     gpus: float = Field(default=0.0, ge=0)
-    """GPUs per worker; may be a fraction."""
+    """The number of GPUs per worker. It may be a fraction."""
     timeout: float = Field(default=_TIMEOUT, gt=0, le=1_000_000)
-    """Timeout in seconds for loading, and for each call."""
+    """The timeout in seconds for loading the plug-in, and for each call."""
     code: Code | None = Field(default=None, exclude_if=is_none)
-    """Filled in when the recipe is read; do not set it."""
+    """The checksum and location of the source code. It is filled in when the recipe is read; do not set it.
+    """
 
     @field_validator("options", mode="before")
     @classmethod
@@ -58,7 +72,10 @@ class Plugin(Section):
     @model_validator(mode="before")
     @classmethod
     def _with_code(cls, values: Any, info: ValidationInfo) -> Any:
-        """Look at the source when a file is read. A job's spec and a home's history keep what they have."""
+        """Find the plug-in's source files and fill in `code` when a recipe file is read.
+
+        Settings that come from a job's spec or a home's history keep their recorded `code`.
+        """
         if not isinstance(values, dict) or not isinstance(target := values.get("target"), str):
             return values
         context, code = info.context or {}, values.get("code")
@@ -78,32 +95,35 @@ class Plugin(Section):
 
     @property
     def _is_builtin(self) -> bool:
-        """Whether it comes with nextscale, and so runs nobody else's code."""
+        """Whether the plug-in is part of nextscale, and so runs no third-party code."""
         return False
 
     @property
     def identity(self) -> str:
-        """What stands for it in fingerprints, in words: `mine.py:blue, source 0123456789abcdef`."""
+        """The target and its version or checksum, as readable text: `mine.py:blue, source 0123456789abcdef`.
+
+        These are the values that identify the plug-in in fingerprints.
+        """
         if self.version is not None:
             return f"{self.target}, version {self.version}"
         return f"{self.target}, source {self.code.checksum if self.code else 'not found'}"
 
     def as_compared(self) -> Self:
-        """With only what determines its results."""
+        """Return a copy for fingerprinting, with the fields that do not affect results reset to defaults."""
         code = Code(checksum=self.code.checksum) if self.code and self.version is None else None
         return self.model_copy(update={"code": code, "gpus": 0.0, "timeout": _TIMEOUT})
 
     def source(self) -> Source | None:
-        """Its files as they are now on this machine; None if they are not here."""
+        """Read the plug-in's current source files from this machine, or return None if they are not here."""
         return find_source(self.target, [self.code.folder if self.code else None], self.version is not None)
 
     def refreshed(self) -> Self:
-        """With the checksum of its files as they are now, if they are here."""
+        """Return a copy with the current checksum of the source files, or `self` if they are missing."""
         source = self.source()
         return self.model_copy(update={"code": _code_of(source)}) if source else self
 
     def moved(self, follow: Callable[[str], str]) -> Self:
-        """With the folder to which `follow` says that its files have moved."""
+        """Return a copy whose source folder is updated after a move. `follow` maps old paths to new ones."""
         if self.code is None or self.code.folder is None:
             return self
         entry = self.target.partition(":")[0] if is_file(self.target) else ""
@@ -113,7 +133,7 @@ class Plugin(Section):
 
 
 def plugins_in(settings: Any, key: str = "") -> Iterator[tuple[str, Plugin]]:
-    """Every plug-in of a recipe or of a job's settings, with its dotted key."""
+    """Yield the dotted key and the section of every plug-in nested in a recipe or in a job's settings."""
     if isinstance(settings, Plugin):
         yield key, settings
         return
@@ -122,7 +142,10 @@ def plugins_in(settings: Any, key: str = "") -> Iterator[tuple[str, Plugin]]:
 
 
 def map_plugins(settings: T, change: Callable[[Plugin], Plugin]) -> T:
-    """The same settings with every plug-in changed; the very same object if they have none."""
+    """Return a copy of the settings with `change` applied to every plug-in in them.
+
+    If no plug-in changes, the original object is returned.
+    """
     if isinstance(settings, Plugin):
         return cast(T, change(settings))
     children = _children(settings)
@@ -144,7 +167,10 @@ def _children(node: Any) -> Mapping[Any, Any]:
 
 
 def _mentions(node: Any, target: str) -> bool:
-    """Whether these very values have a target: an equal one from `--set` may mean another file."""
+    """Return whether nested values contain this very `target` string object, compared by identity.
+
+    An equal string from `--set` must not match, because it may refer to a file in another folder.
+    """
     return node is target or any(_mentions(child, target) for child in _children(node).values())
 
 

@@ -1,6 +1,7 @@
-"""Finds and hashes the source of a plug-in by reading it. Nothing is imported.
+"""Find and hash the source code of a plug-in by parsing it, without importing it.
 
-The source is the target's module, and whatever that imports from its own folder or package, at any depth.
+The source code is the target's module, and all modules that it imports, directly or indirectly, from its own
+folder or package.
 """
 
 from __future__ import annotations
@@ -18,31 +19,32 @@ from nextscale.infra.manifest import digest
 from nextscale.infra.plugins.source_slice import parsed, used_by, wanted_by
 
 MOST_FILES = 200
-"""More are a library, which takes too long to read for every command."""
+"""The maximum number of files in a plug-in. Reading more on every command would take too long."""
 
 
 @dataclass(frozen=True)
 class Source:
-    """The files of a plug-in."""
+    """The source files of a plug-in, with their location and checksum."""
 
     target: str
-    """Without folders, which are in `root`."""
+    """The plug-in's target, such as `mine.py:name`, without any folder. The folder is in `root`."""
     root: Path
-    """The folder that imports start from."""
+    """The folder from which the plug-in's modules are imported."""
     is_installed: bool
     files: dict[str, bytes]
-    """All that it may import, by their paths below `root`."""
+    """The contents of all source files that the plug-in may import, keyed by their path relative to `root`.
+    """
     checksum: str
-    """Of what the target uses: other definitions of its module, and their imports, do not count."""
+    """The checksum of the code that the target uses, ignoring its module's other definitions and imports."""
 
 
 def is_file(target: str) -> bool:
-    """Whether a target names a file, as opposed to a module."""
+    """Return whether a plug-in's target names a `.py` file rather than a module."""
     return target.rpartition(":")[0].endswith(".py")
 
 
 def split_target(target: str) -> tuple[str, str]:
-    """The file or module, and the name in it.
+    """Split a target such as `mine.py:name` into the file or module, and the name of the object in it.
 
     Raises:
         ValueError: the target is malformed.
@@ -55,7 +57,10 @@ def split_target(target: str) -> tuple[str, str]:
 
 
 def find_source(target: str, folders: Sequence[str | None], has_version: bool = False) -> Source | None:
-    """The source of a target in the first folder that has it; None stands for the installed packages.
+    """Read a target's source files from the first of `folders` that contains it, or return None.
+
+    None in `folders` stands for the installed packages. With `has_version`, a target that imports more than
+    `MOST_FILES` files also gives None.
 
     Raises:
         ValueError: the target is malformed, or has too many files and no version.
@@ -78,7 +83,7 @@ def find_source(target: str, folders: Sequence[str | None], has_version: bool = 
 
 def _installed_roots(top: str) -> list[Path]:
     try:
-        spec = find_spec(top)  # of a name without a dot, this imports nothing
+        spec = find_spec(top)  # `find_spec` imports nothing for a name without a dot.
     except (ImportError, ValueError):
         return []
     if spec is None:
@@ -88,7 +93,11 @@ def _installed_roots(top: str) -> list[Path]:
 
 
 def _read(target: str, root: Path, entry: list[str], package: str | None, has_version: bool) -> Source | None:
-    """`entry` ends with the target's module. Of an installed `package`, no neighbours are followed."""
+    """Read and hash the files in `entry` and their imports. Return None if they cannot be read.
+
+    The last file in `entry` is the target's module. For an installed `package`, only imports within that
+    package are followed.
+    """
     try:
         files = _closure(root, entry, package, {})
         if len(files) > MOST_FILES:
@@ -103,7 +112,10 @@ def _read(target: str, root: Path, entry: list[str], package: str | None, has_ve
 
 
 def _used(root: Path, entry: list[str], package: str | None, text: str, name: str) -> dict[str, bytes]:
-    """What a name of a module needs. Files that import that module in turn may need more of it."""
+    """Return the source files that the object `name` needs, with its own module cut down to the used parts.
+
+    Files that import the target's module back may use more of its definitions, so those are kept too.
+    """
     own, names = entry[-1], frozenset({name})
     while True:
         used = _closure(root, entry, package, {own: used_by(text, names).encode()})
@@ -120,7 +132,10 @@ def _used(root: Path, entry: list[str], package: str | None, text: str, name: st
 
 
 def _closure(root: Path, entry: list[str], package: str | None, given: dict[str, bytes]) -> dict[str, bytes]:
-    """Some files and all that they import; `given` has contents that replace those on disk."""
+    """Return the contents of the files in `entry` and of all files below `root` that they import, by path.
+
+    Imports are followed recursively. The contents in `given` replace those on disk.
+    """
     found: dict[str, bytes] = {}
     waiting = list(entry)
     while waiting and len(found) <= MOST_FILES:
@@ -135,7 +150,7 @@ def _closure(root: Path, entry: list[str], package: str | None, given: dict[str,
 
 
 def _text(data: bytes) -> str:
-    """With the same line ends on every system."""
+    """Decode Python source code, normalising its line endings so that hashes match on every system."""
     try:
         return decode_source(data)
     except (SyntaxError, ValueError):
@@ -144,7 +159,10 @@ def _text(data: bytes) -> str:
 
 @lru_cache(maxsize=2 * MOST_FILES)
 def _imported(text: str, path: str) -> tuple[str, ...]:
-    """The absolute names of all that may be modules among a file's imports, also inside functions."""
+    """Return the absolute names of everything that a file imports, including imports inside functions.
+
+    Some of the names may be objects rather than modules.
+    """
     tree = parsed(text)
     return tuple(name for node in (ast.walk(tree) if tree else ()) for name in _names(node, path))
 
@@ -163,18 +181,19 @@ def _names(node: ast.AST, path: str) -> Iterable[str]:
         and ast.unparse(node.targets[0]) == "__all__"
     ):
         listed = (one.value for one in ast.walk(node) if isinstance(one, ast.Constant))
-        return [_absolute(f".{name!s}", path) for name in listed]  # `*` imports the modules among them
+        # `import *` loads the submodules in `__all__`.
+        return [_absolute(f".{name!s}", path) for name in listed]
     return []
 
 
 def _absolute(name: str, path: str) -> str:
-    """The name of a module as a file imports it, without leading dots."""
+    """Resolve a possibly relative import name, as written in the file at `path`, to an absolute name."""
     level = len(name) - len(name.lstrip("."))
     return ".".join([*path.split("/")[:-level], name[level:]]) if level else name
 
 
 def _files_of(root: Path, module: str) -> Iterator[str]:
-    """The files that importing a name runs: those of its packages, then its own."""
+    """Yield the files below `root` that importing a module runs: its parent packages, then its own file."""
     parts = module.split(".")
     for end in range(1, len(parts) + 1):
         if path := _file_of(root, ".".join(parts[:end])):

@@ -1,10 +1,12 @@
-"""The part of a module that one of its names depends on, so that adding a function leaves the others alone.
+"""Cut a module's source code down to the part that a given name depends on.
 
-In doubt, a statement counts: only plain definitions that nothing used refers to are left out.
+A plug-in's checksum covers only this part, so adding a function to a file does not invalidate the outputs of
+the other plug-ins in it. When in doubt, a statement is kept. Only plain definitions that no used code refers
+to are dropped.
 
-Hashing whole files would be simpler, but this text is what a plug-in's checksum covers: any other would
-change the fingerprints of its stored outputs. `inspect.getsource` would have to run the user's code, and
-would miss the helpers that a function calls. Only the public `ast` module is used.
+Hashing whole files would be simpler, but any change to the hashed text would change the fingerprints of
+stored outputs. `inspect.getsource` would have to run the user's code, and would miss the helpers that a
+function calls. Only the public `ast` module is used.
 """
 
 from __future__ import annotations
@@ -15,19 +17,23 @@ from functools import lru_cache
 
 _BY_NAME = frozenset({"globals", "locals", "vars", "eval", "exec", "modules"})
 _BY_ATTRIBUTE = frozenset({"modules", "__globals__", "__dict__"})
-"""With these, code can reach a definition without naming it. Not so with the methods of torch's modules."""
+"""The attributes through which code can reach a definition without naming it.
+
+An attribute that is called does not count, so that `modules()` of a torch model is not mistaken for
+`sys.modules`.
+"""
 
 _OF_A_MODULE = frozenset({"getattr", "getmembers", "vars", "__dict__"})
-"""The same for code that has imported the module."""
+"""The names through which an importing file can reach a module's definitions without naming them."""
 
 _PLAIN_DECORATORS = frozenset({"cache", "lru_cache", "dataclass", "no_grad", "inference_mode"})
-"""Any other may register what it decorates."""
+"""The decorators known to have no side effects. Any other decorator may register what it decorates."""
 
 _PLAIN_BASES = frozenset({"object", "Module", "NamedTuple", "Exception"})
 
 
 def parsed(text: str) -> ast.Module | None:
-    """None if it is not valid Python: loading it will say why."""
+    """Parse Python source code, or return None if it is invalid. Loading the plug-in reports the error."""
     with warnings.catch_warnings(action="ignore"):
         try:
             return ast.parse(text)
@@ -37,7 +43,10 @@ def parsed(text: str) -> ast.Module | None:
 
 @lru_cache(maxsize=64)
 def used_by(text: str, names: frozenset[str]) -> str:
-    """A module's text without the definitions that `names` do not need, and the comments above them."""
+    """Return a module's source code without the definitions that `names` do not depend on.
+
+    The comments above a removed definition are removed too.
+    """
     tree = parsed(text)
     if tree is None or names & _OF_A_MODULE:
         return text
@@ -56,7 +65,7 @@ def used_by(text: str, names: frozenset[str]) -> str:
 
 
 def wanted_by(text: str) -> frozenset[str]:
-    """The names that a module may take from another one that it imports."""
+    """Return all names that the given source code might use from a module that it imports."""
     tree = parsed(text) or ast.Module([], [])
     return frozenset(_words(tree) | {one.name for one in ast.walk(tree) if isinstance(one, ast.alias)})
 
@@ -74,7 +83,7 @@ def _text_of(text: str, statements: list[ast.stmt], kept: set[ast.stmt]) -> str:
     for statement in statements:
         end = statement.end_lineno or statement.lineno
         if statement in kept:
-            # Not below `done` alone: a statement that is left out may share the first line.
+            # Do not simply start at `done`, because a dropped statement may share this one's first line.
             own = lines[min(done, statement.lineno - 1) : end]
             found.append("\n".join(own).strip("\n"))
         done = end
@@ -82,15 +91,19 @@ def _text_of(text: str, statements: list[ast.stmt], kept: set[ast.stmt]) -> str:
 
 
 def _only_defines(statement: ast.stmt, named: set[str]) -> bool:
-    """Whether a statement does nothing but bind names; `named` are all that the module refers to."""
+    """Return whether a statement only defines names, without side effects, so it can be dropped if unused.
+
+    `named` holds all names that the module refers to.
+    """
     if isinstance(statement, ast.Import | ast.ImportFrom):
-        return _bound(statement) <= named  # otherwise it is there for its effect, or is a `*`
+        # An import of an unused name exists for its side effect, or is an `import *`.
+        return _bound(statement) <= named
     if isinstance(statement, ast.Assign | ast.AnnAssign):
         return _is_member(statement) and not any(isinstance(one, ast.Call) for one in ast.walk(statement))
     if isinstance(statement, ast.ClassDef) and (
         statement.keywords or not all(map(_is_member, statement.body))
     ):
-        return False  # a metaclass may register it, and its body runs at once
+        return False  # A metaclass may register the class, and its body runs on import.
     if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
         bases = getattr(statement, "bases", [])
         is_plain = all(_last_name(one) in _PLAIN_DECORATORS for one in statement.decorator_list)
@@ -99,7 +112,7 @@ def _only_defines(statement: ast.stmt, named: set[str]) -> bool:
 
 
 def _is_member(statement: ast.stmt) -> bool:
-    """Whether a statement is a method, a docstring, or an assignment that changes no other object."""
+    """Return whether a statement is a method, a docstring, `pass`, or an assignment to plain names only."""
     if isinstance(statement, ast.Assign | ast.AnnAssign):
         nodes = ast.walk(statement)
         return not any(isinstance(one, ast.Attribute | ast.Subscript) and _is_stored(one) for one in nodes)
@@ -117,7 +130,7 @@ def _bound(statement: ast.stmt) -> set[str]:
 
 
 def _words(statement: ast.AST) -> set[str]:
-    """What a statement may refer to: names, attributes, and names in quotes."""
+    """Return all names that a statement may refer to: variables, attribute names and string literals."""
     found = set()
     for node in ast.walk(statement):
         if isinstance(node, ast.Name) and not _is_stored(node):

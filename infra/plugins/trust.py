@@ -1,7 +1,8 @@
-"""Which plug-ins this user has named, so that a home from elsewhere runs no code by being opened.
+"""Record which plug-ins the user has run, so that opening a home from elsewhere runs no unknown code.
 
-A home stores its recipe, and commands use that one if they are given none. The record of what was named is
-therefore kept outside of all homes, in the user's state folder.
+A home stores its recipe, and commands use the stored recipe if they are given none. A plug-in becomes trusted
+when the user names it in a recipe of their own. The marker files that record this are kept outside all homes,
+in the user's state folder.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from nextscale.infra.manifest import digest
 from nextscale.infra.plugins.settings import Plugin, plugins_in
 
 _NAMED: set[Path] = set()
-"""The marks of this process, for users whose state folder cannot be written."""
+"""The paths of the trust markers set by this process, in case the user's state folder is not writable."""
 
 
 def trust(settings: Any) -> None:
-    """Record that the user has named every plug-in of some settings."""
+    """Mark every plug-in in the settings as trusted by this user, for this and later processes."""
     for mark in (mark for _, plugin in plugins_in(settings) for mark in _marks(plugin)):
         _NAMED.add(mark)
         with suppress(OSError):
@@ -31,21 +32,27 @@ def trust(settings: Any) -> None:
 
 
 def is_trusted(plugin: Plugin) -> bool:
-    """Whether the user has named it, with these options: at this place, or with these files at another."""
+    """Return whether a plug-in is built in, or the user has trusted it before with the same options.
+
+    A trusted plug-in must be in the same folder as before, or have the same files.
+    """
     return plugin._is_builtin or any(mark in _NAMED or os.path.exists(mark) for mark in _marks(plugin))
 
 
 def require_trusted(settings: Any, recipe: str) -> None:
-    """Refuse plug-ins that only the stored `recipe` of a home names.
+    """Raise an error if the settings contain a plug-in that the user has not trusted.
+
+    `recipe` is the location of the home's stored recipe, for the message.
 
     Raises:
-        UserError: there is one.
+        UserError: a plug-in is not trusted.
     """
     for _, plugin in plugins_in(settings):
         if not is_trusted(plugin):
             what = f"the home's recipe runs the plug-in {plugin.target}, which you have not run here"
             raise UserError(what, recipe, "If you trust its code, name the recipe once with --recipe")
-    trust(settings)  # it may be moved after an edit, or edited after a move
+    # Renew the markers, so that an edit followed by a move, or the reverse, keeps the plug-in trusted.
+    trust(settings)
 
 
 def _marks(plugin: Plugin) -> list[Path]:
@@ -61,5 +68,8 @@ def _marks(plugin: Plugin) -> list[Path]:
 
 
 def _modules_in(folder: Path) -> list[str]:
-    """What else a plug-in's folder offers to import: a library would take it for the module of that name."""
+    """Return the names of all importable modules in a plug-in's folder.
+
+    They matter for trust, because such a module would shadow an installed module of the same name.
+    """
     return sorted(one.name for one in pkgutil.iter_modules([str(folder)]))

@@ -3,7 +3,9 @@
     model = nextscale.load("builtin")
     images = model.generate("a red circle", seed=0)
 
-The subpackages are the top-level folders of the repository.
+`load` returns a `Model` for generation, and `Project` runs the data and training pipeline. The subpackages
+are the top-level folders of the repository: `infra`, `model`, `jobs`, `assets` and `pipelines`. Each imports
+only from those before it in this list.
 """
 
 import os
@@ -20,13 +22,13 @@ if not os.path.isdir(os.path.join(__path__[0], "jobs")):
 
 _old_names.install()
 
-# Threads that share a computation wait for each other a thousand times a second. By default they spin for
-# milliseconds before they sleep, and if another process is busy, that keeps the thread they wait for off its
-# core. GNU OpenMP, which comes with torch, reads this when torch is loaded.
+# OpenMP threads wait for each other a thousand times a second. By default they spin for milliseconds before
+# they sleep. If another process is busy, that spinning keeps the awaited thread off its core. GNU OpenMP,
+# which comes with torch, reads this variable when torch is loaded.
 if "OMP_WAIT_POLICY" not in os.environ:
     os.environ.setdefault("GOMP_SPINCOUNT", "1000")
 
-# Imported when they are first used: torch and Dagster take seconds.
+# The public names are imported on first use, because importing torch and Dagster takes seconds.
 _MODULES = {
     "Model": "jobs.generation.model",
     "Options": "jobs.generation.options",

@@ -1,7 +1,8 @@
-"""The import names of earlier releases give the very same modules as today's, with a warning.
+"""Keep the import names of earlier releases working, with a deprecation warning.
 
-`jobs.readers` (0.1.0) and `nextscale.jobs.readers` (0.1.1) are both `nextscale.jobs.formats.token_readers`.
-`moved.json` lists what has moved, as `{old module: {new module: [names]}}`; `"*"` is the module itself.
+An old name gives the same module object as the current name. For example, `jobs.readers` (0.1.0) and
+`nextscale.jobs.readers` (0.1.1) are both `nextscale.jobs.formats.token_readers`. `moved.json` lists what has
+moved, as `{old module: {new module: [names]}}`. The value `"*"` means that the whole module has moved.
 """
 
 from __future__ import annotations
@@ -28,20 +29,21 @@ _NAMES = {
 
 
 def install() -> None:
-    """Let old names be imported."""
+    """Install the import hook that resolves the module names of earlier releases."""
     if _FINDER not in sys.meta_path:
-        # First, or Python would load the files of a forwarded package a second time, under the old name.
+        # The hook must come first, or Python would load the files of a forwarded package a second time, under
+        # the old name.
         sys.meta_path.insert(0, _FINDER)
 
 
 def todays_name(name: str) -> str:
-    """The full name that a module of any release has today."""
+    """Return the current full name of a module, given its name in any release."""
     short = name.removeprefix("nextscale.")
     return f"nextscale.{_MODULES.get(short, short)}"
 
 
 def forward(name: str) -> None:
-    """Make the import of an old `name` that is in progress return today's module."""
+    """Make the import of the old module `name`, which is in progress, return the current module, and warn."""
     _warn(name, todays_name(name), stacklevel=4)
     if "." not in name:
         install()
@@ -54,33 +56,43 @@ def _warn(old: str, new: str, stacklevel: int) -> None:
 
 
 def _share_source_with_children() -> None:
-    """An editable install of 0.1.0 does not know `src`: the checkout has just added it, for this process."""
+    """Add the checkout's `src` folder to PYTHONPATH if it was just added to this process's `sys.path`.
+
+    An editable install of 0.1.0 does not know that folder, so child processes would not find `nextscale`.
+    """
     if sys.path[-1] == (source := str(Path(__file__).parents[1])) and source.endswith("src"):
         known = os.environ.get("PYTHONPATH", "").split(os.pathsep)
         os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, dict.fromkeys([*known, source])))
 
 
 def _register(name: str, module: ModuleType) -> None:
-    """Give a module its old name, the names that have left it, and stand-ins for submodules that are gone."""
+    """Register a module in `sys.modules` under its old name, and forward the names that have moved out of it.
+
+    Submodules that no longer exist are replaced by stand-ins that forward their names too.
+    """
     sys.modules[name] = module
     left = (old for old in _NAMES.keys() - _MODULES.keys() if old.startswith(f"{name}."))
     below = {old.removeprefix(f"{name}.").partition(".")[0] for old in left}
     gone = {child for child in below if not _has_submodule(module, child)}
-    # Registered at once: importing one would make it an attribute, in place of a function of the same name.
+    # Register the stand-ins now. Importing one later would set it as an attribute of the module, and replace
+    # a function of the same name.
     for child in gone:
         _register(f"{name}.{child}", module_from_spec(ModuleSpec(f"{name}.{child}", None)))
     _forward_names(name, module, gone)
 
 
 def _forward_names(name: str, module: ModuleType, gone: Collection[str] = ()) -> None:
-    """Let a module look up the names that have left it when they are used, so that it imports nothing."""
+    """Add a `__getattr__` to a module that lazily imports the names that have moved to other modules.
+
+    `gone` lists the former submodules, which resolve to their stand-ins.
+    """
     homes, own = _NAMES.get(name.removeprefix("nextscale."), {}), vars(module).get("__getattr__")
 
     def find(attribute: str) -> object:
         if attribute in homes:
             _warn(f"{name}.{attribute}", f"nextscale.{homes[attribute]}.{attribute}", stacklevel=3)
             return getattr(import_module(f"nextscale.{homes[attribute]}"), attribute)
-        if attribute == "__all__" and homes:  # for `import *`
+        if attribute == "__all__" and homes:  # `import *` reads this.
             return [one for one in (*vars(module), *homes) if not one.startswith("_")]
         if attribute in gone:
             return sys.modules[f"{name}.{attribute}"]
@@ -93,13 +105,13 @@ def _forward_names(name: str, module: ModuleType, gone: Collection[str] = ()) ->
 
 
 def _has_submodule(module: ModuleType, child: str) -> bool:
-    # An update can leave a folder behind that holds only `__pycache__`; its spec has no origin.
+    # An update can leave behind a folder that holds only `__pycache__`. Its spec has no origin.
     spec = find_spec(f"{module.__name__}.{child}") if "__path__" in vars(module) else None
     return bool(spec and spec.origin)
 
 
 class _WithForwards(SourceFileLoader):
-    """Loads a module that has stayed where it was, while some of its names have left."""
+    """The loader for a module that still exists, which also forwards the names that have moved out of it."""
 
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
@@ -107,7 +119,7 @@ class _WithForwards(SourceFileLoader):
 
 
 class _Finder(Loader):
-    """Finds and forwards the modules that have moved, and those in a forwarded package."""
+    """The import hook that redirects moved modules, and modules of 0.1.0 packages, to their current names."""
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, _target: object = None
@@ -124,14 +136,14 @@ class _Finder(Loader):
         return new and ModuleSpec(name, self, origin=new.origin)
 
     def create_module(self, spec: ModuleSpec) -> None:
-        # Before the old name is in `sys.modules`, where other threads would find an empty module meanwhile.
+        # Import before the old name enters `sys.modules`, where other threads would find an empty module.
         import_module(todays_name(spec.name))
 
     def exec_module(self, module: ModuleType) -> None:
         forward(module.__name__)
 
     def get_code(self, name: str) -> CodeType:
-        """For `python -m`."""
+        """Return the code object of the current module, so that `python -m` works with an old name."""
         _warn(name, todays_name(name), stacklevel=1)
         new = cast(Any, find_spec(todays_name(name)))
         return cast(CodeType, new.loader.get_code(new.name))

@@ -10,13 +10,13 @@ spec:
   autoscalerOptions:
     version: v2
     idleTimeoutSeconds: 300 # workers outlast the gap between two stages
-    # Not envFrom: KubeRay's container that waits for the head inherits only env.
+    # Do not use envFrom here: KubeRay's container that waits for the head inherits only env.
     env: &env
       - {name: RAY_USE_TLS, value: "1"}
       - {name: RAY_TLS_CA_CERT, value: /tls/ca.crt}
       - {name: RAY_TLS_SERVER_CERT, value: /tls/tls.crt}
       - {name: RAY_TLS_SERVER_KEY, value: /tls/tls.key}
-      # What the groups `cpu` and `gpu` have at their largest. Jobs ask for that much.
+      # The CPUs and GPUs of the groups `cpu` and `gpu` at their maximum size. Jobs request up to that many.
       - {name: NEXTSCALE_MAX_CPUS, value: "128"}
       - {name: NEXTSCALE_MAX_GPUS, value: "32"}
       # An evaluation may wait for its GPU longer than the 15 minutes that Ray allows.

@@ -1,5 +1,5 @@
 # kubectl create -f ray-job.yaml
-# Builds the whole recipe on ray-cluster.yaml, without Dagster's servers. Created again, it continues.
+# Builds the whole recipe on ray-cluster.yaml, without Dagster's servers. Create the job again to resume.
 apiVersion: ray.io/v1
 kind: RayJob
 metadata: {generateName: run-}

@@ -1,5 +1,6 @@
 # envsubst < services.yaml | kubectl apply -f -
-# What stands around Ray and Dagster's chart. Needs REGISTRY and COMMIT, and the secrets of docs/cluster.md.
+# The proxy, database, network policy and volume that go with Ray and Dagster's Helm chart.
+# Needs REGISTRY and COMMIT, and the secrets of docs/cluster.md.
 
 # Dagster's servers ask for no login, so other namespaces may reach only the proxy.
 apiVersion: networking.k8s.io/v1
@@ -55,7 +56,7 @@ spec:
           env:
             - {name: POSTGRES_USER, value: dagster}
             - {name: POSTGRES_PASSWORD, valueFrom: {secretKeyRef: {name: tokens, key: postgresql-password}}}
-          # A folder of the volume: PostgreSQL refuses one that holds lost+found.
+          # Mount a subfolder of the volume, because PostgreSQL refuses a folder that contains lost+found.
           volumeMounts: [{name: database, mountPath: /var/lib/postgresql/data, subPath: data}]
           readinessProbe: {tcpSocket: {port: 5432}}
           resources: {requests: {cpu: 1, memory: 2Gi}}
@@ -70,7 +71,7 @@ spec:
   selector: {app: database}
   ports: [port: 5432]
 ---
-# The runs' signs of life. They must outlast a pod, or its runs would hold their pools forever.
+# This volume holds the runs' liveness files. They must outlast a pod, or its runs would block their pools forever.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: code}
