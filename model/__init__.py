@@ -1,6 +1,22 @@
-"""Tokenizer, transformer, loss and sampling in plain torch. Imports nothing else from this project."""
+"""The models in plain torch: the image tokenizer, the transformer, their losses and sampling.
 
-if __name__ == "model":  # its name in 0.1.0, by which Python finds it if the checkout is on `sys.path`
+This package imports nothing else from this project. Read `scales.py` first, then `tokenizer/` and
+`transformer/`. The other files load text tokenizers and published models, count FLOPs and memory, and define
+the GRPO loss.
+
+The package uses these terms:
+
+- A *code* is an index into the tokenizer's codebook, and sometimes the vector at that index.
+- A *scale* is one grid of codes. An image is a sequence of scales, from a 1x1 grid to the finest.
+- A *cell* is one position of a grid.
+- A *schedule* lists the grid sizes of all scales for one image size.
+- A *level* is a training resolution: a set of schedules with different aspect ratios.
+
+The suffix of a tensor's name gives its shape, as in `images_BCHW`. Each module's docstring explains its
+letters.
+"""
+
+if __name__ == "model":  # Python finds this package under its 0.1.0 name if the checkout is on `sys.path`.
     import site
 
     site.addsitedir(f"{__path__[0]}/../src")

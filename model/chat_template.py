@@ -1,4 +1,4 @@
-"""Read from a tokenizer's chat template what it writes around the turns of a dialogue."""
+"""Extract the text that a tokenizer's chat template inserts around the turns of a dialogue."""
 
 from __future__ import annotations
 
@@ -9,16 +9,18 @@ from pathlib import Path
 from typing import Any
 
 _SAME_DAY = "{% macro strftime_now(format) %}26 Jul 2024{% endmacro %}"
-"""The date that chat templates write, if any: the same documents always give the same tokens."""
+"""A Jinja macro that fixes the date in chat templates, so that a document always gives the same tokens."""
 
 _TURNS = (("user", "question1"), ("assistant", "answer1"), ("user", "question2"), ("assistant", "answer2"))
 
 
 def processor_template(folder: Path) -> str | None:
-    """The chat template of a vision-language model's processor, from the files that tokenizers do not read.
+    """Read the chat template of a vision-language model's processor from its folder, or return None.
+
+    Such a template is stored in files that transformers' tokenizers do not read.
 
     Raises:
-        ValueError: one of them is no JSON.
+        ValueError: one of the files is not valid JSON.
     """
     for path in (folder / "chat_template.json", folder / "processor_config.json"):
         values = json.loads(path.read_bytes()) if path.is_file() else None
@@ -28,37 +30,41 @@ def processor_template(folder: Path) -> str | None:
 
 
 def around_turns(tokenizer: Any) -> tuple[str, str, str] | None:
-    """The texts before the first question, before an answer, and between an answer and the next question.
+    """Return the chat template's text before the first question, before an answer, and after an answer.
 
-    The second is that of the last answer, the one that the model is to write: only there does Qwen3's
-    template close the thinking. None if there is no template, or it cannot write such a dialogue.
+    The second text is taken from the last answer, which is the one that the model is to write. Only there
+    does Qwen3's template close the thinking block. The third text reaches up to the next question. Returns
+    None if there is no template, or if it cannot render such a dialogue.
     """
     pieces = _around(tokenizer, _TURNS)
     return (pieces[0], pieces[3], pieces[2]) if pieces else None
 
 
 def around_system(tokenizer: Any) -> tuple[str, str] | None:
-    """The texts before a system prompt, and between it and the first question.
+    """Return the chat template's text before a system prompt, and between that and the first question.
 
-    None if the template refuses a system prompt, leaves it out, or writes it elsewhere.
+    Returns None if the template refuses a system prompt, omits it, or puts it elsewhere.
     """
     pieces = _around(tokenizer, (("system", "prompt0"), *_TURNS))
     return (pieces[0], pieces[1]) if pieces else None
 
 
 def _around(tokenizer: Any, turns: Sequence[tuple[str, str]]) -> list[str] | None:
-    """What the template writes before, between and after these turns, if it writes each once, in order."""
+    """Render turns with the chat template, and return the text before, between and after them.
+
+    Returns None unless the template writes each turn exactly once, in order.
+    """
     if not tokenizer.chat_template:
         return None
     texts = [text for _, text in turns]
     plain = [{"role": role, "content": text} for role, text in turns]
-    # Templates of processors may want a list of parts.
+    # The template of a processor may expect each message as a list of parts.
     in_parts = [{"role": role, "content": [{"type": "text", "text": text}]} for role, text in turns]
     for messages in (plain, in_parts):
         try:
             template = _SAME_DAY + tokenizer.get_chat_template()
             written: str = tokenizer.apply_chat_template(messages, chat_template=template, tokenize=False)
-        except Exception:  # a template is a program, and may want other messages than these
+        except Exception:  # A template is a program, and may reject these messages in any way.
             continue
         pieces = re.split(f"({'|'.join(texts)})", written)
         if pieces[1::2] == texts and "'type': 'text'" not in written:

@@ -15,13 +15,13 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 DownloadCallback = Callable[[str, int, int], None]
-"""Receives a model's name, the bytes downloaded so far, and the bytes to download."""
+"""A function that receives a model's name, the bytes downloaded so far, and the total bytes."""
 
 _REPORT_SECONDS = 0.25
 _LINE_SECONDS = 5.0
-"""The interval between lines when standard error is not a terminal."""
+"""The interval in seconds between progress lines when standard error is not a terminal."""
 _BYTES_BAR = "huggingface_hub.snapshot_download"
-"""The name of the bar in which `snapshot_download` adds up the bytes of all files."""
+"""The name of the progress bar in which `snapshot_download` adds up the bytes of all files."""
 
 _callbacks: list[tuple[DownloadCallback, Callable[[str], None]]] = []
 
@@ -83,7 +83,7 @@ def track_download(name: str) -> Iterator[Any]:
 
 
 class _ProgressPrinter:
-    """Prints one download's progress: a live bar on a terminal, and otherwise a line every few seconds."""
+    """A printer of one download's progress: a live bar on a terminal, or else a line every few seconds."""
 
     def __init__(self) -> None:
         from huggingface_hub import constants

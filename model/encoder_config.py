@@ -1,6 +1,6 @@
-"""What a published image encoder is, from its configuration files alone: SigLIP, SigLIP 2, CLIP or DINOv2.
+"""Describe a published image encoder (SigLIP, SigLIP 2, CLIP or DINOv2) from its config files alone.
 
-SigLIP 2 at a fixed resolution has the architecture of SigLIP; only NaFlex has one of its own.
+SigLIP 2 at a fixed resolution has the architecture of SigLIP. Only its NaFlex variant has its own.
 """
 
 from __future__ import annotations
@@ -28,44 +28,48 @@ _ARCHITECTURES: dict[str, tuple[Family, str]] = {
     "dinov2": ("dinov2", "Dinov2Model"),
     "dinov2_with_registers": ("dinov2", "Dinov2WithRegistersModel"),
 }
-"""By `model_type`: the family, and the class in transformers."""
+"""The encoder family and the class name in transformers for each supported `model_type`."""
 
 _PROJECTED = "CLIPVisionModelWithProjection"
 
 
 @dataclass(frozen=True)
 class EncoderConfig:
-    """A checkpoint without its weights. Methods raise ValueError for files that cannot be used."""
+    """The configuration and preprocessing of a published image encoder, without its weights.
+
+    The methods raise ValueError for files that cannot be used.
+    """
 
     name: str
-    """For messages."""
+    """The name of the encoder, as shown in error messages."""
     folder: Path
     family: Family
     architecture: str
-    """Its class in transformers."""
+    """The name of the encoder's model class in transformers."""
     whole: Any
-    """transformers' configuration of the model."""
+    """The transformers config object of the whole model, including any text tower."""
 
     @property
     def vision(self) -> Any:
-        """transformers' configuration of the vision tower."""
+        """The transformers config object of the vision tower."""
         return getattr(self.whole, "vision_config", self.whole)
 
     @property
     def has_text(self) -> bool:
-        """Whether it has a text tower."""
+        """Whether the model has a text tower."""
         return hasattr(self.whole, "text_config")
 
     @property
     def projection_width(self) -> int | None:
-        """The width to which CLIP projects the vision tower's states; None without a projection."""
+        """The output width of CLIP's visual projection, or None if the model has no such projection."""
         return self.whole.projection_dim if self.architecture in ("CLIPModel", _PROJECTED) else None
 
     @property
     def variant(self) -> str:
-        """Tells the published models apart, whatever their folder is called: `siglip/768x12/16/224/32000`.
+        """A string that identifies the model variant by its sizes, such as `siglip/768x12/16/224/32000`.
 
-        The family, width and layers, patch size, resolution, and the vocabulary if there is one.
+        It lists the family, the width and number of layers, the patch size, the resolution, and the
+        vocabulary size if there is a text tower. It does not depend on the name of the model's folder.
         """
         vision = self.vision
         parts = [self.family, f"{vision.hidden_size}x{vision.num_hidden_layers}", vision.patch_size]
@@ -73,12 +77,15 @@ class EncoderConfig:
         return "/".join(map(str, [*parts, *([self.whole.text_config.vocab_size] if self.has_text else [])]))
 
     def require_embeddings(self) -> None:
-        """Refuse a model that gives only the states of patches, such as the tower of a VLM."""
+        """Raise ValueError if the encoder has no pooling head, and so cannot embed a whole image.
+
+        An example is the vision tower of a VLM, which returns only the states of patches.
+        """
         if not getattr(self.vision, "vision_use_head", True):
             raise ValueError(f"{self.name!r} has no pooling head")
 
     def image_processor(self) -> Any:
-        """The checkpoint's own preprocessing; if it comes without any, that of its family."""
+        """Load the checkpoint's image processor or, if it has none, build the usual one for its family."""
         if not any(self.folder.glob("*processor_config.json")):
             return self._usual_processor()
         try:
@@ -88,13 +95,13 @@ class EncoderConfig:
             raise ValueError(f"cannot load the image processor of {self.name!r}: {error}") from error
 
     def text_tokenizer(self) -> Any:
-        """The tokenizer of the text tower."""
+        """Load the tokenizer of the model's text tower, and check that it fits the model's vocabulary."""
         if not self.has_text:
             raise ValueError(f"{self.name!r} embeds only images, not text")
         try:
             with quiet(), naming_pointers(self.folder):
                 tokenizer = transformers.AutoTokenizer.from_pretrained(self.folder, trust_remote_code=False)
-        except Exception as error:  # the libraries behind it have no common class
+        except Exception as error:  # The underlying libraries have no common exception class.
             raise ValueError(f"no tokenizer with a vocabulary at {self.name!r}: {error}") from error
         # If there are no tokenizer files, transformers makes up a tokenizer that knows only special tokens.
         if len(tokenizer) <= len(tokenizer.all_special_tokens) + 1:
@@ -140,7 +147,7 @@ def read_encoder_config(name: str | Path) -> EncoderConfig:
         if found in _ARCHITECTURES:
             with quiet():
                 whole = transformers.AutoConfig.for_model(found).from_dict(values)
-    except Exception as error:  # transformers validates with errors of huggingface_hub's own
+    except Exception as error:  # transformers validates with huggingface_hub's exception classes.
         raise ValueError(f"cannot read config.json of {shown!r}: {error}") from error
     if found not in _ARCHITECTURES:
         raise ValueError(f"{shown!r} is a {found!r} model, not SigLIP, SigLIP 2, CLIP or DINOv2")

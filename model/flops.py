@@ -1,11 +1,11 @@
-"""FLOPs of an image: the paper's analysis (A.2) and the real architecture.
+"""Count the FLOPs of an image, both by the paper's analysis (A.2) and for the real architecture.
 
-The paper counts a textbook layer of width h: 12 h^2 for each query and 4 h for each (query, key) pair
-(eqs. 6 to 8), summed over the forward passes that generate an image (eqs. 9 and 10). Its text and its numbers
-disagree on what these passes are; `readings` counts each interpretation. `generation_flops` and
+The paper counts a textbook layer of width h: 12 h^2 for each query and 4 h for each (query, key) pair (eqs. 6
+to 8), summed over the forward passes that generate an image (eqs. 9 and 10). Its text and its numbers
+disagree on what these passes are, so `readings` counts each interpretation. `generation_flops` and
 `training_flops` count this repository's model, as the packing cost model does.
 
-A pass is (s_q, s_kv): the number of queries in one forward pass, and of keys that each attends to.
+A pass is (s_q, s_kv): the number of queries in one forward pass, and the number of keys that each attends to.
 """
 
 from __future__ import annotations
@@ -23,65 +23,71 @@ from nextscale.model.transformer.layout import ImagePart, Part, TextPart
 Pass = tuple[int, int]
 
 LEVELS = {256: 12, 512: 16, 1024: 18}
-"""Number of scales of a square image at each of the paper's resolution levels (A.1)."""
+"""The number of scales of a square image at each of the paper's resolution levels (A.1)."""
 
 PRINTED_PREFIX = 100
-"""Prompt tokens needed to reproduce the numbers of eq. 10; A.2 does not mention them."""
+"""The number of prompt tokens needed to reproduce the numbers in eq. 10. A.2 does not mention them."""
 
 
 @dataclass(frozen=True)
 class LayerCost:
-    """FLOPs of one textbook layer of any width h: `square` * h^2 + `linear` * h."""
+    """The FLOPs of one textbook layer as a polynomial in its width h: `square` * h^2 + `linear` * h."""
 
     square: int
     linear: int
 
     @property
     def tokens(self) -> int:
-        """Total number of queries in all passes."""
+        """The total number of queries in all forward passes."""
         return self.square // layer_flops(1, 0, 1)
 
     @property
     def pairs(self) -> int:
-        """Total number of (query, key) pairs in all passes."""
+        """The total number of (query, key) pairs in all forward passes."""
         return self.linear // 4
 
     def flops(self, hidden: int) -> int:
-        """FLOPs at the width `hidden`."""
+        """Return the FLOPs of the layer at the width `hidden`."""
         return self.square * hidden**2 + self.linear * hidden
 
 
 PRINTED_MMDIT = LayerCost(884_736, 1_207_959_552)
-"""Right-hand side of eq. 9, per layer."""
+"""The per-layer cost of MMDiT as printed in the paper, on the right-hand side of eq. 9."""
 PRINTED_NEXTFLOW = LayerCost(122_208, 256_215_912)
-"""Right-hand side of eq. 10, per layer."""
+"""The per-layer cost of NextFlow as printed in the paper, on the right-hand side of eq. 10."""
 
 
 @dataclass(frozen=True)
 class Reading:
-    """One interpretation of what eq. 10 sums over."""
+    """One interpretation of which forward passes the paper's eq. 10 sums over, with the resulting cost."""
 
     name: str
     cost: LayerCost
 
 
 def attention_flops(queries: int, keys: int, hidden: int) -> int:
-    """Eq. 6: four h x h projections for each query; scores and weighted values for each pair."""
+    """Return the FLOPs of a textbook attention layer (eq. 6).
+
+    Each query takes four h x h projections, and each (query, key) pair takes a score and a weighted value.
+    """
     return 8 * queries * hidden**2 + 4 * queries * keys * hidden
 
 
 def feed_forward_flops(queries: int, hidden: int) -> int:
-    """Eq. 7: two h x h matrices. In a standard layer the hidden layer is four times as wide: 16 s_q h^2."""
+    """Return the FLOPs of the paper's feed-forward layer, which has two h x h matrices (eq. 7).
+
+    A standard feed-forward layer is four times as wide inside, and would take 16 s_q h^2.
+    """
     return 4 * queries * hidden**2
 
 
 def layer_flops(queries: int, keys: int, hidden: int) -> int:
-    """Eq. 8: the sum of eqs. 6 and 7."""
+    """Return the FLOPs of a textbook layer: attention (eq. 6) plus feed-forward (eq. 7), as in eq. 8."""
     return attention_flops(queries, keys, hidden) + feed_forward_flops(queries, hidden)
 
 
 def layer_cost(passes: Sequence[Pass]) -> LayerCost:
-    """Eqs. 9 and 10: eq. 8 summed over passes, for any h."""
+    """Sum a textbook layer's FLOPs over forward passes, as a polynomial in its width (eqs. 9 and 10)."""
     return LayerCost(
         sum(layer_flops(queries, 0, 1) for queries, _ in passes),
         sum(4 * queries * keys for queries, keys in passes),
@@ -89,11 +95,11 @@ def layer_cost(passes: Sequence[Pass]) -> LayerCost:
 
 
 def cached_passes(lengths: Sequence[int], own: bool = True) -> list[Pass]:
-    """Passes of eq. 10, with a key-value cache: each computes only the new tokens.
+    """Return the (queries, keys) of each forward pass with a key-value cache, as in eq. 10.
 
     Args:
-        lengths: new tokens of each pass.
-        own: whether s_kv includes the tokens of the pass itself, as in attention, or only earlier ones.
+        lengths: the number of new tokens in each pass. Only these tokens are computed.
+        own: whether s_kv includes the tokens of the pass itself, as in attention, or only earlier tokens.
 
     Raises:
         ValueError: a length is negative.
@@ -108,17 +114,17 @@ def cached_passes(lengths: Sequence[int], own: bool = True) -> list[Pass]:
 
 
 def uniform_sides(last: int, steps: int) -> tuple[int, ...]:
-    """Grid sides of Figure 24's uniform steps: linear from 1 to the last, rounded."""
+    """Return `steps` grid sides that grow linearly from 1 to `last`, rounded (Figure 24's uniform steps)."""
     return tuple(round(1 + (last - 1) * step / (steps - 1)) for step in range(steps))
 
 
 def flops_ratio(mmdit: LayerCost, nextflow: LayerCost, hidden: int) -> float:
-    """Eq. 11: FLOPs of MMDiT over those of NextFlow, for the same number of layers."""
+    """Return the FLOPs of MMDiT divided by those of NextFlow, for the same number of layers (eq. 11)."""
     return mmdit.flops(hidden) / nextflow.flops(hidden)
 
 
 def level_schedule(level: int) -> ScaleSchedule:
-    """Table 14's square grids at a resolution level.
+    """Return the paper's schedule of square grids (Table 14) for the resolution 256, 512 or 1024.
 
     Raises:
         ValueError: the level is unknown.
@@ -129,24 +135,26 @@ def level_schedule(level: int) -> ScaleSchedule:
 
 
 def mmdit_passes(schedule: ScaleSchedule) -> list[Pass]:
-    """Passes of eq. 9 for an image of the schedule's last grid, with one step per scale.
+    """Return the forward passes of MMDiT (eq. 9) for an image with the schedule's last grid.
 
-    Every denoising step computes all tokens, and each attends to all.
+    There is one denoising step per scale. Every step computes all tokens, and each token attends to all.
     """
     tokens = schedule.lengths[-1]
     return [(tokens, tokens)] * len(schedule.lengths)
 
 
 def mmdit_cost(schedule: ScaleSchedule) -> LayerCost:
-    """Eq. 9, per layer."""
+    """Return MMDiT's cost per layer for generating an image of this schedule's size (eq. 9)."""
     return layer_cost(mmdit_passes(schedule))
 
 
 def readings(schedule: ScaleSchedule, prefix: int = PRINTED_PREFIX) -> tuple[Reading, ...]:
-    """Interpretations of eq. 10 suggested by its text, its numbers and Figure 24.
+    """Return NextFlow's per-layer cost under each interpretation of eq. 10.
+
+    The interpretations are suggested by the equation's text, by its numbers and by Figure 24.
 
     Args:
-        prefix: prompt tokens, computed in one pass before the first scale.
+        prefix: the number of prompt tokens, which are computed in one pass before the first scale.
     """
     lengths = schedule.lengths
     uniform = [side**2 for side in uniform_sides(schedule.grids[-1][0], len(lengths))]
@@ -160,7 +168,10 @@ def readings(schedule: ScaleSchedule, prefix: int = PRINTED_PREFIX) -> tuple[Rea
 
 @dataclass(frozen=True)
 class PositionFlops:
-    """Forward FLOPs of one position in all layers, and in the output head over the whole vocabulary."""
+    """The forward FLOPs of one position: in all attention projections and feed-forward layers, and the head.
+
+    The head is counted over the whole vocabulary.
+    """
 
     projections: int
     feed_forward: int
@@ -168,12 +179,15 @@ class PositionFlops:
 
     @property
     def layers(self) -> int:
-        """Without the head."""
+        """The FLOPs of the projections and the feed-forward layers together, without the output head."""
         return self.projections + self.feed_forward
 
 
 def position_flops(config: TransformerConfig) -> PositionFlops:
-    """`cost.flops_per_position` by component: grouped-query attention, SwiGLU, and the head."""
+    """Return the forward FLOPs of one position, split into attention projections, SwiGLU and the head.
+
+    The parts add up to `cost.flops_per_position`.
+    """
     c = config
     projections = 2 * c.hidden * (c.heads + c.kv_heads) * c.head_width
     feed_forward = feed_forward_weights(c)
@@ -182,7 +196,7 @@ def position_flops(config: TransformerConfig) -> PositionFlops:
 
 @dataclass(frozen=True)
 class ModelFlops:
-    """Forward FLOPs by component: the layers' matrices, attention pairs, the output head."""
+    """A model's forward FLOPs, split into the layers' matrices, attention pairs and the output head."""
 
     matrices: float
     attention: float
@@ -190,17 +204,17 @@ class ModelFlops:
 
     @property
     def layers(self) -> float:
-        """Without the head."""
+        """The FLOPs of the layers' matrices and attention together, without the output head."""
         return self.matrices + self.attention
 
     @property
     def total(self) -> float:
-        """Sum of all components."""
+        """The total FLOPs of the layers and the output head."""
         return self.layers + self.head
 
 
 def model_flops(config: TransformerConfig, passes: Sequence[Pass], logits: int = 0) -> ModelFlops:
-    """Forward FLOPs of passes through the real layers, plus this many logits."""
+    """Return the FLOPs of forward passes through the real model, with `logits` output logits in total."""
     queries = sum(queries for queries, _ in passes)
     pairs = sum(queries * keys for queries, keys in passes)
     matrices = float(position_flops(config).layers * queries)
@@ -208,7 +222,10 @@ def model_flops(config: TransformerConfig, passes: Sequence[Pass], logits: int =
 
 
 def textbook_flops(config: TransformerConfig, passes: Sequence[Pass]) -> ModelFlops:
-    """FLOPs of the same passes through textbook layers (eq. 8), equal in number and width, without a head."""
+    """Return the FLOPs of forward passes through textbook layers (eq. 8), without an output head.
+
+    The number and width of the layers are taken from `config`.
+    """
     cost, hidden = layer_cost(passes), config.hidden
     return ModelFlops(
         float(config.layers * cost.square * hidden**2), float(config.layers * cost.linear * hidden)
@@ -216,7 +233,7 @@ def textbook_flops(config: TransformerConfig, passes: Sequence[Pass]) -> ModelFl
 
 
 def generation_passes(schedule: ScaleSchedule, prefix: int) -> list[Pass]:
-    """Passes of an image with a cache: the causal prompt token by token, then one pass per scale."""
+    """Return the forward passes that generate an image with a cache: one per prompt token and per scale."""
     if prefix < 0:
         raise ValueError(f"a prompt has 0 or more tokens, got {prefix}")
     return cached_passes([*[1] * prefix, *schedule.lengths])
@@ -225,15 +242,15 @@ def generation_passes(schedule: ScaleSchedule, prefix: int) -> list[Pass]:
 def generation_flops(
     config: TransformerConfig, schedule: ScaleSchedule, prefix: int = 0, *, codes_only: bool = False
 ) -> ModelFlops:
-    """FLOPs of one image without guidance.
+    """Return the FLOPs of generating one image without guidance.
 
     Guidance adds the cost of an image without a prompt. The connector of the visual inputs is not counted; it
     takes 2 h^2 per token, 0.2% of a 7B model.
 
     Args:
-        prefix: number of prompt tokens.
-        codes_only: count only the code logits at image tokens, which is all that sampling needs; otherwise
-            the whole vocabulary at every position, as in the packing cost model.
+        prefix: the number of prompt tokens.
+        codes_only: count only the code logits at image tokens, which is all that sampling needs. Otherwise
+            count the whole vocabulary at every position, as the packing cost model does.
     """
     logits = schedule.tokens * config.codebook_size
     if not codes_only:
@@ -244,9 +261,10 @@ def generation_flops(
 def training_flops(
     config: TransformerConfig, schedule: ScaleSchedule, prefix: int = 0, *, recompute: bool = False
 ) -> float:
-    """FLOPs of one training pass over an image with a caption: forward, plus twice that backward.
+    """Return the FLOPs of training on one captioned image: the forward pass, plus twice that backward.
 
     Args:
+        prefix: the number of tokens in the caption.
         recompute: use gradient checkpointing (section 4), which adds a second forward pass.
     """
     codes = np.zeros(schedule.tokens, np.int64)
@@ -255,5 +273,5 @@ def training_flops(
 
 
 def cache_bytes(config: TransformerConfig, bytes_per_number: int = 2) -> int:
-    """Cache size per token in bytes: its keys and values in every layer."""
+    """Return the bytes that one token takes in the key-value cache, over all layers."""
     return 2 * config.layers * config.kv_heads * config.head_width * bytes_per_number

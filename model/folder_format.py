@@ -1,7 +1,7 @@
-"""The format of a model's folder: the key `format` in its JSON files, or 1 if they have none.
+"""Check the format version of a model's folder: the key `format` in its JSON files, or 1 without it.
 
-The key is left out while the format is 1: release 0.1.1 refuses keys that it does not know, and the bytes of
-a model enter the fingerprints of all that is made with it.
+The key is omitted while the format is 1, for two reasons. Release 0.1.1 refuses unknown keys, and the bytes
+of a model are part of the fingerprint of every output made with it.
 """
 
 from __future__ import annotations
@@ -11,14 +11,17 @@ from pathlib import Path
 from typing import Any
 
 FORMAT = 1
-"""Raise it with every key or weight that an earlier release would refuse or misread."""
+"""The newest model format version. Increase it for any change that an earlier release would misread.
+
+That includes every new key or weight that an earlier release would refuse.
+"""
 
 
 def read_config(path: Path) -> dict[str, Any]:
-    """The values in a JSON file beside a model's weights, without `format`.
+    """Read a model's JSON config file, check its format version, and return its other keys and values.
 
     Raises:
-        ValueError: it is not a JSON object, or a newer release wrote it.
+        ValueError: the file is not a JSON object, or a newer release wrote it.
     """
     values = json.loads(path.read_text(encoding="utf-8"))
     if not isinstance(values, dict):

@@ -1,4 +1,4 @@
-"""Say so if weights fail to load because they were cloned without Git LFS."""
+"""Give a clear error if weights fail to load because their repository was cloned without Git LFS."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ _POINTER = b"version https://git-lfs.github.com/spec/"
 
 @contextmanager
 def naming_pointers(place: str | Path) -> Iterator[None]:
-    """Explain a failure to load a file, or a folder of files, if there is a pointer in place of one.
+    """Replace an error in the block with a clearer one if `place` is or contains a Git LFS pointer file.
 
-    Pointers alone are no error: people often download only one of the formats in a repository.
+    A pointer is no error unless loading fails, because people often download only one of the weight formats
+    in a repository.
 
     Raises:
-        ValueError: in place of the failure; names the pointer.
+        ValueError: the block failed and there is a pointer. The message names the pointer.
     """
     try:
         yield

@@ -1,11 +1,11 @@
-"""Group relative policy optimisation on the first scales of pictures (paper 3.2.5, eqs. 2 to 5).
+"""Compute the GRPO loss on the first scales of generated images (paper 3.2.5, eqs. 2 to 5).
 
-A policy draws a group of pictures for each prompt. The advantage of a picture is its reward relative to its
-group, and codes of pictures with a positive one become more likely. Only the codes of the first scales take
-part, which decide what is drawn where.
+In group relative policy optimisation, the policy samples a group of images for each prompt. The advantage of
+an image is its reward relative to its group, and the codes of images with a positive advantage become more
+likely. Only the codes of the first scales are scored, because they decide the content and layout.
 
-Shapes: N groups, G pictures of a group, R rewards, B pictures, P scored codes of a picture, K scored scales,
-V codes.
+Shapes: N groups, G images of a group, R rewards, B images, P scored codes of an image, K scored scales, V
+codes.
 """
 
 from __future__ import annotations
@@ -21,51 +21,57 @@ from torch import Tensor
 from nextscale.model.scales import Grid
 
 Box = tuple[float, float, float, float]
-"""Left, top, right and bottom, as shares of a picture's width and height."""
+"""A box as (left, top, right, bottom), in fractions of an image's width and height."""
 
 Ratio = Literal["code", "scale_mean", "scale"]
-"""What a probability ratio is of: one code; a scale, as the geometric mean of its codes; or a scale, as the
-product of its codes. Eq. 5 has the product, which grows or vanishes within few steps on larger grids."""
+"""The unit over which the probability ratio between the new and the old policy is taken.
+
+`code` uses one ratio per code. `scale_mean` uses the geometric mean over a scale's codes, and `scale` their
+product. Eq. 5 has the product, which explodes or vanishes within a few steps on larger grids.
+"""
 
 _ROUNDING = 8 * torch.finfo(torch.float32).eps
-"""Relative differences below this are noise: judges compute in fp32 at best."""
+"""The relative difference below which rewards count as equal. Reward models compute in fp32 at best."""
 
 _MAX_EXPONENT = 20
-"""Ratios are capped at e to this power, far beyond where they are clipped, so that none overflows."""
+"""The cap on log-ratios that prevents overflow. It is far beyond the range where ratios are clipped."""
 
 
 @dataclass(frozen=True)
 class Objective:
-    """How the policy is updated."""
+    """The hyperparameters of the GRPO loss: the kind of probability ratio, clipping, and the KL penalty."""
 
     ratio: Ratio = "code"
     clip: float = 0.2
-    """Epsilon of eq. 5: codes whose ratio has moved further in the wanted direction no longer learn."""
+    """The clipping range (epsilon in eq. 5). A ratio that has improved by more than this gets no gradient."""
     kl_weight: float = 0.0
-    """Beta of eq. 5: weight of the KL divergence from the reference."""
+    """The weight of the KL divergence from the reference model (beta in eq. 5)."""
     kl: Literal["exact", "k3"] = "exact"
 
 
 @dataclass(frozen=True)
 class PolicyLoss:
-    """Sums over the codes of some pictures: add them up over all processes, then divide by `codes`."""
+    """The GRPO loss and its statistics, summed over the scored codes of a batch of images.
+
+    Add the sums up over all processes, and then divide them by `codes`.
+    """
 
     loss_sum: Tensor
-    """To be minimised."""
+    """The sum of the loss to minimise: the KL penalty minus the clipped policy objective."""
     codes: Tensor
     clipped: Tensor
-    """How many codes no longer learn."""
+    """The number of codes whose ratio was clipped, so that the policy objective gives them no gradient."""
     kl_sum: Tensor
     entropy_sum: Tensor
     max_log_ratio: Tensor
-    """The largest difference between a code's log-probability now and when it was drawn."""
+    """The largest absolute difference between a code's log-probability now and when it was sampled."""
 
 
 def advantages(rewards_NG: Tensor, normalise: bool = True) -> Tensor:
-    """Rewards relative to their group (eq. 4): [N, G].
+    """Return the advantages [N, G]: each reward minus the mean of its group, optionally normalised (eq. 4).
 
-    A picture without a reward (NaN) gets NaN, and its group is judged without it. In a group of equal rewards
-    there is nothing to learn: all get 0.
+    An image without a reward (NaN) gets NaN, and is left out of its group's statistics. If all rewards in a
+    group are equal, all its advantages are 0.
 
     Args:
         normalise: divide by the group's standard deviation, as eq. 4 does. Without it, prompts that nearly
@@ -75,7 +81,7 @@ def advantages(rewards_NG: Tensor, normalise: bool = True) -> Tensor:
     counts_N1 = known_NG.sum(1, keepdim=True)
     centred_NG = rewards_NG - rewards_NG.nansum(1, keepdim=True) / counts_N1
     deviation_N1 = (centred_NG.square().nansum(1, keepdim=True) / (counts_N1 - 1)).sqrt()
-    # Rounding of equal rewards leaves a spread that must not be blown up.
+    # Equal rewards can differ by rounding errors, which normalisation must not amplify.
     scale_N1 = rewards_NG.nan_to_num().abs().amax(1, keepdim=True)
     same_N1 = ~(deviation_N1 > _ROUNDING * scale_N1)
     relative_NG = centred_NG / deviation_N1 if normalise else centred_NG
@@ -83,20 +89,21 @@ def advantages(rewards_NG: Tensor, normalise: bool = True) -> Tensor:
 
 
 def combined_advantages(rewards_RG: Tensor, weights_R: Tensor, normalise: bool = True) -> Tensor:
-    """The weighted sum of the `advantages` of several rewards in one group: [G].
+    """Compute the advantages of each reward within one group, and return their weighted sum per image: [G].
 
-    A picture that lacks one of them gets NaN and counts for none, so the others' advantages still sum to 0.
+    An image that lacks any reward gets NaN and is left out for all rewards, so the advantages of the other
+    images still sum to 0.
     """
     complete_RG = rewards_RG.where(~rewards_RG.isnan().any(0), torch.nan)
     weighted_RG = weights_R[:, None] * advantages(complete_RG, normalise)
     sum_G = weighted_RG.sum(0)
-    return sum_G.masked_fill(sum_G.abs() < _ROUNDING * weighted_RG.abs().sum(0), 0)  # rewards that cancel
+    return sum_G.masked_fill(sum_G.abs() < _ROUNDING * weighted_RG.abs().sum(0), 0)  # Rewards may cancel out.
 
 
 def region_mask(boxes: Sequence[Box], grids: Sequence[Grid]) -> Tensor:
-    """Which codes of some grids, coarse to fine, have a cell that overlaps one of the boxes: [P].
+    """Return a mask [P] of the codes, over all grids in order, whose cells overlap any of the boxes.
 
-    This carries the region that a reward is about back to the coarse scales (after arXiv 2601.02256).
+    This maps the image region that a reward refers to onto the coarse scales (after arXiv 2601.02256).
     """
     masks = [torch.zeros(grid, dtype=torch.bool) for grid in grids]
     for mask_HW, (height, width) in zip(masks, grids, strict=True):
@@ -118,23 +125,24 @@ def policy_loss(
     reference_BPV: Tensor | None = None,
     mask_BP: Tensor | None = None,
 ) -> PolicyLoss:
-    """The negative of eq. 5 for pictures with known advantages.
+    """Compute the clipped GRPO loss with its KL penalty (the negative of eq. 5) for a batch of images.
 
-    The sum is to be divided by the number of scored codes. Signed weights may sum to 0.
+    Divide the returned sum by the number of scored codes, and not by the sum of weights, which may be 0.
 
     Args:
-        new_BPV: log-probabilities of all codes now.
-        drawn_BP: the codes that were drawn.
-        old_BP: their log-probabilities when they were drawn.
-        weights_K: k_t of eq. 2.
+        new_BPV: the log-probabilities of all codes under the current policy.
+        drawn_BP: the codes that were sampled.
+        old_BP: the log-probabilities of these codes when they were sampled.
+        weights_K: the loss weight of each scored scale (k_t of eq. 2).
         lengths: the number of codes of each scored scale.
-        reference_BPV: log-probabilities of the model to stay near to.
-        mask_BP: the codes that are scored; None: all.
+        reference_BPV: the log-probabilities of the reference model, for the KL penalty.
+        mask_BP: which codes are scored. None scores all.
     """
     new_BP = _of_drawn(new_BPV, drawn_BP)
     scored_BP = torch.ones_like(new_BP) if mask_BP is None else mask_BP.to(new_BP.dtype)
     log_ratio_BP = (new_BP - old_BP) * scored_BP
-    # A term T is a code, or a scale. All kinds have the same gradient while the ratios are 1.
+    # The axis T runs over codes or over scales. All kinds of ratio give the same gradient while the ratios
+    # are 1.
     if objective.ratio == "code":
         log_ratio_BT, counts_BT = log_ratio_BP, scored_BP
         weights_T = torch.cat([weight.expand(size) for weight, size in zip(weights_K, lengths, strict=True)])
@@ -154,7 +162,8 @@ def policy_loss(
     elif objective.kl == "exact":
         kl_BP = exact_kl(new_BPV, reference_BPV)
     else:
-        # Without the ratio, the gradient would be that of the opposite divergence, and biased with a lag.
+        # Weight by the importance ratio. Otherwise the gradient would be that of the opposite divergence, and
+        # biased when the samples come from an older policy.
         ratio_BP = (new_BP - old_BP).clamp(max=_MAX_EXPONENT).exp()
         kl_BP = ratio_BP * k3_kl(new_BP, _of_drawn(reference_BPV, drawn_BP))
     kl_sum = (kl_BP * scored_BP).sum()
@@ -169,12 +178,15 @@ def policy_loss(
 
 
 def exact_kl(new_BPV: Tensor, reference_BPV: Tensor) -> Tensor:
-    """The KL divergence of eq. 5, of the policy from the reference, given log-probabilities: [B, P]."""
+    """Compute the policy's exact KL divergence [B, P] from the reference (eq. 5) from log-probabilities."""
     return (new_BPV.exp() * (new_BPV - reference_BPV)).sum(-1)
 
 
 def k3_kl(new_BP: Tensor, reference_BP: Tensor) -> Tensor:
-    """Its unbiased estimate from the drawn codes alone, r - 1 - log r with r = reference / new: [B, P]."""
+    """Estimate the KL divergence [B, P] from the log-probabilities of the sampled codes alone.
+
+    This is the unbiased k3 estimator, r - 1 - log r with r = reference / new.
+    """
     log_ratio_BP = (reference_BP - new_BP).clamp(max=_MAX_EXPONENT)
     return log_ratio_BP.expm1() - log_ratio_BP
 
@@ -184,5 +196,5 @@ def _of_drawn(values_BPV: Tensor, drawn_BP: Tensor) -> Tensor:
 
 
 def _by_scale(values_BP: Tensor, lengths: Sequence[int]) -> Tensor:
-    """Sums over the codes of each scale: [B, K]."""
+    """Sum per-code values over the codes of each scale: [B, K]."""
     return torch.stack([scale_BL.sum(1) for scale_BL in torch.split(values_BP, list(lengths), dim=1)], dim=1)

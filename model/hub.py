@@ -1,8 +1,8 @@
-"""Find the files of a published model: on disk, or on Hugging Face as `owner/name[/path][@revision]`.
+"""Find the files of a published model, on disk or on Hugging Face as `owner/name[/path][@revision]`.
 
-Loaders get a local path from here, so they never use the network, and all fail in the same words.
-huggingface_hub comes with transformers. Its parts are imported late, as most commands need none of them.
-`download_progress.py` shows the progress of downloads, or passes it to a caller.
+Loaders get a local path from this module, so they never use the network themselves, and all give the same
+error messages. huggingface_hub is installed with transformers. Its submodules are imported late, as most
+commands need none of them. `download_progress.py` shows the progress of downloads, or passes it to a caller.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ from nextscale.model.download_progress import track_download
 from nextscale.model.git_lfs import naming_pointers
 
 PIN = "@@"
-"""Comes before a commit that says what a name means without being part of it, unlike one after `@`."""
+"""The separator between a model's name and the commit that nextscale has pinned it to.
+
+Unlike a revision after a single `@`, the pinned commit does not count as part of the name.
+"""
 
 _PART = r"\w[\w.+-]*"
 _NAME = re.compile(rf"({_PART}(?:/{_PART})?)((?:/{_PART})*)(?:@(\w[\w./-]*))?(?:{PIN}([0-9a-f]{{40}}))?")
@@ -35,7 +38,7 @@ _NOT_OURS = ("onnx/*", "openvino/*", "coreml/*", "original/*", "runs/*", "checkp
 
 
 class UnavailableError(ValueError):
-    """A model's files cannot be had. `what` is the reason, and `fix` what to do about it."""
+    """A model's files cannot be found or downloaded. `what` is the reason, and `fix` is the advice."""
 
     def __init__(self, what: str, fix: str) -> None:
         super().__init__(what, fix)
@@ -46,23 +49,24 @@ class UnavailableError(ValueError):
 
 
 class UnreachableError(UnavailableError):
-    """The hub did not say whether a model exists. It may be available from another machine."""
+    """The hub could not be reached or refused to answer. The model may be available from another machine."""
 
 
 def is_hub_name(name: str) -> bool:
-    """Whether a name can only mean something on the hub. A local path goes first."""
+    """Return whether a name has the form of a Hugging Face name and is not an existing local path."""
     return bool(_NAME.fullmatch(name)) and not os.path.exists(name)
 
 
 def local_folder(name: str | Path, weights: bool = True) -> Path:
-    """The folder with a model, downloaded if necessary. A commit that is cached needs no network.
+    """Return the local folder of a model, downloading it if necessary. A cached commit needs no network.
 
     Args:
         name: a folder, or `owner/name`, optionally with a subfolder, and with `@` and a branch or commit.
-        weights: False needs only the configuration, the text tokenizer and the preprocessing.
+        weights: if False, only the configuration, the text tokenizer and the preprocessing files are needed.
 
     Raises:
-        UnavailableError: it is missing, gated, neither reachable nor cached, or its weights are incomplete.
+        UnavailableError: the model is missing, gated, or neither reachable nor cached, or its weights are
+            incomplete.
     """
     name, fix = str(name), "Download or copy the model again, as safetensors"
     if is_hub_name(name):
@@ -81,10 +85,10 @@ def local_folder(name: str | Path, weights: bool = True) -> Path:
 
 
 def local_file(name: str | Path) -> Path:
-    """A file of weights, downloaded if it is named `owner/name/file`.
+    """Return the local path of a file, downloading it first if it is named as `owner/name/file`.
 
     Raises:
-        UnavailableError: as `local_folder`.
+        UnavailableError: as in `local_folder`.
     """
     name, path = str(name), Path(name).expanduser()
     if is_hub_name(name) and (file := split_name(name)[1]):
@@ -99,26 +103,29 @@ def local_file(name: str | Path) -> Path:
 
 
 def open_clip_name(name: str, weights: bool = True) -> str:
-    """An open_clip model, `hf-hub:owner/name` or `local-dir:folder`, as a `local-dir:` that exists.
+    """Resolve an open_clip name, `hf-hub:owner/name` or `local-dir:folder`, to a `local-dir:` name.
+
+    A model on the hub is downloaded if necessary.
 
     Raises:
-        UnavailableError: as `local_folder`.
+        UnavailableError: as in `local_folder`.
     """
     where, _, name = name.partition(":")
     if where != "hf-hub":
         return f"local-dir:{local_folder(name, weights=False)}"
     commit = commit_of(name)
     folder = _snapshot(name, commit, [*_SETTINGS, *(["open_clip*.safetensors"] if weights else [])], "*.json")
-    if weights and not any(folder.glob("open_clip*.safetensors")):  # open_clip unpickles only tensors
+    # Pickled weights are safe here, because open_clip unpickles only tensors.
+    if weights and not any(folder.glob("open_clip*.safetensors")):
         _snapshot(name, commit, ["open_clip*.bin"], "open_clip*.bin")
     return f"local-dir:{folder}"
 
 
 def commit_of(name: str) -> str:
-    """The commit whose files the hub serves for a name now; if it serves none, the newest one in the cache.
+    """Resolve a hub name to the commit that the hub serves now, or else to the newest cached commit.
 
     Raises:
-        UnavailableError: as `local_folder`.
+        UnavailableError: as in `local_folder`.
     """
     repository, _, revision = split_name(name)
     commit = None
@@ -140,7 +147,7 @@ def commit_of(name: str) -> str:
 
 
 def find_replacement_commit(name: str, commit: str) -> str | None:
-    """Return the commit that a name means now, if an earlier commit of it is neither cached nor served.
+    """Return the current commit of a hub name if its earlier `commit` is neither cached nor served any more.
 
     Returns None if the earlier commit can be used, if there is no other, or if the hub does not answer.
     """
@@ -157,10 +164,10 @@ def find_replacement_commit(name: str, commit: str) -> str | None:
 
 
 def split_name(name: str) -> tuple[str, str, str | None]:
-    """The repository, the path in it, and the revision of a hub name.
+    """Split a hub name into its repository, the path within it, and its revision or pinned commit.
 
     Raises:
-        UnavailableError: it is no such name.
+        UnavailableError: the name is not a valid hub name.
     """
     if not (found := _NAME.fullmatch(name)):
         raise UnavailableError(
@@ -181,7 +188,7 @@ def _is_served(repository: str, commit: str) -> bool:
     from huggingface_hub import errors
 
     if _listing(repository, commit).exists() and any(_cached(repository, commit).glob("*")):
-        return True  # it has done so before
+        return True  # The hub has served this commit before.
     try:
         _request_file_commit(repository, commit)
     except errors.HfHubHTTPError as error:
@@ -223,9 +230,10 @@ def _cached(name: str, commit: str) -> Path:
 
 
 def _snapshot(name: str, commit: str, patterns: Sequence[str], enough: str) -> Path:
-    """The cached folder of a hub name, with the files in it that match the patterns.
+    """Download the files of a hub model that match `patterns`, and return their folder in the cache.
 
-    Other programs cache only the files that they read. If the hub fails, one that matches `enough` will do.
+    Other programs cache only the files that they read. So if the download fails, the folder is still accepted
+    as long as a file in it matches the pattern `enough`.
     """
     folder, below = _cached(name, commit), split_name(name)[1]
     try:
@@ -239,7 +247,10 @@ def _snapshot(name: str, commit: str, patterns: Sequence[str], enough: str) -> P
 
 
 def _conversion(name: str, commit: str) -> str | None:
-    """The name of the safetensors that the hub's bot made of an older model, which transformers also uses."""
+    """Return the hub name of the safetensors version that the hub's bot made of a model, or None.
+
+    The bot converts older models in a pull request. transformers uses these conversions too.
+    """
     repository, path, _ = split_name(name)
     if path:
         return None
@@ -256,7 +267,7 @@ def _conversion(name: str, commit: str) -> str | None:
 
 
 def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
-    """Fill the cache. If it has everything, nothing is asked and no progress is shown."""
+    """Download the matching files into the cache. If all are cached, make no request and show no progress."""
     from huggingface_hub import errors
 
     repository, path, _ = split_name(name)
@@ -268,7 +279,7 @@ def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
         allow_patterns=[*patterns],
         ignore_patterns=others,
     )
-    # Without the repository's listing, the cache takes any part of it for the whole.
+    # Without the repository's file list, huggingface_hub takes a partial download for a complete one.
     listing = _listing(repository, commit)
     with _explained(name):
         with suppress(errors.LocalEntryNotFoundError):
@@ -277,12 +288,12 @@ def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
         with track_download(repository) as counting_bar:
             get(tqdm_class=counting_bar)
         if not listing.exists():
-            raise ConnectionError  # it fell back on the cache
+            raise ConnectionError  # huggingface_hub has silently fallen back on the cache.
 
 
 @contextmanager
 def _explained(name: str) -> Iterator[None]:
-    """Turn the hub's errors, which are paragraphs, into one line, and keep its logs to itself."""
+    """Convert huggingface_hub's errors in the block to one-line `UnavailableError`s, and mute its logs."""
     from huggingface_hub import constants, errors
     from huggingface_hub.utils import logging
 
@@ -306,7 +317,7 @@ def _explained(name: str) -> Iterator[None]:
             raise UnavailableError(what, "Check the name; if it is private, run `hf auth login`") from error
         what = f"{shown} is not a local path, and Hugging Face refused it (HTTP {status})"
         raise UnreachableError(what, "Check the name and your token, or give a local folder") from error
-    except Exception as error:  # the transport's errors have no common class
+    except Exception as error:  # The HTTP library's errors have no common class.
         if isinstance(error, OSError) and error.errno:
             what = f"{repository} cannot be downloaded ({error.strerror})"
             raise UnavailableError(what, f"Check {constants.HF_HUB_CACHE}, or set HF_HOME") from error
@@ -344,7 +355,7 @@ def _command(name: str) -> str:
 
 
 def _require_whole(folder: Path, name: str, fix: str) -> None:
-    """Refuse missing shards and files that end early. Reads only their headers."""
+    """Raise `UnavailableError` if a model's safetensors are missing or truncated. Only headers are read."""
     files = {*folder.glob("*.safetensors"), *folder.glob("*/model*.safetensors")}
     if not files:
         raise UnavailableError(f"{name} has no weights in safetensors, the only format that is read", fix)

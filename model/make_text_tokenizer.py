@@ -64,7 +64,7 @@ SCENES = (
 
 
 def captions(count: int = 3000, seed: int = 0) -> Iterator[str]:
-    """Captions of imaginary pictures, reproducible by seed."""
+    """Yield synthetic captions built from the word lists in this file. The seed makes them reproducible."""
     random_state = random.Random(seed)
 
     def one(words: str) -> str:
@@ -90,7 +90,7 @@ def captions(count: int = 3000, seed: int = 0) -> Iterator[str]:
 
 
 def train() -> Tokenizer:
-    """Train the tokenizer: the end token, 256 bytes, merges, then the markers of dialogues."""
+    """Train the built-in BPE tokenizer. Its ids are the end token, 256 bytes, merges and dialogue markers."""
     tokenizer = Tokenizer(BPE())
     tokenizer.pre_tokenizer = ByteLevel(add_prefix_space=False)
     tokenizer.decoder = ByteLevelDecoder()
@@ -106,7 +106,7 @@ def train() -> Tokenizer:
 
 
 def main(path: Path = BUILTIN_FILE) -> None:
-    """Write the tokenizer file."""
+    """Train the built-in text tokenizer and write it to `path`."""
     train().save(str(path))
 
 

@@ -1,4 +1,4 @@
-"""Count the bytes of tensors, also of fake ones, which have a shape and a type but no values.
+"""Measure the memory that tensors take, including fake tensors that have a shape and dtype but no data.
 
 `counting` runs real modules on torch's meta device, which stands in for a GPU.
 """
@@ -25,18 +25,19 @@ _AUTOCAST = {
     **dict.fromkeys(("linear", "conv2d", "conv_transpose2d", "matmul", "bmm"), torch.bfloat16),
     **dict.fromkeys(("group_norm", "layer_norm", "interpolate", "pow", "sum", "softmax"), torch.float32),
 }
-"""What CUDA's autocast converts the inputs of these functions to. The meta device has no autocast."""
+"""The dtype to which CUDA's autocast converts each function's inputs. The meta device has no autocast."""
 
 
 @contextmanager
 def counting(*networks: nn.Module, autocast: bool = False, compiled: bool = False) -> Iterator[MemoryCounter]:
-    """Count what networks on the meta device would allocate on a GPU, besides their weights.
+    """Count the memory that networks on the meta device would allocate on a GPU, excluding their weights.
 
-    The gradient of a weight is freed once it is complete, as if it were added to an earlier one.
+    Yields the counter. The gradient of a weight is freed once it is complete, as if it were accumulated into
+    an existing gradient.
 
     Args:
-        autocast: compute in mixed precision.
-        compiled: as torch's compiler does, which never stores the result of a SiLU.
+        autocast: simulate mixed precision.
+        compiled: simulate torch's compiler, which never stores the result of a SiLU.
     """
     whole = nn.ModuleList(networks)
     for weight in whole.parameters():
@@ -49,14 +50,14 @@ def counting(*networks: nn.Module, autocast: bool = False, compiled: bool = Fals
 
 
 class MemoryCounter(TorchDispatchMode):
-    """Counts the tensors that operations return on one type of device, until they are freed.
+    """A dispatch mode that tracks the current and peak bytes of live tensors on one type of device.
 
-    Enter it after `FakeTensorMode`. It does not see the work space inside of an operation, nor what an
-    allocator loses.
+    Enter it after `FakeTensorMode`. It sees only the tensors that operations return, and neither the
+    workspace inside an operation nor the overhead of an allocator.
 
     Attributes:
-        now: bytes of the tensors that exist.
-        peak: the most that `now` has been.
+        now: the bytes of the tensors that currently exist.
+        peak: the highest value that `now` has reached.
     """
 
     supports_higher_order_operators = True
@@ -69,11 +70,11 @@ class MemoryCounter(TorchDispatchMode):
 
     @classmethod
     def ignore_compile_internals(cls) -> bool:
-        """Let compiled functions be compiled."""
+        """Return True, so that `torch.compile` still compiles functions while this mode is active."""
         return True
 
     def add(self, tensors: Iterable[Any]) -> None:
-        """Count tensors that exist already, such as weights. Views of one storage count once."""
+        """Add tensors that already exist, such as weights, to the count. Views of one storage count once."""
         for tensor in tensors:
             if not isinstance(tensor, Tensor) or tensor.device.type != self._device:
                 continue
@@ -96,7 +97,7 @@ class MemoryCounter(TorchDispatchMode):
 
 
 class _WithWorkSpace(MemoryCounter):  # type: ignore[no-untyped-call]
-    """Assumes that a convolution needs a copy of its input or its output, in another layout."""
+    """A memory counter that also adds each convolution's workspace: a copy of its input or its output."""
 
     def __torch_dispatch__(self, operation: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         result = super().__torch_dispatch__(operation, types, args, kwargs)
@@ -107,7 +108,11 @@ class _WithWorkSpace(MemoryCounter):  # type: ignore[no-untyped-call]
 
 
 class _AsOnGpu(TorchFunctionMode):
-    """Replaces what the meta device cannot compute, or computes with more tensors than a GPU's kernel."""
+    """A function mode that makes the meta device allocate tensors as a GPU would.
+
+    It replaces operations that the meta device cannot compute, or computes with more tensors than a GPU
+    kernel does.
+    """
 
     def __init__(self, autocast: bool, compiled: bool) -> None:
         super().__init__()
@@ -120,24 +125,25 @@ class _AsOnGpu(TorchFunctionMode):
         if dtype := self._dtypes.get(name):
             args = [x.to(dtype) if isinstance(x, Tensor) and x.is_floating_point() else x for x in args]
         match name:
-            case "scaled_dot_product_attention":  # which would store the scores of all pairs
+            case "scaled_dot_product_attention":  # The plain version would store the scores of all pairs.
                 heads = [*args[:3], *(kwargs[one] for one in ("query", "key", "value")[len(args) :])]
                 dtype = self._dtypes.get("matmul", heads[0].dtype)
                 return _ATEN._scaled_dot_product_flash_attention(*(x.to(dtype) for x in heads))[0]
-            case "rms_norm":  # a single kernel too
+            case "rms_norm":  # On a GPU, this is a single kernel too.
                 return functional.layer_norm(args[0], args[1], kwargs["weight"])
             case "silu" if self._compiled:
                 return args[0]
-            case "nonzero" if args[0].is_meta:  # at most: every position is supervised
+            # Assume the worst case, in which every position is supervised.
+            case "nonzero" if args[0].is_meta:
                 return args[0].new_empty(args[0].numel(), args[0].ndim, dtype=torch.int64)
-            case "backward" | "multi_head_attention_forward":  # what these call is replaced too
+            case "backward" | "multi_head_attention_forward":  # Also replace the functions that these call.
                 with self:
                     return redispatch_function(function, types, args, kwargs)  # type: ignore[no-untyped-call]
         return function(*args, **kwargs)
 
 
 class KnownShapes(TorchDispatchMode):
-    """Remembers the shapes of results on the meta device: torch derives them in Python, anew each time."""
+    """A dispatch mode that caches the result shapes of meta-device operations, which torch derives slowly."""
 
     def __init__(self) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
@@ -148,7 +154,8 @@ class KnownShapes(TorchDispatchMode):
         is_view = operation.is_view or operation is _ATEN._unsafe_view.default
         if not on_meta or is_view or operation._schema.is_mutable:
             return operation(*args, **kwargs)
-        if operation is _ATEN._grouped_mm.default:  # of experts; torch derives its shape only in bf16
+        # Experts use this operation, and torch derives its shape only in bf16.
+        if operation is _ATEN._grouped_mm.default:
             return operation(args[0].bfloat16(), args[1].bfloat16(), *args[2:], **kwargs).to(args[0].dtype)
         key = (operation, _described(args), _described(list(kwargs.items())))
         if key not in _RESULTS:
@@ -163,7 +170,7 @@ def _described(value: Any) -> Hashable:
 
 
 def _new(value: Any) -> Any:
-    """Other tensors of the same layout, since autograd records in a tensor where it came from."""
+    """Return new empty tensors with the layout of a cached result, as autograd needs distinct tensors."""
     if isinstance(value, Tensor):
         return torch.empty_strided(value.shape, value.stride(), dtype=value.dtype, device=value.device)
     return type(value)(map(_new, value)) if isinstance(value, list | tuple) else value

@@ -1,4 +1,4 @@
-"""Build modules without memory or values, for weights that are then read from a file."""
+"""Build modules without allocating or initialising their weights, which are then loaded from a file."""
 
 from __future__ import annotations
 
@@ -13,19 +13,21 @@ from torch.overrides import TorchFunctionMode
 
 @contextmanager
 def unallocated() -> Iterator[None]:
-    """Like `torch.device("meta")`, but skips initialisation.
+    """Create the modules in the block on the meta device, and skip their weight initialisation.
 
-    On that device, torch computes the shapes of most results in Python, and first imports its compiler and
-    SymPy for it. That takes as long as importing torch itself.
+    This is faster than `torch.device("meta")` alone. On that device, torch computes the shapes of most
+    results in Python, and first imports its compiler and SymPy for it. That takes as long as importing torch
+    itself.
     """
     with torch.device("meta"), _WithoutValues():
         yield
 
 
 def allocate(module: nn.Module, device: str | torch.device = "cpu", dtype: torch.dtype | None = None) -> None:
-    """Give such a module uninitialised tensors, as `to_empty` does; shared ones stay shared.
+    """Replace a module's meta tensors with uninitialised tensors on a device, keeping shared weights shared.
 
-    `dtype` replaces that of floating-point tensors. Parts that were allocated before stay as they are.
+    `dtype` overrides the dtype of floating-point tensors. Unlike with `to_empty`, tensors that are already
+    allocated stay as they are.
     """
     tensors: dict[torch.Tensor, torch.Tensor] = {}
     for owner in module.modules():

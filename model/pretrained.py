@@ -1,4 +1,7 @@
-"""Load published transformers models from a folder or hub: complete, without running code, and quietly."""
+"""Load published transformers models from a folder or the hub, without running their custom code.
+
+Missing weights are an error, and the logs of transformers are silenced.
+"""
 
 from __future__ import annotations
 
@@ -17,13 +20,13 @@ from nextscale.model.hub import local_folder
 def load_published(
     kind: Any, name: str | Path, optional: str = "\0", dtype: torch.dtype = torch.float32
 ) -> Any:
-    """Load a model of the given class of transformers, or of diffusers.
+    """Load a pretrained model of the transformers or diffusers class `kind`, by folder or hub name.
 
-    Only safetensors are read. transformers would initialise missing weights at random; here they are an
-    error, except for those with `optional` in their names.
+    Only safetensors are read. transformers would initialise missing weights at random. Here they are an
+    error, unless their names contain `optional`.
 
     Raises:
-        ValueError: the model does not exist or lacks weights; names the first missing one.
+        ValueError: the model does not exist or lacks weights. The message names the first missing weight.
     """
     folder = local_folder(name)
     try:

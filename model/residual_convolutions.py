@@ -1,9 +1,10 @@
-"""The residual convolutions of VAR's tokenizer: φ in algorithms 1 and 2 of arXiv 2404.02905.
+"""Apply the residual convolutions of VAR's tokenizer: φ in algorithms 1 and 2 of arXiv 2404.02905.
 
-They lie between a scale's enlarged codes and the sum of all scales, so the tokenizer needs them, and so does
-a transformer that reads such sums. Both store them as a table with one convolution in each row.
+Each scale's upsampled codes go through such a convolution before they are added to the sum of all scales. The
+tokenizer therefore needs the convolutions, and so does a transformer that reads such sums. Both store them as
+a table with one flattened convolution in each row.
 
-Shapes: B batch, C codebook width, h w cells of the finest grid, L convolutions, F numbers of one.
+Shapes: B batch, C codebook width, h w cells of the finest grid, L convolutions, F parameters of one.
 """
 
 from __future__ import annotations
@@ -14,21 +15,25 @@ from torch.nn import functional
 
 _SIDE = 3
 _SHARE = 0.5
-"""Of the convolution in the result; the codes themselves are the rest."""
+"""The weight of the convolution's output in the result. The unconvolved codes get the remaining weight."""
 
 
 def filter_width(channels: int) -> int:
-    """F: the numbers of one convolution."""
+    """Return F, the number of parameters (weights and biases) of one 3x3 convolution with these channels."""
     return channels * (channels * _SIDE**2 + 1)
 
 
 def as_row(weight_CC33: Tensor, bias_C: Tensor) -> Tensor:
-    """A convolution as a row [F] of the table."""
+    """Flatten a convolution's weight and bias into one row [F] of the table of convolutions."""
     return torch.cat([weight_CC33.flatten(), bias_C])
 
 
 def convolve(codes_BChw: Tensor, filters_LF: Tensor | None, scale: int, scales: int) -> Tensor:
-    """What the enlarged codes of `scale`, counted from 0 of `scales`, add to the sum of all scales."""
+    """Apply a scale's residual convolution to its upsampled codes, or return them if there are no filters.
+
+    The result is what this scale adds to the sum of all scales. `scale` counts from 0, and `scales` is their
+    number.
+    """
     if filters_LF is None:
         return codes_BChw
     channels = codes_BChw.shape[1]
@@ -39,10 +44,10 @@ def convolve(codes_BChw: Tensor, filters_LF: Tensor | None, scale: int, scales: 
 
 
 def _nearest(place: float, count: int) -> int:
-    """Which of `count` convolutions, spread evenly over 0..1, is nearest to a place.
+    """Return the index of the convolution nearest to `place`, if `count` are spread evenly over 0..1.
 
-    Of VAR's ten scales, two lie exactly between two convolutions. Rounding decided which one they were
-    trained with, so these operations are those of `numpy.linspace`, in its order.
+    Two of VAR's ten scales lie exactly between two convolutions. Rounding decided which convolution they were
+    trained with, so this repeats the operations of `numpy.linspace` in the same order.
     """
     first = 1 / (3 if count == 4 else 2) / count
     step = (1 - first - first) / max(1, count - 1)

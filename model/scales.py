@@ -1,4 +1,4 @@
-"""Scale schedules: the grids, coarse to fine, on which an image is quantised and predicted.
+"""Define scale schedules: the grids, coarse to fine, on which an image is quantised and predicted.
 
 The paper's Table 14 has 41 rows of 18 grids. All entries follow one rule, so the code stores only the 41
 final grids and the rule: `grid_k = round_half_even(final * n_k / 64)`, with the first grid always 1x1.
@@ -17,7 +17,7 @@ from typing import Literal
 Grid = tuple[int, int]
 
 TABLE_14_STEPS = (1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 48, 64)
-"""Side of the square grid at each of the 18 scales (n_k in the rule)."""
+"""The side of the square grid at each of the 18 scales (n_k in the rule)."""
 
 TABLE_14_FINAL_GRIDS: tuple[Grid, ...] = (
     (32, 128), (32, 124), (32, 120), (32, 116), (36, 112), (36, 104), (36, 108), (40, 100), (40, 96),
@@ -26,15 +26,16 @@ TABLE_14_FINAL_GRIDS: tuple[Grid, ...] = (
     (80, 48), (84, 48), (84, 44), (88, 44), (92, 44), (96, 40), (100, 40), (104, 36), (108, 36),
     (112, 36), (116, 32), (120, 32), (124, 32), (128, 32),
 )  # fmt: skip
-"""(rows, columns) at scale 18 for each row of Table 14, in table order."""
+"""The (rows, columns) of the finest grid, at scale 18, for each row of Table 14, in table order."""
 
 
 @dataclass(frozen=True)
 class ScaleSchedule:
-    """Grids of (rows, columns), coarse to fine; a cell of the last grid is `cell` x `cell` pixels.
+    """The grid sizes (rows, columns) of all scales of an image, from coarse to fine.
 
-    `margin` is the number of pixels per side beyond the last whole cell: SigLIP's 384 = 27 x 14 + 6.
-    With `pad`, an image of another shape on a plain background is padded to this one, instead of cropped.
+    A cell of the last grid covers `cell` x `cell` pixels. `margin` is the number of pixels per side beyond
+    the last whole cell: SigLIP's 384 = 27 x 14 + 6. With `pad`, an image of another shape on a plain
+    background is padded to this shape instead of cropped.
 
     Raises:
         ValueError: there are no grids, the first is not 1x1, or a side shrinks from one grid to the next.
@@ -59,32 +60,32 @@ class ScaleSchedule:
 
     @property
     def lengths(self) -> tuple[int, ...]:
-        """Number of tokens at each scale."""
+        """The number of tokens at each scale."""
         return tuple(height * width for height, width in self.grids)
 
     @property
     def starts(self) -> tuple[int, ...]:
-        """Index of the first token of each scale in the image's token sequence."""
+        """The index of the first token of each scale in the image's token sequence."""
         return tuple(sum(self.lengths[:scale]) for scale in range(len(self.grids)))
 
     @property
     def tokens(self) -> int:
-        """Number of tokens of an image, over all scales."""
+        """The number of tokens of an image, over all scales."""
         return sum(self.lengths)
 
     @property
     def height(self) -> int:
-        """Image height in pixels."""
+        """The height of the image in pixels."""
         return self.grids[-1][0] * self.cell + self.margin
 
     @property
     def width(self) -> int:
-        """Image width in pixels."""
+        """The width of the image in pixels."""
         return self.grids[-1][1] * self.cell + self.margin
 
 
 def _grid(final: Grid, step: int) -> Grid:
-    """One entry of Table 14; Python's `round` of an exact fraction is round-half-even."""
+    """Compute one entry of Table 14: the `final` grid scaled by `step` / 64, rounding halves to even."""
     if step == 1:
         return (1, 1)
     last = TABLE_14_STEPS[-1]
@@ -93,10 +94,11 @@ def _grid(final: Grid, step: int) -> Grid:
 
 @cache
 def table14(scales: int, cell: int = 16) -> tuple[ScaleSchedule, ...]:
-    """The rows of Table 14, cut to their first `scales` scales (12: 256-level, 16: 512, 18: 1024).
+    """Return the schedules of the paper's Table 14, one per aspect ratio, cut to their first `scales` scales.
 
-    Schedules are named after their last grid. From 12 scales on there are 41; with fewer, only the first of
-    several rows with the same last grid is kept, so that names stay unique.
+    12 scales give the 256 level, 16 give 512, and 18 give 1024. Schedules are named after their last grid.
+    From 12 scales on there are 41 schedules. With fewer scales, several rows may end in the same grid, and
+    only the first is kept, so that names stay unique.
     """
     if not 1 <= scales <= len(TABLE_14_STEPS):
         raise ValueError(f"Table 14 can be cut to 1 to {len(TABLE_14_STEPS)} scales, not {scales}")
@@ -110,7 +112,7 @@ def table14(scales: int, cell: int = 16) -> tuple[ScaleSchedule, ...]:
 
 
 def square(sides: Sequence[int], cell: int, margin: int = 0) -> ScaleSchedule:
-    """A schedule of square grids with these sides, coarse to fine, such as 1, 2, 3, 4, 6, 8."""
+    """Build a schedule of square grids with the given sides, coarse to fine, such as 1, 2, 3, 4, 6, 8."""
     if not sides:
         raise ValueError("a schedule needs at least one grid side")
     grids = tuple((side, side) for side in sides)
@@ -118,14 +120,14 @@ def square(sides: Sequence[int], cell: int, margin: int = 0) -> ScaleSchedule:
 
 
 def tokenflow(pixels: Literal[224, 256, 384]) -> ScaleSchedule:
-    """TokenFlow's schedules for its CLIP ViT-B/16 file (224, 256) and its SigLIP file (384)."""
+    """Return TokenFlow's schedule for an image size: 224 or 256 (CLIP ViT-B/16), or 384 (SigLIP)."""
     if pixels == 384:
         return square((1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 14, 17, 22, 27), cell=14, margin=6)
     return square((1, 2, 4, 6, 8, 10, 12, 14, 16)[: pixels // 16 // 2 + 1], cell=16)
 
 
 def var(pixels: Literal[256, 512, 1024]) -> ScaleSchedule:
-    """The schedules of VAR's tokenizer, which was trained at 256 pixels, and of Switti's (512 and 1024)."""
+    """Return the schedule of VAR's tokenizer (trained at 256 pixels) or of Switti's (512 and 1024)."""
     sides = {
         256: (1, 2, 3, 4, 5, 6, 8, 10, 13, 16),
         512: (1, 2, 3, 4, 6, 9, 13, 18, 24, 32),
@@ -137,7 +139,7 @@ def var(pixels: Literal[256, 512, 1024]) -> ScaleSchedule:
 def level_schedules(
     schedule: Literal["table14"] | Sequence[int], scales: int | None, cell: int, margin: int = 0
 ) -> tuple[ScaleSchedule, ...]:
-    """The schedules of a recipe's level: rows of Table 14, or a single one with square grids."""
+    """Return the schedules of a recipe's level: the rows of Table 14, or one schedule of square grids."""
     if isinstance(schedule, str):
         if schedule != "table14" or scales is None:
             raise ValueError(
@@ -148,9 +150,10 @@ def level_schedules(
 
 
 def nearest(schedules: Sequence[ScaleSchedule], width: int, height: int) -> ScaleSchedule:
-    """The schedule whose last grid has the aspect ratio nearest to the picture's, by log ratio.
+    """Return the schedule whose aspect ratio is closest to `width` / `height`, on a logarithmic scale.
 
-    The ratios and resolutions printed in the paper are nominal; five of them disagree with their grids.
+    The ratio is computed from the schedule's last grid. The ratios and resolutions printed in the paper are
+    nominal, and five of them disagree with their grids.
     """
     if not schedules or width < 1 or height < 1:
         raise ValueError(f"none of {len(schedules)} schedules fits an image of {width}x{height}")

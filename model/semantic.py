@@ -1,11 +1,11 @@
-"""The semantic encoder: joint embeddings of pictures and texts, as in SigLIP2 NaFlex (arXiv 2502.14786).
+"""Build, load and run the semantic encoder, which embeds images and texts in a joint space.
 
-The vision tower has the size of the tokenizer's semantic branch, and the text tower the same width, layers
-and heads, so a small encoder can be trained if no published weights are available. It is a transformers
-`Siglip2Model`.
+It is a transformers `Siglip2Model`, as in SigLIP2 NaFlex (arXiv 2502.14786). The vision tower has the size of
+the tokenizer's semantic branch, and the text tower has the same width, layers and heads. A small encoder can
+therefore be trained if no published weights are available.
 
-Shapes: B batch, H W pixels, N patches of a picture, M patches of all pictures, K values of a patch, T
-positions of a text, D width of an embedding.
+Shapes: B batch, H W pixels, N patches of an image, M patches of all images, K values of a patch, T positions
+of a text, D width of an embedding.
 """
 
 from __future__ import annotations
@@ -27,18 +27,21 @@ from nextscale.model.tokenizer.config import TokenizerConfig
 from nextscale.model.tokenizer.vision import patches
 
 CONTEXT = 64
-"""Length of every text in tokens, as in SigLIP2's training: shorter ones are padded, longer ones cut."""
+"""The length in tokens to which every text is padded or truncated, as in SigLIP2's training."""
 
 INITIAL_SCALE = math.log(10.0)
 INITIAL_BIAS = -10.0
-"""Initial scale and bias of the logits, as in SigLIP (arXiv 2303.15343)."""
+"""The initial bias of the image-text logits. Like the initial scale, it is SigLIP's (arXiv 2303.15343)."""
 
 _LEAST_VARIANCE = 0.1
-"""Added to the variances that whitening divides by, so that weak directions, mostly noise, stay small."""
+"""The constant added to variances in whitening, so that weak directions, mostly noise, stay small."""
 
 
 def new_semantic_encoder(config: TokenizerConfig, text: TextTokenizer, seed: int) -> Siglip2Model:
-    """An untrained encoder with a tokenizer's sizes and a text tokenizer's ids; depends only on `seed`."""
+    """Build an untrained SigLIP2 with the image tokenizer's sizes and the text tokenizer's vocabulary.
+
+    The initial weights depend only on `seed`.
+    """
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(seed)
         model = Siglip2Model(_siglip2_config(config, text))
@@ -50,7 +53,7 @@ def new_semantic_encoder(config: TokenizerConfig, text: TextTokenizer, seed: int
 
 @torch.no_grad()
 def start_from_data(encoder: Siglip2Model, images_BCHW: Tensor, ids_BT: Tensor) -> None:
-    """Fit an untrained encoder to the first batch of pairs, so that a short training gets much further.
+    """Initialise an untrained encoder from a batch of image-text pairs, to speed up a short training.
 
     - Patches are whitened before embedding, so that edges, which reveal shapes, count as much as brightness.
     - The mean image embedding and the mean text embedding are moved to the origin, so that embeddings start
@@ -88,9 +91,9 @@ def load_semantic_encoder(name: str | Path) -> Siglip2Model:
 
 
 def save_semantic_encoder(encoder: Siglip2Model, folder: str | Path) -> None:
-    """Write `config.json` and `model.safetensors` into a folder, creating it if needed."""
-    # Where accelerate is installed, `encoder.save_pretrained` imports DeepSpeed. That takes seconds, and
-    # makes it choose its device before a training in this process can name one.
+    """Write the encoder's `config.json` and `model.safetensors` into a folder, creating it if needed."""
+    # Avoid `encoder.save_pretrained`, which imports DeepSpeed if accelerate is installed. That takes seconds,
+    # and DeepSpeed would choose its device before a training in this process can set it.
     encoder.config.architectures, encoder.config.dtype = [type(encoder).__name__], encoder.dtype
     encoder.config.save_pretrained(folder)
     weights = {name: weight.contiguous() for name, weight in encoder.state_dict().items()}
@@ -98,7 +101,7 @@ def save_semantic_encoder(encoder: Siglip2Model, folder: str | Path) -> None:
 
 
 def embed_images(encoder: Siglip2Model, images_BCHW: Tensor) -> Tensor:
-    """Unit-length embeddings [B, D] of images [B, 3, H, W] in [-1, 1], of any size and aspect ratio.
+    """Return unit-length embeddings [B, D] of images [B, 3, H, W] in [-1, 1], of any size and aspect ratio.
 
     Pixels to the right of and below the last whole patch are ignored.
 
@@ -114,15 +117,15 @@ def embed_images(encoder: Siglip2Model, images_BCHW: Tensor) -> Tensor:
 
 
 def embed_texts(encoder: Siglip2Model, ids_BT: Tensor) -> Tensor:
-    """Unit-length embeddings [B, D] of texts, each padded to the T positions the encoder was trained with."""
+    """Return unit-length embeddings [B, D] of tokenised texts, padded to the length used in training."""
     pooled_BD: Tensor = encoder.text_model(input_ids=ids_BT).pooler_output
     return functional.normalize(pooled_BD, dim=-1)
 
 
 def text_ids(text: TextTokenizer, captions: Sequence[str], context: int = CONTEXT) -> Tensor:
-    """Ids [B, T] of captions, padded with the end id.
+    """Tokenise captions into ids [B, T], truncated or padded with the end id to `context` positions.
 
-    The text tower takes its embedding from the last position, so that one always holds the end id.
+    The text tower takes its embedding from the last position, so that position always holds the end id.
     """
     rows = [text.encode(caption)[: context - 1] for caption in captions]
     padded = [ids + [text.end_id] * (context - len(ids)) for ids in rows]
@@ -136,13 +139,13 @@ def _pooled_images(encoder: Siglip2Model, images_BCHW: Tensor) -> Tensor:
     pooled_BD: Tensor = encoder.vision_model(
         pixel_values=values_BNK,
         pixel_attention_mask=torch.ones(values_BNK.shape[:2], dtype=torch.int64, device=images_BCHW.device),
-        spatial_shapes=torch.tensor([grid] * batch),  # read on the CPU alone
+        spatial_shapes=torch.tensor([grid] * batch),  # This tensor is only read on the CPU.
     ).pooler_output
     return pooled_BD
 
 
 def _whiten(embedding: nn.Linear, values_BNK: Tensor) -> None:
-    """Make a linear layer see its inputs with zero mean and equal variance in all directions."""
+    """Fold a whitening of the patches into a linear layer, so it acts on decorrelated, zero-mean inputs."""
     values_MK = values_BNK.flatten(0, 1).double()
     mean_K = values_MK.mean(dim=0)
     variances_K, directions_KK = torch.linalg.eigh((values_MK - mean_K).T.cov())
@@ -158,7 +161,7 @@ def _patch_of(encoder: Siglip2Model) -> int:
 
 
 def _siglip2_config(config: TokenizerConfig, text: TextTokenizer) -> Siglip2Config:
-    """The encoder's configuration: six sizes of the image tokenizer, and the text vocabulary."""
+    """Build the SigLIP2 config from the image tokenizer's vision sizes and the text vocabulary."""
     tower = {
         "hidden_size": config.vision_width,
         "intermediate_size": config.vision_intermediate,

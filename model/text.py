@@ -1,4 +1,4 @@
-"""Text to ids and back: the tokenizer shipped with the package, or any that transformers can load."""
+"""Convert text to token ids and back, with the built-in tokenizer or any that transformers can load."""
 
 from __future__ import annotations
 
@@ -24,56 +24,63 @@ Ids = tuple[int, ...]
 
 @dataclass(frozen=True)
 class _SystemMarkers:
-    """Ids around a system prompt. They replace `Markers.begin`, and with it a template's default prompt."""
+    """The token ids around a system prompt.
+
+    They replace `Markers.begin`, and therefore any default system prompt in the chat template.
+    """
 
     begin: Ids
     question: Ids
-    """Between the prompt and the first question."""
+    """The ids between the system prompt and the first question."""
     space: str
-    """The space that ends `begin`, as in `Markers`."""
+    """The trailing space of `begin`, if any. It is tokenised with the first word of the system prompt."""
     question_space: str
 
 
 @dataclass(frozen=True)
 class Markers:
-    """Ids between the turns of a dialogue. They contain special tokens, which no text encodes to."""
+    """The token ids that separate the turns of a dialogue.
+
+    They contain special tokens, which ordinary text never encodes to.
+    """
 
     begin: Ids
-    """Before the first question."""
+    """The ids before the first question."""
     answer: Ids
-    """Between a question and its answer."""
+    """The ids between a question and its answer."""
     end: Ids
-    """The token after each answer; the model learns to write it."""
+    """The token that ends each answer. The model learns to write it."""
     go_on: Ids
-    """Between that and the next question."""
+    """The ids between the token that ends an answer and the next question."""
     question_space: str = ""
-    """The space that ends a marker like `User: `. It belongs to the token of the question's first word."""
+    """The trailing space of a marker like `User: `, if any. It is tokenised with the question's first word.
+    """
     answer_space: str = ""
-    """The same before an answer."""
+    """The trailing space of the marker before an answer, if any. It is tokenised with the first word."""
     system: _SystemMarkers | None = None
-    """None if dialogues have no turn for a system prompt."""
+    """The ids around a system prompt, or None if the chat template has no turn for a system prompt."""
 
 
 class TextTokenizer(Protocol):
-    """A text tokenizer with ids from 0 to `size` - 1; `end_id` ends a document and stands for no text."""
+    """The interface of a text tokenizer, whose ids run from 0 to `size` - 1."""
 
     @property
     def size(self) -> int:
-        """Number of ids."""
+        """The number of ids in the vocabulary."""
 
     @property
     def end_id(self) -> int:
-        """Id of the end-of-document token. No text encodes to it."""
+        """The id of the end-of-document token. No text encodes to it."""
 
     @property
     def markers(self) -> Markers | None:
-        """How dialogues are written, if the tokenizer says so."""
+        """The token ids that separate the turns of a dialogue, or None if the tokenizer defines none."""
 
     def encode(self, text: str) -> list[int]:
-        """Ids of a text, without the end token."""
+        """Return the token ids of a text, without the end token."""
 
     def decode(self, ids: Sequence[int]) -> str:
-        """Text of the ids, without special tokens."""
+        """Return the text of token ids, omitting special tokens."""
 
 
 def load_text_tokenizer(name: str = BUILTIN) -> TextTokenizer:
@@ -90,24 +97,27 @@ def load_text_tokenizer(name: str = BUILTIN) -> TextTokenizer:
 
 
 def without_added_markers(text: TextTokenizer) -> TextTokenizer:
-    """A tokenizer as release 0.1.0 had it: the built-in one lacked its last two ids, which mark dialogues."""
+    """Return a tokenizer as it was in release 0.1.0: the built-in one without its two dialogue markers.
+
+    Any other tokenizer is returned unchanged.
+    """
     return _BuiltinTokenizer(has_markers=False) if isinstance(text, _BuiltinTokenizer) else text
 
 
 def begin_id_of(text: TextTokenizer) -> int | None:
-    """The beginning-of-text token, if the tokenizer puts one before every text, as Llama's does."""
+    """Return the id of the token that a tokenizer puts before every text, as Llama's does, or None."""
     return text.begin_id if isinstance(text, _PretrainedTokenizer) else None
 
 
 def has_vocabulary(folder: Path) -> bool:
-    """Whether a model's folder has the files of a text tokenizer."""
+    """Return whether a model's folder contains the vocabulary files of a text tokenizer."""
     return any(any(folder.glob(pattern)) for pattern in _VOCABULARY_FILES)
 
 
 def same_ids(one: TextTokenizer, other: TextTokenizer) -> bool:
-    """Whether two loaded tokenizers give every ordinary token the same id.
+    """Return whether two tokenizers give every ordinary token the same id.
 
-    Added tokens do not count: an -Instruct model adds or renames some of those of its base model.
+    Added tokens are ignored, because an -Instruct model adds or renames some tokens of its base model.
     """
     assert isinstance(one, _Loaded)
     assert isinstance(other, _Loaded)
@@ -122,7 +132,7 @@ def save_text_tokenizer(name: str, folder: Path) -> None:
     """Copy a published tokenizer into a folder, with its chat template and without the model's other files.
 
     Raises:
-        ValueError: it cannot be loaded.
+        ValueError: the tokenizer cannot be loaded.
     """
     _read_published(name).save_pretrained(folder)
 
@@ -156,13 +166,13 @@ class _BuiltinTokenizer:
 
 
 class _PretrainedTokenizer:
-    """The tokenizer of a language model, such as Qwen2.5."""
+    """A wrapper around the transformers tokenizer of a published language model, such as Qwen2.5."""
 
     def __init__(self, name: str) -> None:
         self._tokenizer = _read_published(name)
         if self._tokenizer.eos_token_id is None:
             raise ValueError(f"the text tokenizer {name!r} has no end-of-document token")
-        # Where ids are left out, these are more than the tokens.
+        # This exceeds the number of tokens if the ids have gaps.
         self.size: int = max(self.vocabulary().values()) + 1
         self.end_id: int = self._tokenizer.eos_token_id
         # Many tokenizers name a `bos_token` that they do not use, and their models do worse with it.
@@ -190,7 +200,7 @@ class _PretrainedTokenizer:
         return set(self._tokenizer.added_tokens_decoder)
 
     def _markers(self) -> Markers | None:
-        """What the chat template writes around the turns of a dialogue; None if it cannot."""
+        """Derive the dialogue markers from the chat template, or return None if it has no usable template."""
         if (pieces := around_turns(self._tokenizer)) is None:
             return None
         of_system = around_system(self._tokenizer)
@@ -209,9 +219,13 @@ class _PretrainedTokenizer:
         return Markers(begin, answer, ending, go_on, question_space, answer_space, system)
 
     def _marker(self, piece: str) -> tuple[Ids, str]:
-        """The ids of a piece of the template, and the space at its end, which belongs to the next word."""
+        """Tokenise a piece of the chat template, and return its ids and its trailing space separately.
+
+        The space is split off because it belongs to the token of the next word.
+        """
         ids = tuple(self._tokenizer.encode(piece.removesuffix(" "), add_special_tokens=False))
-        adds_space = self.encode("a a") == 2 * self.encode("a")  # before every text, as SentencePiece does
+        # SentencePiece adds a space before every text.
+        adds_space = self.encode("a a") == 2 * self.encode("a")
         return ids, " " if piece.endswith(" ") and not adds_space else ""
 
     def _declare_special(self, markers: str) -> None:
@@ -226,7 +240,7 @@ _Loaded = _BuiltinTokenizer | _PretrainedTokenizer
 
 
 def _read_published(name: str) -> Any:
-    """A tokenizer of transformers; without a chat template, it gets that of the model's processor."""
+    """Load a tokenizer with transformers. If it has no chat template, use that of the model's processor."""
     from transformers import AutoTokenizer
 
     from nextscale.model.pretrained import quiet  # loads torch
@@ -239,7 +253,7 @@ def _read_published(name: str) -> Any:
     except Exception as error:  # transformers passes on exceptions of the libraries it uses
         why = " ".join(str(error).split())
         raise ValueError(f"cannot load the text tokenizer {name!r}: {why}") from error
-    # Without its files, transformers makes a tokenizer that drops all text.
+    # If the tokenizer's files are missing, transformers builds a tokenizer that drops all text.
     if not has_vocabulary(folder) and not tokenizer.decode(tokenizer.encode("a"), skip_special_tokens=True):
         raise ValueError(f"cannot load the text tokenizer {name!r}: it has no tokenizer.json")
     return tokenizer

@@ -1,7 +1,7 @@
-"""A published autoencoder in place of the tokenizer's CNNs: diffusers' `AutoencoderKL` or `AutoencoderTiny`.
+"""Use a published autoencoder, diffusers' `AutoencoderKL` or `AutoencoderTiny`, as the tokenizer's CNNs.
 
-It stays frozen, and its latents are quantised like any other features, so only a codebook is fitted. The
-paper trains its tokenizer instead. diffusers is imported only when the networks are built.
+The autoencoder stays frozen, and its latents are quantised like any other features, so only a codebook is
+fitted. The paper trains its tokenizer instead. diffusers is imported only when the networks are built.
 
 Shapes: B batch, H W pixels, h w cells of the finest grid, P latent channels.
 """
@@ -30,11 +30,11 @@ _CLASSES = ("AutoencoderKL", "AutoencoderTiny")
 _WEIGHTS = "diffusion_pytorch_model.safetensors"
 _FIX = f"Name an {' or '.join(_CLASSES)} of diffusers; that of a pipeline is in NAME/vae"
 _OLD_NAMES = {"query": "to_q", "key": "to_k", "value": "to_v", "proj_attn": "to_out.0"}
-"""Of attention's projections, in files from before diffusers 0.17."""
+"""The current names of the attention projections, keyed by their names before diffusers 0.17."""
 
 
 class LatentEncoder(nn.Module):
-    """Images to latents, scaled as diffusion models read them: to about unit variance."""
+    """The encoder of a published autoencoder. It scales latents to about unit variance, as for diffusion."""
 
     def __init__(self, published: Any) -> None:
         super().__init__()
@@ -43,10 +43,10 @@ class LatentEncoder(nn.Module):
         self._channels, (self._shift, self._factor) = published.config.latent_channels, _scaling(published)
 
     def forward(self, images_BCHW: Tensor) -> Tensor:
-        """Latents [B, P, h, w]; of a variational autoencoder, the means.
+        """Encode images to scaled latents [B, P, h, w]. For a variational autoencoder, return the means.
 
         Raises:
-            ValueError: they are not finite, which the search for codes would not notice.
+            ValueError: the latents are not finite, which the search for the nearest codes would not notice.
         """
         latents_BPhw: Tensor = self.quant_conv(self.encoder(images_BCHW))[:, : self._channels]
         if not (latents_BPhw.is_meta or latents_BPhw.isfinite().all()):
@@ -55,7 +55,7 @@ class LatentEncoder(nn.Module):
 
 
 class LatentDecoder(nn.Module):
-    """The inverse of `LatentEncoder`."""
+    """The decoder of a published autoencoder, which maps the scaled latents of `LatentEncoder` to images."""
 
     def __init__(self, published: Any) -> None:
         super().__init__()
@@ -64,31 +64,31 @@ class LatentDecoder(nn.Module):
         self._shift, self._factor = _scaling(published)
 
     def forward(self, latents_BPhw: Tensor) -> Tensor:
-        """Images [B, 3, H, W]."""
+        """Decode scaled latents to images [B, 3, H, W]."""
         images_BCHW: Tensor = self.decoder(self.post_quant_conv(latents_BPhw / self._factor + self._shift))
         return images_BCHW
 
 
 def build_networks(settings: Mapping[str, Any]) -> tuple[LatentEncoder, LatentDecoder]:
-    """Both halves with random weights, from a configuration of diffusers.
+    """Build an autoencoder's encoder and decoder with random weights, from its diffusers config.
 
     Raises:
-        ValueError: it is of another class, or invalid.
+        ValueError: the config is invalid, or describes an unsupported class.
     """
     published = _build(settings)
     return LatentEncoder(published), LatentDecoder(published)
 
 
 def config_for(name: str, codebook_size: int = CODES) -> TokenizerConfig:
-    """The tokenizer that a published autoencoder becomes. Reads no weights.
+    """Build the config of a tokenizer that uses a published autoencoder, without reading any weights.
 
-    Its CNN sizes are those of a similar VQGAN with the same stride.
+    The CNN sizes in the config are those of a similar VQGAN with the same stride.
 
     Args:
         name: a folder, or `owner/name[/subfolder][@revision]` on Hugging Face.
 
     Raises:
-        ValueError: it cannot be had, or is no supported autoencoder.
+        ValueError: the model is not available, or is not a supported autoencoder.
     """
     revision = _revision(name)
     settings = json.loads(_file(revision or name, CONFIG_FILE).read_bytes())
@@ -109,17 +109,17 @@ def config_for(name: str, codebook_size: int = CODES) -> TokenizerConfig:
         encoder_blocks=blocks,
         decoder_channels=widths[0],
         decoder_blocks=blocks,
-        # Other private keys name the version of diffusers, and the path that its author loaded.
+        # Drop the other private keys, which hold the diffusers version and a path of the author's.
         autoencoder={key: one for key, one in settings.items() if key == "_class_name" or key[:1] != "_"},
         autoencoder_weights=revision,
     )
 
 
 def weights_file(name: str) -> Path:
-    """The weights of a published autoencoder, downloaded if necessary.
+    """Return the path of a published autoencoder's weights file, downloading it if necessary.
 
     Raises:
-        UnavailableError: they cannot be had as safetensors.
+        UnavailableError: the weights are not available as safetensors.
     """
     return _file(name, _WEIGHTS)
 
@@ -130,10 +130,12 @@ def load_networks(
     device: str | torch.device = "cpu",
     dtype: torch.dtype = torch.float32,
 ) -> None:
-    """Read published weights into a tokenizer's `pixel_encoder` and `pixel_decoder`, allocated or not.
+    """Load a published autoencoder's weights into a tokenizer's `pixel_encoder` and `pixel_decoder`.
+
+    The two networks are allocated first if they are still on the meta device.
 
     Raises:
-        ValueError: they cannot be had, are damaged, or do not fit the configuration.
+        ValueError: the weights are not available, are damaged, or do not fit the configuration.
     """
     networks = nn.ModuleDict(
         {key: tokenizer.get_submodule(key) for key in ("pixel_encoder", "pixel_decoder")}
@@ -152,7 +154,7 @@ def _build(settings: Any) -> Any:
         diffusers = importlib.import_module("diffusers")
     except ModuleNotFoundError as error:
         raise UnavailableError("a published autoencoder needs diffusers", "Install it") from error
-    diffusers.logging.set_verbosity_error()  # it warns of every setting that it does not know
+    diffusers.logging.set_verbosity_error()  # diffusers warns about every unknown setting.
     try:
         published = getattr(diffusers, kind).from_config(dict(settings))
     except (ValueError, TypeError, LookupError, RuntimeError, ArithmeticError) as error:
@@ -168,7 +170,7 @@ def _scaling(published: Any) -> tuple[float, float]:
 
 
 def _revision(name: str) -> str | None:
-    """A hub name with the commit that it means now; None for a folder."""
+    """Return a hub name with its current commit appended after `@`, or None if the name is a local folder."""
     if not is_hub_name(name):
         return None
     repository, path, _ = split_name(name)

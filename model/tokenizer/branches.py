@@ -1,6 +1,6 @@
-"""The tokenizer's networks: a CNN to pixel features and back, a small ViT from semantic codes to features.
+"""Define the tokenizer's networks: the CNN pixel encoder and decoder, and the ViT semantic decoder.
 
-The CNN is VQGAN's. Semantic features come from the published models in `vision.py`.
+The CNNs are VQGAN's. The semantic encoders are the published models in `vision.py`.
 
 Shapes: B batch, H W pixels (in the CNN's blocks, rows and columns of their feature map), h w cells of the
 finest grid, N number of cells, C channels, P pixel width, S semantic width, D width.
@@ -22,7 +22,7 @@ NORM_EPS = 1e-6
 
 
 class PixelEncoder(nn.Module):
-    """VQGAN's encoder: images to features, one cell per stride x stride pixels."""
+    """VQGAN's CNN encoder, which maps images to features with one cell per stride x stride pixels."""
 
     def __init__(self, config: TokenizerConfig) -> None:
         super().__init__()
@@ -48,7 +48,7 @@ class PixelEncoder(nn.Module):
         self.linear = nn.Conv2d(3, config.pixel_width, stride, stride) if config.linear_path else None
 
     def forward(self, images_BCHW: Tensor) -> Tensor:
-        """Images [B, 3, H, W] to features [B, P, h, w]."""
+        """Encode images [B, 3, H, W] to pixel features [B, P, h, w]."""
         hidden_BDhw: Tensor = self.enter(images_BCHW)
         for level in self.levels:
             hidden_BDhw = level(hidden_BDhw)
@@ -57,7 +57,7 @@ class PixelEncoder(nn.Module):
 
 
 class PixelDecoder(nn.Module):
-    """VQGAN's decoder: pixel codes to images."""
+    """VQGAN's CNN decoder, which maps quantised pixel features to images."""
 
     def __init__(self, config: TokenizerConfig) -> None:
         super().__init__()
@@ -83,7 +83,7 @@ class PixelDecoder(nn.Module):
         )
 
     def forward(self, codes_BPhw: Tensor) -> Tensor:
-        """Codes [B, P, h, w] to images [B, 3, H, W]."""
+        """Decode quantised pixel features [B, P, h, w] to images [B, 3, H, W]."""
         hidden_BDhw: Tensor = self.middle(self.enter(self.project(codes_BPhw)))
         for level in self.levels:
             hidden_BDhw = level(hidden_BDhw)
@@ -92,7 +92,7 @@ class PixelDecoder(nn.Module):
 
 
 class _Level(nn.Module):
-    """One resolution of a CNN: residual blocks, with attention after each at the coarsest, then resizing."""
+    """The layers of a CNN at one resolution: residual blocks, optionally with attention, then a resize."""
 
     def __init__(
         self,
@@ -119,7 +119,7 @@ class _Level(nn.Module):
 
 
 class _ResidualBlock(nn.Module):
-    """Two normalised 3x3 convolutions with a shortcut."""
+    """A residual block of two 3x3 convolutions, each preceded by a group norm and a SiLU."""
 
     def __init__(self, channels_in: int, channels_out: int, groups: int) -> None:
         super().__init__()
@@ -138,7 +138,7 @@ class _ResidualBlock(nn.Module):
 
 
 class _AttentionBlock(nn.Module):
-    """Single-head attention between all cells of the coarsest feature map."""
+    """A residual block of single-head attention between all cells of the coarsest feature map."""
 
     def __init__(self, channels: int, groups: int) -> None:
         super().__init__()
@@ -155,7 +155,7 @@ class _AttentionBlock(nn.Module):
 
 
 def _middle(channels: int, groups: int) -> nn.Sequential:
-    """The blocks between encoder and decoder, at the coarsest resolution."""
+    """Build a CNN's middle section at the coarsest resolution: residual, attention and residual block."""
     return nn.Sequential(
         _ResidualBlock(channels, channels, groups),
         _AttentionBlock(channels, groups),
@@ -164,21 +164,24 @@ def _middle(channels: int, groups: int) -> nn.Sequential:
 
 
 def _downsample(channels: int) -> nn.Sequential:
-    """Halve rows and columns; pads right and bottom only, so that cells stay aligned with pixels."""
+    """Build a strided convolution that halves the rows and columns of a feature map.
+
+    It pads only on the right and at the bottom, so that cells stay aligned with pixels.
+    """
     pad, conv = nn.ZeroPad2d((0, 1, 0, 1)), nn.Conv2d(channels, channels, 3, stride=2)
     return nn.Sequential(OrderedDict[str, nn.Module](pad=pad, conv=conv))
 
 
 def _upsample(channels: int) -> nn.Sequential:
-    """Double rows and columns: repetition, then a smoothing convolution."""
+    """Build a layer that doubles the rows and columns by repetition, followed by a 3x3 convolution."""
     repeat, conv = nn.Upsample(scale_factor=2.0), nn.Conv2d(channels, channels, 3, padding=1)
     return nn.Sequential(OrderedDict[str, nn.Module](repeat=repeat, conv=conv))
 
 
 class SemanticDecoder(nn.Module):
-    """A small ViT: semantic codes [B, S, h, w] to features [B, N, D] of the teacher's width, on any grid.
+    """A small ViT that predicts the teacher's features [B, N, D] from semantic codes [B, S, h, w].
 
-    With a learned position table (TokenFlow), there is also a class token.
+    It works on any grid. With a learned position table, as in TokenFlow, it also has a class token.
     """
 
     def __init__(self, config: TokenizerConfig) -> None:
@@ -205,7 +208,7 @@ class SemanticDecoder(nn.Module):
         self.head = nn.Sequential(nn.Linear(width, width), nn.Tanh(), nn.Linear(width, config.teacher_width))
 
     def forward(self, codes_BShw: Tensor) -> Tensor:
-        """Features in the teacher's patch order, row by row."""
+        """Predict the teacher's features [B, N, D] from semantic codes, in row-major patch order."""
         rows, columns = codes_BShw.shape[-2:]
         hidden_BND: Tensor = self.embed(codes_BShw.flatten(2).transpose(1, 2))
         if self.positions_ND is None or self.class_D is None:
@@ -220,7 +223,7 @@ class SemanticDecoder(nn.Module):
 
 
 def sincos_positions(rows: int, columns: int, width: int) -> Tensor:
-    """Fixed embeddings [rows * columns, width] of a rectangular grid: half the channels for each axis."""
+    """Return fixed 2D sine-cosine position embeddings [rows * columns, width], half the channels per axis."""
     frequencies = 10000.0 ** -(torch.arange(width // 4) / (width // 4))
     row_RF = torch.arange(rows)[:, None] * frequencies
     column_CF = torch.arange(columns)[:, None] * frequencies
@@ -230,10 +233,10 @@ def sincos_positions(rows: int, columns: int, width: int) -> Tensor:
 
 
 def learned_positions(table_ND: Tensor, rows: int, columns: int) -> Tensor:
-    """A learned table of a square grid, resized bicubically to [rows * columns, D].
+    """Resize a learned position table for a square grid to another grid, bicubically: [rows * columns, D].
 
-    Like DINO and TokenFlow, resizes by the factor (rows + 0.1) / side rather than to the exact size, which
-    would sample other positions.
+    As in DINO and TokenFlow, this resizes by the factor (rows + 0.1) / side rather than to the exact size,
+    which would sample other positions.
     """
     side = math.isqrt(len(table_ND))
     if (rows, columns) == (side, side):

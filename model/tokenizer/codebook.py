@@ -1,11 +1,12 @@
-"""Codebook health: start codes on data, move unused ones back onto data, and measure their use.
+"""Initialise the codebook from data, revive unused codes, and measure how much of it is used.
 
-Codes are fitted to a batch's residuals at all scales ("vectors" [M, C]), since one codebook serves all
-scales. Workers that call these functions with the same images, generator and counts keep identical codebooks.
+One codebook serves all scales, so codes are fitted to a batch's residuals at all scales, which this file
+calls *vectors* [M, C]. Workers that call these functions with the same images, generator and counts keep
+identical codebooks.
 
 Shapes: B batch, H W pixels, h w cells of the finest grid, N tokens of an image, M vectors or patches, C
-codebook width, S semantic width, P pixel width, K = 3 * stride * stride values of a patch, V codebook rows,
-L scales.
+codebook width, S semantic width, P pixel width, K = 3 * stride * stride values of a patch, V codebook rows, L
+scales.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ LLOYD_ROUNDS = 4
 SEMANTIC_ROUNDS = 8
 
 LENGTH_OF_A_SCALE = 2 / 3
-"""Mean feature length per scale: codes have unit length, and each scale adds one."""
+"""The mean length that each scale adds to a feature vector. Each scale adds one code of unit length."""
 
 
 @dataclass(frozen=True)
 class CodeUse:
-    """Use of a codebook: the share of codes that occur, the number that do not, exp(entropy) of their use."""
+    """A codebook's usage statistics: the fraction of codes used, the number unused, and the perplexity."""
 
     share: float
     dead: int
@@ -38,7 +39,7 @@ class CodeUse:
 
 
 def code_use(counts_V: Tensor) -> CodeUse:
-    """Statistics of how often each code occurred."""
+    """Compute a codebook's usage statistics from the number of times that each code occurred."""
     shares_V = counts_V.double() / counts_V.sum().clamp_min(1)
     entropy = -(shares_V * shares_V.clamp_min(1e-300).log()).sum()
     used = int((counts_V > 0).sum())
@@ -53,10 +54,10 @@ def initialize_codebook(
     generator: torch.Generator,
     damped: bool = False,
 ) -> None:
-    """Fit the codebook to a batch, after initialising the linear path, if the config has one.
+    """Initialise a tokenizer's linear path, if it has one, and then fit its codebook to a batch of images.
 
-    Call once before training from scratch, with a few hundred images if available. Use `damped`
-    without `unit_codes`, where plain k-means oscillates on images with flat areas.
+    Call this once before training from scratch, with a few hundred images if available. Use `damped` for a
+    tokenizer without `unit_codes`, where plain k-means oscillates on images with flat areas.
     """
     tokenizer.check(images_BCHW, schedule)
     if tokenizer.config.linear_path:
@@ -72,8 +73,8 @@ def fit_codebook(
 ) -> None:
     """Fit the codebook to the residuals of features at all scales with a few rounds of k-means.
 
-    Codes move to the means of their vectors, unused ones to samples. Residuals depend on the codes, so every
-    round quantises again.
+    Each code moves to the mean of its vectors, and unused codes move to randomly sampled vectors. Residuals
+    depend on the codes, so every round quantises again.
     """
     every_row_V = torch.arange(len(quantizer.pixel_VP), device=features_BChw.device)
     vectors_MC = _vectors(quantizer(features_BChw, schedule.grids))
@@ -91,10 +92,11 @@ def fit_codebook(
 def _fit_damped(
     quantizer: SharedQuantizer, features_BChw: Tensor, schedule: ScaleSchedule, generator: torch.Generator
 ) -> None:
-    """K-means that allows for one code being used at several scales of one place.
+    """Fit the codebook with a damped k-means, which allows for a code being used at several scales.
 
-    Such a code is added once per scale, so moving it all the way to its mean overshoots by that factor.
-    Codes start on the residuals of the unquantised pyramid, long ones more often, with one code at zero.
+    Such a code is added once per scale at the same position, so moving it all the way to its mean would
+    overshoot by that factor. Codes start on residuals of the unquantised pyramid, sampled in proportion to
+    their length. One code starts at zero.
     """
     grids, codes = schedule.grids, len(quantizer.pixel_VP)
     left_BChw, scales = features_BChw, []
@@ -120,13 +122,13 @@ def _fit_damped(
 
 @torch.no_grad()
 def start_linear_path(encoder: PixelEncoder, decoder: PixelDecoder, images_BCHW: Tensor, scales: int) -> None:
-    """Set the linear path to principal components of these images' patches; the CNNs start by adding nothing.
+    """Initialise the linear path with the PCA of the images' patches, and zero the CNNs' output layers.
 
     A CNN needs many thousand steps to learn to encode colours and edges, but the best linear code of a patch
     can be computed directly. Training starts from it, and the CNNs learn to improve on it.
 
-    Each component is divided by the square root of its deviation, so that the first, brightness, does not
-    dominate distances. Features are about as long as the sum of the codes of `scales` scales.
+    Each component is divided by the square root of its standard deviation, so that the first, brightness,
+    does not dominate distances. Features are about as long as the sum of the codes of `scales` scales.
     """
     if encoder.linear is None or decoder.linear is None:
         raise ValueError("this tokenizer has no linear path")
@@ -149,7 +151,7 @@ def start_linear_path(encoder: PixelEncoder, decoder: PixelDecoder, images_BCHW:
 
 
 def principal_components(centred_BCHW: Tensor, stride: int, count: int) -> tuple[Tensor, Tensor]:
-    """The first `count` principal axes [P, K] of centred images' patches, and their deviations [P]."""
+    """Return the top `count` principal axes [P, K] of image patches, and their standard deviations [P]."""
     patches_MK = functional.unfold(centred_BCHW, stride, stride=stride).transpose(1, 2).flatten(0, 1).double()
     variances_K, axes_KK = torch.linalg.eigh(patches_MK.T @ patches_MK / len(patches_MK))
     axes_PK = axes_KK.T[-count:].flip(0)
@@ -161,9 +163,9 @@ def principal_components(centred_BCHW: Tensor, stride: int, count: int) -> tuple
 def revive_dead_codes(
     tokenizer: ImageTokenizer, images_BCHW: Tensor, schedule: ScaleSchedule, generator: torch.Generator
 ) -> int:
-    """Move codes that no training batch has used since the last call onto residuals of these images.
+    """Move the codes that training has not used since the last call onto residuals of these images.
 
-    Returns the number of codes moved. Sum `code_use` over workers first.
+    Returns the number of codes moved. Sum `code_use` over all workers before calling this.
     """
     tokenizer.check(images_BCHW, schedule)
     dead_V = tokenizer.code_use == 0
@@ -181,11 +183,12 @@ def fit_semantic_codes(
     indices_BN: Tensor,
     generator: torch.Generator,
 ) -> None:
-    """Fit semantic codes to semantic features with given indices (paper 3.1).
+    """Fit the semantic codebook to semantic features, keeping the given code indices fixed (paper 3.1).
 
     The indices were chosen by the pixel branch alone. Each position is explained by the codes of all K scales
-    together, so codes start at zero, and each round adds to a code 1/K of the mean residual where it is used:
-    gradient descent on the squared error, which cannot overshoot. Unused codes become copies of others.
+    together. Codes therefore start at zero, and each round adds to a code 1/K of the mean residual where it
+    is used. This is gradient descent on the squared error, and cannot overshoot. Unused codes become copies
+    of other codes.
     """
     assert quantizer.semantic_VS is not None
     quantizer.semantic_VS.zero_()
@@ -205,7 +208,10 @@ def fit_semantic_codes(
 
 
 def sample(vectors_MC: Tensor, count: int, generator: torch.Generator) -> Tensor:
-    """Draw `count` vectors, repeating only if there are too few; a little noise makes them all different."""
+    """Sample `count` of the vectors, with repeats only if there are too few, and add a little noise.
+
+    The noise makes all sampled vectors different.
+    """
     order = torch.randperm(len(vectors_MC), generator=generator)
     drawn = order[torch.arange(count) % len(order)]
     noise = torch.randn(count, vectors_MC.shape[1], generator=generator)
@@ -213,17 +219,17 @@ def sample(vectors_MC: Tensor, count: int, generator: torch.Generator) -> Tensor
 
 
 def _move(quantizer: SharedQuantizer, dead_V: Tensor, vectors_MC: Tensor, generator: torch.Generator) -> None:
-    """Move dead codes onto vectors sampled from the data."""
+    """Replace the unused codes in the mask `dead_V` with vectors sampled from the data."""
     rows_M = dead_V.nonzero()[:, 0]
     quantizer.set_rows(rows_M, sample(vectors_MC, len(rows_M), generator))
 
 
 def _vectors(quantized: Quantized) -> Tensor:
-    """The residuals [M, C] of a batch at all scales, scale by scale."""
+    """Concatenate a batch's residuals at all scales into one matrix [M, C], scale by scale."""
     return torch.cat([vectors.flatten(0, 1) for vectors in quantized.vectors])
 
 
 def _means(vectors_MC: Tensor, rows_M: Tensor, codes: int) -> Tensor:
-    """The mean [V, C] of the vectors of each code; zeros for codes without vectors."""
+    """Return the mean [V, C] of the vectors assigned to each code, or zeros for a code without vectors."""
     sums_VC = vectors_MC.new_zeros(codes, vectors_MC.shape[1]).index_add(0, rows_M, vectors_MC)
     return sums_VC / torch.bincount(rows_M, minlength=codes).clamp_min(1)[:, None]

@@ -1,4 +1,4 @@
-"""The tokenizer's configuration: one frozen dataclass, its presets and its `config.json`."""
+"""Define the image tokenizer's configuration and its presets, and read and write its `config.json`."""
 
 from __future__ import annotations
 
@@ -19,81 +19,101 @@ _REVISION = re.compile(r"\w[\w.+-]*(/\w[\w.+-]*)*@[0-9a-f]{40}")
 
 @dataclass(frozen=True)
 class TokenizerConfig:
-    """All sizes of an ImageTokenizer; the defaults are those of the paper and TokenFlow.
+    """The sizes and options of an `ImageTokenizer`. The defaults are those of the paper and TokenFlow.
 
     Widths count channels. `multipliers` has one entry per resolution of the pixel CNN, fine to coarse.
     """
 
     codebook_size: int = 32768
     semantic_width: int = 32
-    """Width of the semantic codes; 0 omits the semantic branch (a multi-scale VQGAN, paper 3.1)."""
+    """The width of the semantic codes. 0 omits the semantic branch, leaving a multi-scale VQGAN (paper 3.1).
+    """
     pixel_width: int = 8
     pixel_distance_weight: float = 1.0
-    """w of `d_semantic + w * d_pixel`, the distance that chooses the shared index."""
+    """The weight w in `d_semantic + w * d_pixel`, the distance by which the nearest code is chosen."""
     unit_codes: bool = True
-    """Normalise residuals and codes to unit length, as TokenFlow does. Without it, fine codes are easier to
-    predict: flat areas take the one code near zero instead of a random direction."""
+    """Whether residuals and codes are normalised to unit length, as in TokenFlow.
+
+    Without this, fine codes are easier to predict: flat areas take the one code near zero instead of a random
+    direction.
+    """
     scale_dropout: float = 0.5
-    """Probability of leaving out each scale but the first and the last in training."""
+    """The probability of dropping each scale, except the first and the last, during training."""
 
     stem: int = 1
-    """Pixels per side that the CNNs fold into channels; 1 as in the paper, more is cheaper."""
+    """The side of the pixel blocks that the CNNs fold into channels. The paper has 1; more is cheaper."""
     multipliers: tuple[int, ...] = (1, 1, 2, 2, 4)
     latent_channels: int = 256
-    """Channels between a CNN and the convolution from or to the codes."""
+    """The number of channels between each CNN and its projection to or from the codes."""
     encoder_channels: int = 128
     encoder_blocks: int = 2
     decoder_channels: int = 128
     decoder_blocks: int = 2
-    """Residual blocks per resolution; the decoder has one more, as in VQGAN."""
+    """The depth of the decoder. As in VQGAN, it has this many residual blocks per resolution, plus one."""
     norm_groups: int = 32
-    """Groups in the norms of both CNNs; every width must be a multiple."""
+    """The number of groups in the group norms of both CNNs. Every CNN width must be a multiple of it."""
 
     linear_path: bool = False
-    """Add a linear path around both CNNs, initialised with principal components; for short trainings."""
+    """Whether both CNNs have a linear shortcut, initialised by PCA, which speeds up short trainings."""
 
     vision: Literal["siglip2", "siglip", "clip", "dinov2"] = "siglip2"
-    """Type of the semantic encoder. SigLIP2 NaFlex accepts any width and height."""
+    """The architecture of the semantic encoder. SigLIP2 NaFlex accepts any width and height."""
     vision_patch: int | None = None
-    """Pixels per side of its patches; null: the CNN's stride. With another value, such as SigLIP's 14, the
-    pixel branch works on a resized picture."""
+    """The side in pixels of the semantic encoder's patches. Null uses the CNN's stride.
+
+    With another value, such as SigLIP's 14, the pixel branch works on a resized image.
+    """
     vision_width: int = 1152
     vision_intermediate: int = 4304
     vision_layers: int = 26
     vision_final_norm: bool = False
-    """Without this norm and the last layer, the encoder returns the penultimate states that TokenFlow
-    uses."""
+    """Whether the semantic encoder ends with its final layer norm.
+
+    Without this norm and the last layer, the encoder returns the penultimate states that TokenFlow uses.
+    """
     vision_heads: int = 16
     vision_patches: int = 256
-    """Size of the semantic encoder's position table, a square number; interpolated to each picture's grid."""
+    """The size of the semantic encoder's position table, a square number. It is interpolated to each grid."""
     teacher_width: int = 1152
-    """Width of the features that the semantic decoder reconstructs."""
+    """The width of the teacher's features, which the semantic decoder reconstructs."""
     semantic_decoder_width: int = 1152
     semantic_decoder_layers: int = 3
     semantic_decoder_heads: int = 12
     semantic_decoder_patches: int | None = None
-    """Size of the semantic decoder's learned position table (TokenFlow); null: fixed ones for any grid."""
+    """The size of the semantic decoder's learned position table (TokenFlow). Null uses sine-cosine positions.
+    """
 
     seed: int = 0
-    """Seed of the random initialisation."""
+    """The seed for the random initialisation of the weights."""
 
-    # Later releases added the fields below. Earlier ones refuse them, so `save` omits them at their defaults.
+    # Later releases added the fields below. Earlier releases refuse them, so `save` omits them if they have
+    # their default values.
     projection_kernel: int = 1
-    """Side of the convolutions from and to the pixel codes; VAR's is 3."""
+    """The kernel size of the convolutions that project to and from the pixel codes. VAR uses 3."""
     residual_convolutions: int = 0
-    """Convolutions that the scales share, between a scale's enlarged codes and the sum; VAR has 4."""
+    """The number of convolutions, shared among scales, applied to upsampled codes before summing. VAR has 4.
+    """
     vision_resized_patch: int | None = None
-    """Pixels per side of the semantic encoder's patches, if it sees the image resized to a patch per cell."""
+    """The side in pixels of the semantic encoder's patches, if it differs from the side of a cell.
+
+    The encoder then sees the image resized to one patch per cell.
+    """
     vision_activation: str | None = None
-    """As transformers names it, or `swiglu`; null: the usual one of its type."""
+    """The semantic encoder's activation, by its name in transformers or `swiglu`. Null uses its default."""
     vision_norm_eps: float | None = None
     vision_mean: tuple[float, ...] | None = None
-    """With `vision_std`, the normalisation of its input, by channel; null: images stay in [-1, 1]."""
+    """The per-channel mean that, with `vision_std`, normalises the semantic encoder's input.
+
+    With null, images stay in [-1, 1].
+    """
     vision_std: tuple[float, ...] | None = None
     autoencoder: dict[str, Any] | None = dataclasses.field(default=None, hash=False)
-    """diffusers' configuration of a published autoencoder, which replaces both CNNs."""
+    """The diffusers config of a published autoencoder that replaces both CNNs, or null for none."""
     autoencoder_weights: str | None = None
-    """Where its weights are on Hugging Face, as `owner/name@commit`; null: beside the codebook."""
+    """The location of the autoencoder's weights on Hugging Face, as `owner/name@commit`.
+
+    Null means that the weights are stored in the tokenizer's own file, with the codebook.
+    """
 
     def __post_init__(self) -> None:
         if self.codebook_size < 2 or not self.multipliers:
@@ -109,31 +129,33 @@ class TokenizerConfig:
 
     @property
     def cnn_stride(self) -> int:
-        """Pixels per side that the CNN maps to one cell."""
+        """The side in pixels of the image area that the CNN maps to one cell."""
         return self.stem * int(2 ** (len(self.multipliers) - 1))
 
     @property
     def stride(self) -> int:
-        """Pixels per side of a cell of the finest grid, and of a semantic patch."""
+        """The side in pixels of a cell of the finest grid, which is also the area of one semantic patch."""
         return self.vision_patch or self.cnn_stride
 
     @property
     def codebook_width(self) -> int:
-        """Width of a codebook row, [semantic | pixel]."""
+        """The width of a codebook row: the semantic width plus the pixel width."""
         return self.semantic_width + self.pixel_width
 
     @property
     def code_features(self) -> int:
-        """Channels of `ImageTokenizer.code_features`."""
+        """The number of channels in the feature map that `ImageTokenizer.code_features` returns."""
         return self.codebook_width + (self.teacher_width if self.semantic_width else 0)
 
     @classmethod
     def preset(cls, name: str) -> Self:
-        """The configuration with this name.
+        """Return the tokenizer configuration of a named preset.
 
-        `nextflow` is the paper's; `tokenflow-clipb` and `tokenflow-siglip` match TokenFlow's two files;
-        `tiny` is for tests, `scenes` for drawn scenes of 64x64 pixels, `photo` for 256x256 on CPUs.
-        `scenes-128` is `scenes` with half as many codes; `thumbnails` is for photos of 32x32 pixels.
+        - `nextflow` is the paper's tokenizer.
+        - `tokenflow-clipb` and `tokenflow-siglip` match TokenFlow's two checkpoints.
+        - `tiny` is for tests.
+        - `scenes` is for the synthetic scenes of 64x64 pixels, and `scenes-128` has half as many codes.
+        - `photo` is for 256x256 pixels on CPUs, and `thumbnails` is for photos of 32x32 pixels.
 
         Raises:
             ValueError: the preset is unknown.
@@ -148,17 +170,17 @@ class TokenizerConfig:
         return cls(**_PRESETS[name])
 
     def pixel_branch(self) -> Self:
-        """The same configuration without the semantic branch, as used in the first training."""
+        """Return a copy of this configuration without the semantic branch, for the first training stage."""
         return dataclasses.replace(self, semantic_width=0)
 
     def enhanced(self) -> Self:
-        """The same configuration with a pixel decoder of twice the width and depth (paper 3.1)."""
+        """Return a copy of this config with a pixel decoder of twice the width and depth (paper 3.1)."""
         return dataclasses.replace(
             self, decoder_channels=2 * self.decoder_channels, decoder_blocks=2 * self.decoder_blocks
         )
 
     def save(self, folder: Path) -> None:
-        """Write `config.json`."""
+        """Write this configuration to `config.json` in a folder."""
         values, fields = dataclasses.asdict(self), dataclasses.fields(self)
         for added in fields[list(values).index("seed") + 1 :]:
             if getattr(self, added.name) == added.default:
@@ -168,10 +190,11 @@ class TokenizerConfig:
 
     @classmethod
     def load(cls, folder: Path) -> Self:
-        """Read `config.json`.
+        """Read a tokenizer's configuration from `config.json` in a folder.
 
         Raises:
-            ValueError: a newer release wrote it, or it is not a tokenizer's; names the unknown keys.
+            ValueError: a newer release wrote the file, or it is not a tokenizer's. The message names the
+                unknown keys.
         """
         path = folder / CONFIG_FILE
         values = read_config(path)
@@ -198,7 +221,7 @@ _SHORT_TRAINING: dict[str, Any] = {
     "semantic_decoder_layers": 1,
     "semantic_decoder_heads": 4,
 }
-"""What the presets for short trainings share."""
+"""The settings that all presets for short trainings share."""
 
 _PRESETS: dict[str, dict[str, Any]] = {
     "nextflow": {},

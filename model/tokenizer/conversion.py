@@ -1,4 +1,4 @@
-"""Read another project's tokenizer without running code from its file, and turn its tensors into ours."""
+"""Read another project's tokenizer checkpoint without running its code, and convert its tensors to ours."""
 
 from __future__ import annotations
 
@@ -26,24 +26,24 @@ Shape = tuple[int, ...]
 SourceOf = Callable[[str, TokenizerConfig], tuple[list[str], Callable[..., Tensor]]]
 
 WRAPPERS = ("ema", "model", "state_dict")
-"""Keys under which trainings store their weights; the first one present is used, as in TokenFlow."""
+"""The keys under which training checkpoints store weights. The first present is used, as in TokenFlow."""
 
 ZIP = b"PK\x03\x04"
-"""First bytes of torch's files; older files, which cannot be memory-mapped, lack them."""
+"""The first bytes of a torch checkpoint. Older checkpoints lack them, and cannot be memory-mapped."""
 
 PARALLEL = "module."
-"""Prefix that data parallel training adds to every name."""
+"""The prefix that data-parallel training adds to the name of every tensor."""
 
 SHOWN_PROBLEMS = 4
-"""Number of problems that an error lists; the others are only counted."""
+"""The maximum number of problems that an error message lists. Further problems are only counted."""
 
 OWN = "code_use"
-"""Our count of code use since dead codes were last revived; starts at zero."""
+"""The name of our buffer of code usage counts. Imported checkpoints lack it, so it starts at zero."""
 
 
 @dataclass(frozen=True)
 class SourceTensor:
-    """The outcome of one checkpoint tensor: which of our weights it went into, or why it is not used."""
+    """The report on one tensor of an imported checkpoint: which of our weights use it, or why none does."""
 
     name: str
     shape: Shape
@@ -53,14 +53,17 @@ class SourceTensor:
 
 @dataclass(frozen=True)
 class Converted:
-    """A tokenizer converted from a checkpoint; `report` has one entry per checkpoint tensor, in order."""
+    """The config and weights of a tokenizer converted from another project's checkpoint.
+
+    `report` has one entry per tensor of the checkpoint, in order.
+    """
 
     config: TokenizerConfig
     weights: dict[str, Tensor]
     report: tuple[SourceTensor, ...]
 
     def save(self, folder: Path) -> None:
-        """Write `config.json` and `model.safetensors` into an existing folder."""
+        """Write the converted tokenizer's `config.json` and `model.safetensors` into an existing folder."""
         self.config.save(folder)
         contiguous = {name: tensor.contiguous() for name, tensor in self.weights.items()}
         save_file(contiguous, folder / WEIGHTS_FILE)
@@ -101,7 +104,7 @@ def read_checkpoint(path: Path) -> dict[str, Tensor]:
 
 
 def _unwrap(checkpoint: Any) -> dict[str, Tensor]:
-    """Find the state dict in a checkpoint, and remove prefixes that parallel training adds."""
+    """Return the state dict inside a loaded checkpoint, without the prefix that parallel training adds."""
     if isinstance(checkpoint, dict):
         checkpoint = next((checkpoint[name] for name in WRAPPERS if name in checkpoint), checkpoint)
     if not isinstance(checkpoint, dict) or not all(
@@ -120,17 +123,19 @@ def assemble(
     source_of: SourceOf,
     reason_unused: Callable[[str, TokenizerConfig], str],
 ) -> Converted:
-    """Build our float32 weights, on any device, including `meta`, and account for every tensor.
+    """Build our tokenizer's float32 weights from a foreign state dict, and account for each of its tensors.
+
+    The tensors may be on any device, including `meta`.
 
     Args:
-        state: the checkpoint.
-        written: its names, by the spelling that the two functions use.
-        config: the sizes that it should have.
-        source_of: the tensors that a weight of ours is built from, and how.
-        reason_unused: why a tensor is not needed; empty for an unknown one.
+        state: the checkpoint's state dict.
+        written: a map from the normalised names that the two functions below use to the names in `state`.
+        config: the configuration of the tokenizer to build.
+        source_of: returns the names of the tensors that one of our weights needs, and a function to build it.
+        reason_unused: returns why a tensor is not needed, or an empty string for an unknown tensor.
 
     Raises:
-        ValueError: tensors are missing, unknown or of the wrong shape; names the first ones.
+        ValueError: tensors are missing, unknown or of the wrong shape. The message names the first few.
     """
     tensors = {name: state[source] for name, source in written.items()}
     weights, uses, problems = _make_weights(tensors, config, source_of)
@@ -149,7 +154,11 @@ def assemble(
 def _make_weights(
     tensors: Mapping[str, Tensor], config: TokenizerConfig, source_of: SourceOf
 ) -> tuple[dict[str, Tensor], defaultdict[str, list[str]], list[str]]:
-    """Our weights, the names of those that each checkpoint tensor went into, and any problems."""
+    """Build each of our weights from the checkpoint's tensors.
+
+    Returns:
+        Our weights, the names of the weights that each checkpoint tensor went into, and a list of problems.
+    """
     try:
         with torch.device("meta"):
             wanted = ImageTokenizer(config).state_dict()
@@ -181,7 +190,7 @@ def _make_weights(
 
 
 def shape_of(shapes: Mapping[str, Shape], name: str, dimensions: int) -> Shape:
-    """The shape of a tensor, which must have this many dimensions."""
+    """Return the shape of a named tensor. Raise ValueError if it is missing or has other `dimensions`."""
     found = shapes.get(name)
     if found is None or len(found) != dimensions or 0 in found:
         what = "is missing" if found is None else f"is {found}, but should have {dimensions} dimensions"
@@ -190,20 +199,23 @@ def shape_of(shapes: Mapping[str, Shape], name: str, dimensions: int) -> Shape:
 
 
 def count_of(shapes: Mapping[str, Shape], prefix: str) -> int:
-    """The number of numbered parts below a name."""
+    """Count the direct submodules below `prefix` in a checkpoint's tensor names, such as numbered layers."""
     start = f"{prefix}."
     return len({name[len(start) :].split(".")[0] for name in shapes if name.startswith(start)})
 
 
 def multipliers_of(widths: Sequence[int], channels: int) -> tuple[int, ...]:
-    """The widths of a CNN's resolutions as multiples of its first."""
+    """Return the width of each resolution of a CNN as a multiple of its base width `channels`."""
     if not widths or any(width % channels for width in widths):
         raise ValueError(f"widths {widths} are not multiples of the first, {channels}")
     return tuple(width // channels for width in widths)
 
 
 def match_name(pattern: str, name: str) -> re.Match[str] | None:
-    """Match a name: `#` is a number, `@` is `weight` or `bias` and `*` is any remainder, each a group."""
+    """Match a tensor name against a pattern, in which each wildcard is a regular expression group.
+
+    `#` matches a number, `@` matches `weight` or `bias`, and `*` matches any text.
+    """
     for sign, expression in {".": r"\.", "#": r"(\d+)", "@": "(weight|bias)", "*": "(.+)"}.items():
         pattern = pattern.replace(sign, expression)
     return re.fullmatch(pattern, name)

@@ -11,10 +11,12 @@ from nextscale.model.tokenizer.conversion import Converted
 
 
 def convert(state: Mapping[str, Tensor]) -> Converted:
-    """Convert a state dict of TokenFlow, VAR or Switti, on any device, including `meta`.
+    """Detect whether a state dict is from TokenFlow, VAR or Switti, and convert it to our tokenizer.
+
+    The tensors may be on any device, including `meta`.
 
     Raises:
-        ValueError: it is of none of them, or tensors are missing, unknown or of the wrong shape.
+        ValueError: the format is none of these, or tensors are missing, unknown or of the wrong shape.
     """
     if any(name.startswith(var_import.RESIDUAL) for name in state):
         return var_import.convert(state)

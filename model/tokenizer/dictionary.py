@@ -1,7 +1,7 @@
-"""A codebook that is a dictionary of the data's own cells, for images made of few distinct ones, as sprites.
+"""Build a codebook from the data's own cells, for images with few distinct cells, such as sprites.
 
-As in VQGAN-LC (arXiv 2406.11837), codes are chosen among the features of the whole data set, and there are so
-many that a cell needs only one. The paper's residual scales have nothing left to explain then.
+As in VQGAN-LC (arXiv 2406.11837), codes are chosen among the features of the whole dataset. There are so many
+codes that one is enough for each cell, which leaves nothing for the paper's residual scales to explain.
 
 Shapes: B batch, H W pixels, M cells, V codebook rows, R rows of one round, P pixel width.
 """
@@ -19,18 +19,19 @@ from nextscale.model.tokenizer.quantizer import full_float32, nearest_codes, ran
 from nextscale.model.tokenizer.tokenizer import ImageTokenizer
 
 SCALES = 2
-"""Of a schedule for such a tokenizer: the single cell that every schedule starts with, and the grid."""
+"""The number of scales of a dictionary tokenizer: the 1x1 grid of every schedule, and the full grid."""
 
 _MOST_VALUES = 2**28
-"""Of the features that are held in memory; later images are left out."""
+"""The maximum number of feature values that are held in memory. Images beyond this limit are ignored."""
 _ROUNDS, _BLOCK = 128, 256
 
 
 @torch.no_grad()
 def fit_dictionary(tokenizer: ImageTokenizer, batches: Iterable[Tensor], generator: torch.Generator) -> None:
-    """Initialise the linear path from the first batch of images [B, 3, H, W], and the codes from all.
+    """Initialise a tokenizer's linear path from the first batch, and sample its codes from all batches.
 
-    The first scale gets a single code. Otherwise its choice would shift what is left of every cell, and a
+    Each batch holds images [B, 3, H, W], and each code is the feature of one of their cells. The first scale
+    gets one fixed code. Otherwise the choice of that code would shift the residual of every cell, and a
     cell's code would depend on the rest of the image.
 
     Raises:
@@ -43,7 +44,7 @@ def fit_dictionary(tokenizer: ImageTokenizer, batches: Iterable[Tensor], generat
     assert encoder.linear is not None
     assert encoder.linear.bias is not None
     assert decoder.linear is not None
-    # The weakest channel is given up for a constant, which only the first scale's code has.
+    # Replace the weakest channel with a constant, which only the first scale's code contains.
     for weight in (encoder.linear.weight, encoder.linear.bias, decoder.linear.weight):
         weight[-1] = 0
     decoder.project.weight[:, -1] = 0
@@ -63,11 +64,14 @@ def fit_dictionary(tokenizer: ImageTokenizer, batches: Iterable[Tensor], generat
 
 
 def _spread_sample(cells_MP: Tensor, count: int, generator: torch.Generator) -> Tensor:
-    """`count` of the cells, each drawn by its squared distance from those before: k-means++, in rounds."""
+    """Sample `count` well-spread cells with k-means++, choosing a batch of them in each round.
+
+    A cell's probability is proportional to its squared distance from the nearest cell chosen so far.
+    """
     chosen: list[Tensor] = []
     distances_M, new_M = torch.ones_like(cells_MP[:, 0]), torch.empty_like(cells_MP[:, 0])
     for places_R in torch.arange(count).tensor_split(min(count, _ROUNDS)):
-        # A race of exponentials: `multinomial` takes at most 2^24 weights.
+        # Sample by dividing by exponential noise, because `multinomial` takes at most 2^24 weights.
         times_M = torch.empty(len(cells_MP)).exponential_(generator=generator).to(cells_MP.device)
         drawn_R = (distances_M / times_M).topk(min(len(places_R), len(cells_MP))).indices
         rows_RP = cells_MP[drawn_R[torch.arange(len(places_R)) % len(drawn_R)]]

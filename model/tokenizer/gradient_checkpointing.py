@@ -1,4 +1,4 @@
-"""Gradient checkpointing for the tokenizer's networks."""
+"""Enable gradient checkpointing in the image tokenizer's networks."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from nextscale.model.tokenizer.tokenizer import ImageTokenizer
 
 
 def checkpoint_blocks(tokenizer: ImageTokenizer) -> None:
-    """Keep only each block's input for the backward pass, which then repeats the block's forward pass.
+    """Enable gradient checkpointing for every trainable block of a tokenizer, in place.
 
-    Losses, gradients and the names of weights stay the same.
+    Only each block's input is kept, and the backward pass repeats the block's forward pass. Losses, gradients
+    and the names of weights stay the same.
     """
     for block in _blocks(tokenizer):
         if any(weight.requires_grad for weight in block.parameters()):
@@ -31,5 +32,6 @@ def _blocks(tokenizer: ImageTokenizer) -> Iterator[nn.Module]:
                 yield parts
     if tokenizer.semantic_encoder and tokenizer.semantic_decoder:
         encoder = tokenizer.semantic_encoder.core.encoder
-        yield from encoder.layers if hasattr(encoder, "layers") else encoder.layer  # as DINOv2 names them
+        # DINOv2 calls them `layer`.
+        yield from encoder.layers if hasattr(encoder, "layers") else encoder.layer
         yield from tokenizer.semantic_decoder.blocks

@@ -1,4 +1,4 @@
-"""The tokenizer's losses (paper 2.1, TokenFlow), and the patch discriminator that takes part in them.
+"""Define the tokenizer's training losses (paper 2.1, TokenFlow) and the discriminator for its GAN loss.
 
 Shapes: B batch, H W pixels, h w cells of the finest grid, N patches, D teacher width, M tokens, p q patches
 of the discriminator.
@@ -18,17 +18,17 @@ from nextscale.model.tokenizer.quantizer import Quantized
 from nextscale.model.tokenizer.tokenizer import ImageTokenizer
 
 _LEAST_SIDE = 32
-"""Sides of the smallest images that the discriminator has a patch for."""
+"""The minimum side in pixels of an image that the discriminator accepts."""
 _MARGIN = 0.3
-"""How far beyond [-1, 1] the margin loss wants pure black and white."""
+"""The distance beyond [-1, 1] to which the margin loss pushes pure black and white pixels."""
 
 Perceptual = Callable[[Tensor, Tensor], Tensor]
-"""(images, reconstructions), both [B, 3, H, W] in [-1, 1] -> distances [B], such as LPIPS."""
+"""A perceptual distance such as LPIPS, from images and reconstructions [B, 3, H, W] in [-1, 1] to [B]."""
 
 
 @dataclass(frozen=True)
 class LossWeights:
-    """Weight of each loss; the defaults are TokenFlow's."""
+    """The weight of each term of the tokenizer's loss. The defaults are TokenFlow's."""
 
     reconstruction: float = 1.0
     perceptual: float = 1.0
@@ -37,23 +37,24 @@ class LossWeights:
     commitment: float = 0.25
     semantic: float = 1.0
     clamp: bool = False
-    """Whether values beyond [-1, 1] count as exact where the image is at that limit."""
+    """Whether a reconstructed value beyond [-1, 1] counts as exact where the true pixel is at that limit."""
     l1: float = 0.0
-    """Of the pixels' mean absolute error; `reconstruction` is their mean squared error."""
+    """The weight of the pixels' mean absolute error. `reconstruction` weights their mean squared error."""
     margin: float = 0.0
-    """Of a hinge loss that pushes pure black and white beyond [-1, 1]; implies `clamp`."""
+    """The weight of a hinge loss that pushes pure black and white beyond [-1, 1]. It implies `clamp`."""
 
 
 class TokenizerLoss(nn.Module):
-    """The losses of a batch, as a module whose forward pass can be distributed.
+    """A module that computes the tokenizer's training losses, so that data-parallel training can wrap it.
 
-    Under autocast, the networks compute in lower precision; codes, reconstructions and losses are float32.
+    Under autocast, the networks compute in lower precision. Codes, reconstructions and losses are float32.
 
     Args:
-        weights: loss weights.
-        teacher: frozen module with the semantic decoder's target features; None without that branch.
-        perceptual: None leaves this loss out.
-        decoder_alone: train only the pixel decoder; images are encoded with every scale, as in later use.
+        weights: the weight of each loss.
+        teacher: the frozen module that gives the semantic decoder's targets, or None without that branch.
+        perceptual: the perceptual distance, or None to omit that loss.
+        decoder_alone: train only the pixel decoder. Images are then encoded with every scale, as in later
+            use.
     """
 
     def __init__(
@@ -67,7 +68,7 @@ class TokenizerLoss(nn.Module):
         super().__init__()
         self.tokenizer = tokenizer
         self._weights = weights
-        # In a tuple, so that frozen modules are neither saved nor distributed with the tokenizer.
+        # The tuple hides the frozen modules from torch, so they are neither saved nor distributed.
         self._frozen = (teacher, perceptual)
         self._decoder_alone = decoder_alone
         if decoder_alone:
@@ -81,10 +82,10 @@ class TokenizerLoss(nn.Module):
         generator: torch.Generator,
         discriminator: PatchDiscriminator | None = None,
     ) -> tuple[dict[str, Tensor], Tensor]:
-        """The scalar losses by name, with their weighted sum as `loss`, and the reconstructions.
+        """Return a batch's scalar losses by name, with their weighted sum as `loss`, and its reconstructions.
 
-        Middle scales are left out at random (paper 3.1); workers with generators in the same state leave out
-        the same ones.
+        Middle scales are dropped at random (paper 3.1). Workers whose generators are in the same state drop
+        the same scales.
 
         Raises:
             ValueError: the images do not fit the schedule.
@@ -109,7 +110,10 @@ class TokenizerLoss(nn.Module):
 
     @torch.no_grad()
     def reconstruct(self, images_BCHW: Tensor, schedule: ScaleSchedule, generator: torch.Generator) -> Tensor:
-        """The reconstructions that `forward` returns for a generator in the same state; counts no codes."""
+        """Return the reconstructions that `forward` would, without computing losses or counting code usage.
+
+        The two match if the generator is in the same state.
+        """
         return self._decode(images_BCHW, self._quantize(images_BCHW, schedule, generator), schedule)[1]
 
     def _quantize(
@@ -126,13 +130,13 @@ class TokenizerLoss(nn.Module):
     def _decode(
         self, images_BCHW: Tensor, quantized: Quantized, schedule: ScaleSchedule
     ) -> tuple[Tensor, Tensor]:
-        """The decoder's output, and the reconstructions that are compared with the images."""
+        """Decode quantised features, and return the raw output and the version that the losses use."""
         decoded_BCHW = self.tokenizer.reconstruct(quantized.features, schedule).float()
         clamp = self._weights.clamp or self._weights.margin
         return decoded_BCHW, _without_overshoot(decoded_BCHW, images_BCHW) if clamp else decoded_BCHW
 
     def _code_losses(self, images_BCHW: Tensor, quantized: Quantized) -> dict[str, Tensor]:
-        """The losses of encoders, codes and semantic decoder; also counts the use of codes."""
+        """Return the codebook, commitment and semantic losses, and add the batch's codes to `code_use`."""
         tokenizer, teacher = self.tokenizer, self._frozen[0]
         rows_M = torch.cat([rows.flatten() for rows in quantized.nearest])
         tokenizer.code_use.add_(torch.bincount(rows_M, minlength=len(tokenizer.code_use)))
@@ -149,41 +153,46 @@ class TokenizerLoss(nn.Module):
 
 
 def kept_grids(schedule: ScaleSchedule, dropout: float, generator: torch.Generator) -> Sequence[Grid]:
-    """The first and the last grid, and a random choice of the others."""
+    """Apply scale dropout: keep the first and last grid, and drop each other with probability `dropout`."""
     kept = torch.rand(len(schedule.grids), generator=generator) >= dropout
     kept[0] = kept[-1] = True
     return [grid for grid, keep in zip(schedule.grids, kept, strict=True) if keep]
 
 
 def _without_overshoot(reconstructions_BCHW: Tensor, images_BCHW: Tensor) -> Tensor:
-    """Clamp only where that gives the image's value: elsewhere a clamp would cut off a needed gradient."""
+    """Clamp reconstructions to [-1, 1] only where the true pixel is at that same limit.
+
+    Elsewhere, clamping would cut off a gradient that is needed.
+    """
     saturated_BCHW = (images_BCHW.abs() == 1) & (reconstructions_BCHW * images_BCHW > 1)
     return torch.where(saturated_BCHW, images_BCHW, reconstructions_BCHW)
 
 
 def _margin_loss(decoded_BCHW: Tensor, images_BCHW: Tensor) -> Tensor:
-    """Mean shortfall of black and white pixels. With a margin, small errors vanish when decoding clamps."""
+    """Return a hinge loss that pushes the output for pure black and white pixels `_MARGIN` beyond [-1, 1].
+
+    With this margin, small errors vanish when decoding clamps the image.
+    """
     shortfall_BCHW = functional.relu(1 + _MARGIN - decoded_BCHW * images_BCHW)
     return (shortfall_BCHW * (images_BCHW.abs() == 1)).mean()
 
 
 def _distance(moved: Sequence[Tensor], fixed: Sequence[Tensor]) -> Tensor:
-    """Mean squared distance that moves the first towards the second, averaged over scales."""
+    """Return the mean squared error between two lists of per-scale tensors, with `fixed` detached."""
     pairs = zip(moved, fixed, strict=True)
     return torch.stack([functional.mse_loss(one, other.detach()) for one, other in pairs]).mean()
 
 
 def semantic_loss(decoded_BND: Tensor, teacher_BND: Tensor) -> Tensor:
-    """1 - cosine of decoded semantic features and the teacher's, averaged over patches."""
+    """Return 1 minus the cosine similarity of decoded and teacher features, averaged over all patches."""
     return (1 - functional.cosine_similarity(decoded_BND.float(), teacher_BND.float(), dim=-1)).mean()
 
 
 class PatchDiscriminator(nn.Module):
-    """Pix2pix's PatchGAN, as in VQGAN and TokenFlow.
+    """The PatchGAN discriminator of pix2pix, as used in VQGAN and TokenFlow.
 
-    Images [B, 3, H, W] to one logit per overlapping patch [B, 1, p, q]: high for real images.
-
-    Batches are normalised by their own statistics, so a forward pass changes no state.
+    It maps images [B, 3, H, W] to one logit per overlapping patch [B, 1, p, q], which is high for real
+    images. Batches are normalised by their own statistics, so a forward pass changes no state.
 
     Raises:
         ValueError: images are too small for a single patch.
@@ -205,7 +214,7 @@ class PatchDiscriminator(nn.Module):
         self.apply(_initialise)
 
     def forward(self, images_BCHW: Tensor) -> Tensor:
-        """Logits of the patches."""
+        """Return one logit per image patch, [B, 1, p, q], which is high if the patch looks real."""
         if min(images_BCHW.shape[-2:]) < _LEAST_SIDE:
             raise ValueError(
                 f"images {tuple(images_BCHW.shape)} are smaller than {_LEAST_SIDE} pixels a side"
@@ -215,21 +224,24 @@ class PatchDiscriminator(nn.Module):
 
 
 class DiscriminatorLoss(nn.Module):
-    """Hinge loss for telling images from reconstructions, as a module that can be distributed."""
+    """A module that computes the discriminator's hinge loss, so that data-parallel training can wrap it."""
 
     def __init__(self, discriminator: PatchDiscriminator) -> None:
         super().__init__()
         self.discriminator = discriminator
 
     def forward(self, images_BCHW: Tensor, reconstructions_BCHW: Tensor) -> Tensor:
-        """A scalar."""
+        """Return the discriminator's scalar hinge loss for telling real images from reconstructions."""
         real = functional.relu(1 - self.discriminator(images_BCHW)).mean()
         fake = functional.relu(1 + self.discriminator(reconstructions_BCHW.detach())).mean()
         return (real + fake) / 2
 
 
 def adversarial_loss(discriminator: PatchDiscriminator, reconstructions_BCHW: Tensor) -> Tensor:
-    """Hinge loss for reconstructions that should pass as images; the discriminator gets no gradients."""
+    """Return the generator's GAN loss: the negative mean logit that the discriminator gives reconstructions.
+
+    The discriminator's weights get no gradients.
+    """
     frozen = {name: value.detach() for name, value in discriminator.named_parameters()}
     logits_B1pq: Tensor = torch.func.functional_call(discriminator, frozen, (reconstructions_BCHW,))
     return -logits_B1pq.mean()

@@ -1,19 +1,18 @@
-"""Multi-scale residual quantisation with one index for a semantic and a pixel code (paper 2.1, TokenFlow).
+"""Quantise features scale by scale, with one index for a semantic and a pixel code (paper 2.1, TokenFlow).
 
-For each grid, coarse to fine, the residual is averaged down to the grid, each half is normalised to unit
-length, and the nearest codebook row (whose halves have unit length, too) is looked up. The row is enlarged
-bicubically and subtracted from the residual before the next scale. Without `unit_codes` nothing is
-normalised, as in VAR: rows have different lengths, and one near zero means that nothing is left to explain.
-VAR's tokenizer also convolves each enlarged scale (`residual_convolutions`). Everything runs in full float32,
-since rounded distances would select different codes.
+For each grid, coarse to fine, the residual is averaged down to the grid. Its semantic and pixel halves are
+each normalised to unit length, and the nearest codebook row (whose halves have unit length, too) is looked
+up. The row is upsampled bicubically and subtracted from the residual before the next scale. Without
+`unit_codes` nothing is normalised, as in VAR: rows have different lengths, and a row near zero means that
+nothing is left to explain. VAR's tokenizer also convolves each upsampled scale (`residual_convolutions`).
+Everything runs in full float32, since rounded distances would select different codes.
 
-The nearest codes are searched block by block, without storing all distances. `argmin |z - e|^2` is
-`argmax z.e - |e|^2 / 2`, so with weights folded into the rows one matrix product ranks both halves of a code
-at once.
+The nearest codes are searched block by block, without storing all distances. `argmin |z - e|^2` is `argmax
+z.e - |e|^2 / 2`, so with weights folded into the rows one matrix product ranks both halves of a code at once.
 
-Shapes: B batch, C codebook width (semantic + pixel), h w cells of the finest grid, n cells of one grid,
-N cells of all grids, V codebook rows, S semantic width, P pixel width, M any number of vectors, m vectors of
-a block, K = C + 1, L residual convolutions, F numbers of one.
+Shapes: B batch, C codebook width (semantic + pixel), h w cells of the finest grid, n cells of one grid, N
+cells of all grids, V codebook rows, S semantic width, P pixel width, M any number of vectors, m vectors of a
+block, K = C + 1, L residual convolutions, F parameters of one convolution.
 """
 
 from __future__ import annotations
@@ -32,16 +31,22 @@ from nextscale.model.scales import Grid
 from nextscale.model.tokenizer.config import TokenizerConfig
 
 BLOCK_BYTES = {"cpu": 16 * 2**20, "cuda": 64 * 2**20}
-"""Bytes of scores held at a time, by device type; on a CPU they should fit into its cache."""
+"""The maximum bytes of scores in one block of the nearest-code search, by device type.
+
+On a CPU, a block should fit into the cache.
+"""
 
 
 @dataclass
 class Quantized:
-    """A feature map quantised on a pyramid of grids; lists have one entry per grid.
+    """The result of quantising a feature map on a pyramid of grids. Each list has one entry per grid.
 
-    `features` [B, C, h, w] is the sum of the contributions of all scales; gradients pass straight through it
-    to the encoder. `vectors` [B, n, C] are the residuals as looked up, `codes` [B, n, C] their codebook rows,
-    `nearest` and `chosen` [B, n] the indices of the nearest rows and of the subtracted ones.
+    Attributes:
+        features: the sum [B, C, h, w] of all scales. Gradients pass straight through it to the encoder.
+        vectors: the residuals [B, n, C] that were looked up in the codebook.
+        codes: the codebook rows [B, n, C] that were subtracted from the residuals.
+        nearest: the indices [B, n] of the nearest rows.
+        chosen: the indices [B, n] of the subtracted rows, which differ from `nearest` in self-correction.
     """
 
     features: Tensor
@@ -52,7 +57,10 @@ class Quantized:
 
 
 class SharedQuantizer(nn.Module):
-    """Two codebooks, [V, S] and [V, P], with shared indices; only the second without semantic codes."""
+    """A multi-scale residual quantiser whose semantic [V, S] and pixel [V, P] codebooks share their indices.
+
+    A tokenizer without a semantic branch has only the pixel codebook.
+    """
 
     def __init__(self, config: TokenizerConfig) -> None:
         super().__init__()
@@ -70,20 +78,20 @@ class SharedQuantizer(nn.Module):
             self.filters_LF = nn.Parameter(torch.zeros(shape))
 
     def codebook(self) -> Tensor:
-        """Rows [V, C]: [semantic | pixel], each half of unit length with `unit_codes`."""
+        """Return both codebooks side by side as [V, C], with each half normalised if `unit_codes` is set."""
         halves = [half.float() for half in (self.semantic_VS, self.pixel_VP) if half is not None]
         return self.prepare(torch.cat(halves, dim=1))
 
     @torch.no_grad()
     def set_rows(self, rows_M: Tensor, vectors_MC: Tensor) -> None:
-        """Set these codebook rows to these vectors."""
+        """Overwrite the codebook rows at `rows_M` with the vectors, normalised if `unit_codes` is set."""
         semantic_MS, pixel_MP = torch.split(self.prepare(vectors_MC), self.widths, dim=-1)
         if self.semantic_VS is not None:
             self.semantic_VS[rows_M] = semantic_MS.to(self.semantic_VS)
         self.pixel_VP[rows_M] = pixel_MP.to(self.pixel_VP)
 
     def prepare(self, vectors: Tensor) -> Tensor:
-        """Vectors [..., C] as they are compared: with `unit_codes`, both halves have unit length."""
+        """Normalise the semantic and pixel halves of vectors [..., C] if `unit_codes` is set."""
         if not self.unit_codes:
             return vectors
         return torch.cat([unit(half) for half in torch.split(vectors, self.widths, dim=-1)], dim=-1)
@@ -91,18 +99,19 @@ class SharedQuantizer(nn.Module):
     def forward(
         self, features_BChw: Tensor, grids: Sequence[Grid], ranks_BN: Tensor | None = None
     ) -> Quantized:
-        """Quantise a feature map on each grid in turn; the last grid must be the feature map's own.
+        """Quantise a feature map on each grid in turn. The last grid must be the feature map's own.
 
         Args:
-            ranks_BN: which code is subtracted from the residual: 0 the nearest (the default), 1 the second
-                nearest, and so on. They stay on the CPU, which would otherwise wait for a GPU to read them.
+            ranks_BN: which code to subtract from each residual: 0 is the nearest (the default), 1 the second
+                nearest, and so on. Keep the ranks on the CPU, which would otherwise wait for a GPU to read
+                them.
         """
         with full_float32(features_BChw.device):
             residual_BChw = features_BChw.float()
             codebook_VC = self.codebook()
             weights_C = torch.ones_like(codebook_VC[0])
             weights_C[self.widths[0] :] = self.pixel_distance_weight
-            # In the layout that every scale's search needs.
+            # Convert the rows once to the memory layout that every scale's search needs.
             rows_VK = ranking_rows(codebook_VC.detach(), weights_C).T.contiguous().T
             result = Quantized(torch.zeros_like(residual_BChw), [], [], [], [])
             start = 0
@@ -124,7 +133,7 @@ class SharedQuantizer(nn.Module):
             return result
 
     def features(self, indices_BN: Tensor, grids: Sequence[Grid], scales: int | None = None) -> Tensor:
-        """The feature map [B, C, h, w] represented by indices on these grids, or on the first `scales`."""
+        """Sum the codes of all scales, or of the first `scales`, into a feature map [B, C, h, w]."""
         with full_float32(indices_BN.device):
             codebook_VC = self.codebook()
             parts = torch.split(indices_BN, [height * width for height, width in grids], dim=1)
@@ -135,12 +144,15 @@ class SharedQuantizer(nn.Module):
             return torch.stack(enlarged).sum(dim=0)
 
     def _contribution(self, codes_BnC: Tensor, grids: Sequence[Grid], scale: int) -> Tensor:
-        """What the codes of a scale, counted from 0, add to the feature map: [B, C, h, w]."""
+        """Upsample and convolve the codes of one scale, counted from 0, into its part of the feature map."""
         return convolve(enlarge(codes_BnC, grids[scale], grids[-1]), self.filters_LF, scale, len(grids))
 
 
 def ranking_rows(codebook_VC: Tensor, weights_C: Tensor) -> Tensor:
-    """Rows [V, K] whose product with [vector, 1] ranks codes by weighted squared distance, nearest first."""
+    """Build rows [V, K] whose dot product with [vector, 1] is highest for the vector's nearest code.
+
+    Nearness is measured by the squared distance with the per-channel weights `weights_C`.
+    """
     weighted_VC = codebook_VC * weights_C
     offsets_V1 = -0.5 * (weighted_VC * codebook_VC).sum(dim=1, keepdim=True)
     return torch.cat([weighted_VC, offsets_V1], dim=1)
@@ -150,13 +162,13 @@ def ranking_rows(codebook_VC: Tensor, weights_C: Tensor) -> Tensor:
 def nearest_codes(
     vectors_MC: Tensor, rows_VK: Tensor, ranks_M: Tensor | None = None
 ) -> tuple[Tensor, Tensor]:
-    """Indices [M] of the nearest codes, and of the codes with the given ranks.
+    """Return the index [M] of each vector's nearest code, and the index [M] of its code of a given rank.
 
     Args:
-        vectors_MC: vectors.
-        rows_VK: rows from `ranking_rows`.
-        ranks_M: 0 for the nearest code, 1 for the second nearest, and so on; None takes the nearest. On the
-            CPU, as for `SharedQuantizer`.
+        vectors_MC: the vectors to look up.
+        rows_VK: the codebook, as returned by `ranking_rows`.
+        ranks_M: 0 for the nearest code, 1 for the second nearest, and so on. None takes the nearest. Keep the
+            ranks on the CPU, as for `SharedQuantizer`.
     """
     nearest_M = torch.empty(len(vectors_MC), dtype=torch.int64, device=vectors_MC.device)
     chosen_M = nearest_M if ranks_M is None else torch.empty_like(nearest_M)
@@ -179,7 +191,7 @@ def nearest_codes(
 
 
 def _of_rank(scores_mV: Tensor, nearest_m: Tensor, ranks_m: Tensor) -> Tensor:
-    """The code of the given rank for each vector; only vectors with ranks above 0 are ranked further."""
+    """Return the index of the code with the given rank for each vector. Rank 0 reuses `nearest_m`."""
     places_j = ranks_m.nonzero()[:, 0]
     if not len(places_j):
         return nearest_m
@@ -195,7 +207,10 @@ def _by_topk(scores_jV: Tensor, ranks_j: Tensor, most: int) -> Tensor:
 
 
 def _by_partition(scores_jV: Tensor, ranks_j: Tensor, most: int) -> Tensor:
-    """The same codes, by numpy's vectorised selection. Only `topk` knows its order of equal scores."""
+    """Return the index of the code with the given rank in each row of scores, using NumPy's fast partition.
+
+    Rows with ties fall back to `_by_topk`, so that both functions give the same result.
+    """
     values_jV, rows_j, places_j = scores_jV.numpy(), np.arange(len(ranks_j)), most - ranks_j.numpy()
     rising_jk = np.sort(np.partition(values_jV, -most - 1, axis=1)[:, -most - 1 :], axis=1)
     below_j, own_j, above_j = (rising_jk[rows_j, places_j + step] for step in (-1, 0, 1))
@@ -206,22 +221,22 @@ def _by_partition(scores_jV: Tensor, ranks_j: Tensor, most: int) -> Tensor:
 
 
 def _is_in_memory(scores_mV: Tensor) -> bool:
-    """Whether numpy can read them, which searches several times faster than torch does on a CPU."""
+    """Return whether scores are a plain fp32 CPU tensor, which NumPy searches much faster than torch."""
     return type(scores_mV) is Tensor and scores_mV.is_cpu and scores_mV.dtype == torch.float32
 
 
 def unit(vectors: Tensor) -> Tensor:
-    """Vectors [..., C] scaled to unit length."""
+    """Normalise vectors [..., C] to unit length."""
     return functional.normalize(vectors, dim=-1)
 
 
 def shrink(features_BChw: Tensor, grid: Grid) -> Tensor:
-    """Average a feature map over the cells of a coarser grid: [B, n, C]."""
+    """Downsample a feature map to a coarser grid by averaging, and flatten it to vectors [B, n, C]."""
     return functional.interpolate(features_BChw, size=grid, mode="area").flatten(2).transpose(1, 2)
 
 
 def enlarge(vectors_BnC: Tensor, grid: Grid, size: Grid) -> Tensor:
-    """Bicubic enlargement of a grid's vectors to a feature map [B, C, h, w]."""
+    """Upsample the vectors of a grid bicubically to a feature map [B, C, h, w] of the given size."""
     coarse_BChw = vectors_BnC.transpose(1, 2).reshape(len(vectors_BnC), -1, *grid)
     return functional.interpolate(coarse_BChw, size=size, mode="bicubic", align_corners=False)
 

@@ -1,7 +1,8 @@
-"""SigLIP2 NaFlex's vision transformer, for weights that are read from a file.
+"""Reimplement SigLIP2 NaFlex's vision transformer, to load its weights without importing transformers.
 
-It has the parameters of transformers' `Siglip2VisionModel` without a head, in the same order, and computes
-the same bits. Importing that class takes longer than importing torch; this lets a small model start at once.
+The module has the parameters of transformers' `Siglip2VisionModel` without a head, in the same order, and
+gives bit-identical results. Importing that class takes longer than importing torch, so this lets a small
+model start at once.
 
 Shapes: B batch, N patches, K values of a patch, D width, H heads, E width of a head.
 """
@@ -17,11 +18,11 @@ from torch.nn.functional import gelu, interpolate, scaled_dot_product_attention
 from nextscale.model.tokenizer.config import TokenizerConfig
 
 ACTIVATION = "gelu_pytorch_tanh"
-"""The only one that it has, by its name in transformers."""
+"""The only activation function that this implementation supports, by its name in transformers."""
 
 
 class Siglip2Vision(nn.Module):
-    """The parts that `VisionTower` calls."""
+    """The embeddings, encoder and final norm of SigLIP2's vision model, which `VisionTower` calls in turn."""
 
     def __init__(self, config: TokenizerConfig, patch: int) -> None:
         super().__init__()
@@ -37,13 +38,13 @@ class _Embeddings(nn.Module):
         self.position_embedding = nn.Embedding(config.vision_patches, config.vision_width)
 
     def forward(self, patches_BNK: Tensor, shapes_B2: Tensor) -> Tensor:
-        """Patches with their positions; all images have the same rows and columns."""
+        """Embed patches and add resized position embeddings. All images must have the same patch grid."""
         table_ND = self.position_embedding.weight
         side = math.isqrt(len(table_ND))
         square_1Dss = table_ND.reshape(side, side, -1).permute(2, 0, 1)[None]
-        if not square_1Dss.is_cuda:  # which alone has antialiasing in half precision
+        if not square_1Dss.is_cuda:  # Only CUDA supports antialiasing in half precision.
             square_1Dss = square_1Dss.float()
-        # One resize for each image, as in transformers: gradients are then summed in the same order.
+        # Resize once per image, as transformers does, so that gradients are summed in the same order.
         positions_BND = table_ND.new_empty(*patches_BNK.shape[:2], table_ND.shape[1])
         for number, shape in enumerate(shapes_B2.tolist()):
             resized_1Drc = interpolate(square_1Dss, shape, mode="bilinear", antialias=True)

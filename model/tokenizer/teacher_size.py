@@ -1,4 +1,4 @@
-"""Size a tokenizer's semantic branch by the published encoder that it starts from."""
+"""Adapt the sizes of a tokenizer's semantic branch to the published encoder that it starts from."""
 
 from __future__ import annotations
 
@@ -14,14 +14,15 @@ _USUAL = {
     "clip": ("quick_gelu", 1e-5),
     "dinov2": ("gelu", 1e-6),
 }
-"""The activation and the norms' epsilon that a tower has unless its configuration names others."""
+"""The default activation and layer norm epsilon of each encoder family."""
 
 
 def sized_for(preset: TokenizerConfig, encoder: EncoderConfig) -> TokenizerConfig:
-    """A preset with the type, sizes and normalisation of an encoder; its stride and codes stay.
+    """Return a tokenizer preset with its semantic encoder's type, sizes and normalisation set to `encoder`'s.
 
-    A preset that describes this encoder is returned as it is. Otherwise, SigLIP is used up to its last or
-    its penultimate layer, as the preset's own encoder is; CLIP and DINOv2 always whole.
+    The preset's stride and codes stay the same, and a preset that already describes this encoder is returned
+    unchanged. Otherwise, SigLIP is used up to its last or its penultimate layer, whichever the preset's own
+    encoder uses. CLIP and DINOv2 are always used whole.
 
     Raises:
         ValueError: the encoder cannot be a teacher.

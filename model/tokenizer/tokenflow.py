@@ -1,4 +1,4 @@
-"""Import TokenFlow's published checkpoints as our image tokenizer, with the same indices and pictures.
+"""Convert TokenFlow's published checkpoints to our image tokenizer, which gives the same codes and images.
 
 `read_checkpoint` reads a file without running any code in it. `convert` infers the tokenizer's sizes, builds
 our weights and accounts for every tensor. Files do not store the number of attention heads, so TokenFlow's
@@ -21,12 +21,12 @@ from nextscale.model.tokenizer.conversion import read_checkpoint as read_checkpo
 from nextscale.model.tokenizer.tokenflow_names import reason_unused, source_of
 
 TRANSFORMERS_4 = "encoder_vqkd.vision_model."
-"""Prefix of SigLIP's names as written by transformers 4; version 5 omits `vision_model.`."""
+"""The prefix of SigLIP's tensor names in files from transformers 4. Version 5 omits `vision_model.`."""
 
 CLIP_PATCHES = "encoder_vqkd.conv1.weight"
 SIGLIP_PATCHES = "encoder_vqkd.embeddings.patch_embedding.weight"
 CLIP_HEAD = 64
-"""Channels per head of CLIP."""
+"""The number of channels per attention head in CLIP."""
 
 HALF = ("scaling_layer.shift", "scaling_layer.scale")
 
@@ -54,9 +54,10 @@ def convert(state: Mapping[str, Tensor]) -> Converted:
 
 
 def _infer_config(shapes: Mapping[str, Shape]) -> TokenizerConfig:
-    """The config of a tokenizer with these tensor shapes; SigLIP's names lack the prefix `vision_model.`.
+    """Infer a tokenizer's config from the tensor shapes of a TokenFlow checkpoint.
 
-    Whatever shapes do not reveal comes from TokenFlow's preset.
+    SigLIP's names in `shapes` must not have the prefix `vision_model.`. Values that the shapes do not reveal
+    come from TokenFlow's preset.
     """
     shape, count = partial(shape_of, shapes), partial(count_of, shapes)
     if CLIP_PATCHES in shapes:

@@ -1,7 +1,7 @@
-"""Which of TokenFlow's tensors each of our weights is built from, and why some are not used.
+"""Map each of our tokenizer's weights to the TokenFlow tensors that it is built from.
 
-Patterns are those of `match_name`; TokenFlow's names refer to their groups by number. SigLIP's
-names are those of transformers 5.
+This file also explains why some of TokenFlow's tensors are not used. Our names are patterns for `match_name`,
+and TokenFlow's names refer to the patterns' groups by number. SigLIP's names are those of transformers 5.
 
 Shapes: D width, S semantic width, N patches.
 """
@@ -38,7 +38,10 @@ _PIXEL_BRANCH = {
     "pixel_(en|de)coder.middle.1.out.@": r"\1coder.mid.1.proj_out.\2",
     "pixel_(en|de)coder.middle.*": r"\1coder.mid.\2",
 }
-"""Our names and TokenFlow's, separated by spaces if there are several. The first match counts."""
+"""A map from our weight names in the pixel branch to TokenFlow's, with spaces between several sources.
+
+The first matching pattern is used.
+"""
 
 _CLIP = {
     "semantic_encoder.core.embeddings.class_embedding": "encoder_vqkd.class_embedding",
@@ -98,7 +101,7 @@ _MADE: dict[str, Make] = {
         lambda query_D, value_D: torch.cat([query_D, torch.zeros_like(query_D), value_D])
     ),
 }
-"""How weights are built that are not copies."""
+"""The function that builds each weight that is not a plain copy of one tensor, keyed by name pattern."""
 
 _UNUSED = {
     "quantize.codebook_used": "the codes last used in training",
@@ -114,7 +117,7 @@ _UNUSED_SIGLIP = {
 
 
 def source_of(name: str, config: TokenizerConfig) -> tuple[list[str], Make]:
-    """The names of the tensors that our weight of this name is built from, and how."""
+    """Return the names of the TokenFlow tensors that our weight `name` needs, and a function to build it."""
     semantic_encoder = _CLIP if config.vision == "clip" else _SIGLIP
     for ours, theirs in (_PIXEL_BRANCH | semantic_encoder | _SEMANTICS_AND_CODES).items():
         if found := match_name(ours, name):
@@ -123,7 +126,7 @@ def source_of(name: str, config: TokenizerConfig) -> tuple[list[str], Make]:
 
 
 def reason_unused(name: str, config: TokenizerConfig) -> str:
-    """Why TokenFlow's tensor of this name is not used; empty for unknown names."""
+    """Return the reason why TokenFlow's tensor `name` is not used, or an empty string if it is unknown."""
     known = _UNUSED | (_UNUSED_SIGLIP if config.vision == "siglip" else {})
     reasons = (
         reason

@@ -1,4 +1,6 @@
-"""The dual-codebook tokenizer: images to multi-scale token indices and back (paper 2.1, 3.1; TokenFlow).
+"""Define the dual-codebook tokenizer, which converts images to multi-scale token indices and back.
+
+It follows the paper (2.1, 3.1) and TokenFlow.
 
 Shapes: B batch, H W pixels, h w cells of the finest grid, N tokens of an image (all scales), C codebook
 width, V codebook rows, S semantic width, D teacher width.
@@ -28,10 +30,10 @@ from nextscale.model.transformer.checkpoint import WEIGHTS_FILE, load_weights
 
 @dataclass(frozen=True)
 class Correction:
-    """Self-correction: a transformer reads sampled codes and predicts the nearest ones (paper 2.2, 3.2.1).
+    """The settings of self-correction, where the transformer reads noisy codes and predicts corrected ones.
 
-    An image is affected with `probability`. Then each token of every scale but the last takes, with
-    probability `share`, one of its `top_k` nearest codes, chosen uniformly.
+    Each image is perturbed with `probability`. In a perturbed image, each token of every scale but the last
+    takes, with probability `share`, one of its `top_k` nearest codes, chosen uniformly (paper 2.2, 3.2.1).
     """
 
     probability: float = 1.0
@@ -48,9 +50,9 @@ class Correction:
 def draw_ranks(
     schedule: ScaleSchedule, correction: Correction, generators: Sequence[torch.Generator]
 ) -> Tensor:
-    """The rank [B, N] of the code that each token takes; 0 is the nearest.
+    """Sample, for self-correction, the rank [B, N] of the code that each token takes. 0 is the nearest code.
 
-    Each image's draws depend only on its own CPU generator, so that its codes are the same in every batch.
+    Each image uses only its own CPU generator, so that its codes are the same in every batch.
     """
     tokens, ranks = schedule.tokens, []
     for generator in generators:
@@ -64,7 +66,10 @@ def draw_ranks(
 
 
 class ImageTokenizer(nn.Module):
-    """Two encoders, one shared index, two decoders; with `semantic_width` 0, only the pixel branch.
+    """The multi-scale VQ-VAE that encodes images to codebook indices and decodes indices to images.
+
+    It has a pixel branch and a semantic branch, each with an encoder and a decoder, which share one index per
+    token. With `semantic_width` 0, it has only the pixel branch.
 
     Images are [B, 3, H, W] in [-1, 1], with H and W given by the schedule. Every method raises ValueError,
     naming the shape, for images or indices that do not fit. Due to rounding, results for an image may depend
@@ -77,7 +82,11 @@ class ImageTokenizer(nn.Module):
     code_use: Tensor
     pixel_encoder: PixelEncoder
     pixel_decoder: PixelDecoder
-    """Or the halves of a published autoencoder, which can be called alike, but are never trained."""
+    """The CNN that decodes quantised pixel features to images.
+
+    With `config.autoencoder`, this and `pixel_encoder` are the halves of a published autoencoder, which have
+    the same interface but are never trained.
+    """
 
     def __init__(self, config: TokenizerConfig) -> None:
         super().__init__()
@@ -104,7 +113,7 @@ class ImageTokenizer(nn.Module):
     # Tokens -----------------------------------------------------------------------------------------
 
     def features(self, images_BCHW: Tensor) -> Tensor:
-        """The encoders' [semantic | pixel] features [B, C, h, w], to be quantised."""
+        """Run the encoders on images, and return unquantised [semantic | pixel] features [B, C, h, w]."""
         grid = (images_BCHW.shape[-2] // self.config.stride, images_BCHW.shape[-1] // self.config.stride)
         stride = self.config.cnn_stride
         pixel_BPhw = _through(self.pixel_encoder, resize(images_BCHW, grid[0] * stride, grid[1] * stride))
@@ -116,7 +125,7 @@ class ImageTokenizer(nn.Module):
 
     @torch.no_grad()
     def encode(self, images_BCHW: Tensor, schedule: ScaleSchedule) -> Tensor:
-        """Token indices [B, N], int64, scale by scale, coarse to fine, row by row."""
+        """Encode images to int64 token indices [B, N], from coarse to fine, and row by row in a scale."""
         self.check(images_BCHW, schedule)
         quantized = self.quantizer(self.features(images_BCHW), schedule.grids)
         return torch.cat(quantized.nearest, dim=1)
@@ -129,11 +138,11 @@ class ImageTokenizer(nn.Module):
         correction: Correction,
         generators: Sequence[torch.Generator],
     ) -> tuple[Tensor, Tensor]:
-        """Targets and inputs [B, N] for a transformer that learns to correct sampled codes (paper 2.2).
+        """Encode images for self-correction training, and return target and input indices [B, N] (paper 2.2).
 
-        Inputs are sampled (see Correction) and subtracted from the residual, so later scales re-quantise
-        against them; a target is the code nearest to the residual at its position. The finest scale is never
-        an input and is not sampled. `generators` holds one CPU generator per image.
+        The inputs are sampled (see `Correction`) and subtracted from the residual, so later scales are
+        quantised against them. A target is the code nearest to the residual at its position. The finest scale
+        is never an input and is not sampled. `generators` holds one CPU generator per image.
         """
         self.check(images_BCHW, schedule)
         if len(generators) != len(images_BCHW):
@@ -148,11 +157,11 @@ class ImageTokenizer(nn.Module):
 
     @torch.no_grad()
     def decode(self, indices_BN: Tensor, schedule: ScaleSchedule, scales: int | None = None) -> Tensor:
-        """Images [B, 3, H, W], clamped to [-1, 1]; with `scales`, of the coarsest scales alone."""
+        """Decode token indices to images [B, 3, H, W] in [-1, 1], using only the first `scales` if given."""
         return self.reconstruct(self._quantized_features(indices_BN, schedule, scales), schedule).clamp(-1, 1)
 
     def reconstruct(self, features_BChw: Tensor, schedule: ScaleSchedule) -> Tensor:
-        """Images [B, 3, H, W] from quantised features; values may exceed [-1, 1]."""
+        """Decode quantised features to images [B, 3, H, W], without clamping them to [-1, 1]."""
         images_BCHW = _through(self.pixel_decoder, features_BChw[:, self.config.semantic_width :])
         return resize(images_BCHW, schedule.height, schedule.width)
 
@@ -160,7 +169,7 @@ class ImageTokenizer(nn.Module):
     def decode_semantics(
         self, indices_BN: Tensor, schedule: ScaleSchedule, scales: int | None = None
     ) -> Tensor:
-        """Features [B, h * w, D] in the teacher's space, from indices; `scales` as for `decode`."""
+        """Decode token indices to the teacher's features [B, h * w, D], from the first `scales` or all."""
         if self.semantic_decoder is None:
             raise ValueError("this tokenizer has no semantic branch")
         features_BChw = self._quantized_features(indices_BN, schedule, scales)
@@ -168,10 +177,11 @@ class ImageTokenizer(nn.Module):
 
     @torch.no_grad()
     def code_features(self, indices_BN: Tensor, schedule: ScaleSchedule, scales: int | None = None) -> Tensor:
-        """What a diffusion decoder draws from, [B, C + D, h, w] (paper 2.3); `scales` as for `decode`.
+        """Return the features [B, C + D, h, w] on which a diffusion decoder is conditioned (paper 2.3).
 
-        The semantic and the pixel embeddings, summed over the scales, then the decoded semantic features.
-        These have unit length, since training determines only their direction. D is 0 without that branch.
+        They are the semantic and pixel embeddings summed over all scales, or over the first `scales`,
+        followed by the decoded semantic features. The latter have unit length, since training determines only
+        their direction. D is 0 without a semantic branch.
         """
         embeddings_BChw = self._quantized_features(indices_BN, schedule, scales)
         if self.semantic_decoder is None:
@@ -182,7 +192,7 @@ class ImageTokenizer(nn.Module):
 
     @torch.no_grad()
     def codebook(self) -> Tensor:
-        """The codebook [V, C]: rows [semantic | pixel], each half of unit length with `unit_codes`."""
+        """Return the codebook [V, C] of [semantic | pixel] rows, normalised if `unit_codes` is set."""
         return self.quantizer.codebook()
 
     def check(self, images_BCHW: Tensor, schedule: ScaleSchedule) -> None:
@@ -225,14 +235,14 @@ class ImageTokenizer(nn.Module):
     # Files ------------------------------------------------------------------------------------------
 
     def save_pretrained(self, folder: str | Path) -> None:
-        """Write `config.json` and `model.safetensors` into a folder, creating it if needed."""
+        """Write the tokenizer's `config.json` and `model.safetensors` into a new or existing folder."""
         path = Path(folder)
         path.mkdir(parents=True, exist_ok=True)
         self.config.save(path)
         save_model(self._stored(), str(path / WEIGHTS_FILE))
 
     def _stored(self) -> nn.Module:
-        """The parts whose weights its own file has: not those of an autoencoder on the hub."""
+        """Return the module to save or load: the tokenizer, or its quantiser if the CNNs are on the hub."""
         return nn.ModuleDict({"quantizer": self.quantizer}) if self.config.autoencoder_weights else self
 
     @classmethod
@@ -241,12 +251,12 @@ class ImageTokenizer(nn.Module):
     ) -> Self:
         """Load a tokenizer written by `save_pretrained`, ready to encode (in evaluation mode).
 
-        `dtype` is that of the networks. The quantiser, and all images and features, stay in fp32. A published
-        autoencoder that it names is downloaded, unless it is cached.
+        `dtype` applies to the networks. The quantiser, and all images and features, stay in fp32. If the
+        tokenizer uses a published autoencoder, that is downloaded unless it is cached.
 
         Raises:
             ValueError: the files are damaged or not a tokenizer's, or weights are missing, unknown, of the
-                wrong shape or not finite; names the first.
+                wrong shape or not finite. The message names the first such weight.
         """
         path = Path(folder)
         with unallocated():
@@ -264,7 +274,7 @@ class ImageTokenizer(nn.Module):
 
 
 def _through(network: nn.Module, inputs: Tensor) -> Tensor:
-    """A network's result. One with weights in half precision takes and gives fp32 all the same."""
+    """Run a network. If its weights are in half precision, cast the input to match and the result to fp32."""
     dtype = next(network.parameters()).dtype
     converts = dtype.itemsize == 2 and dtype != inputs.dtype
     result: Tensor = network(inputs.to(dtype)).float() if converts else network(inputs)
@@ -272,7 +282,10 @@ def _through(network: nn.Module, inputs: Tensor) -> Tensor:
 
 
 def resize(images_BCHW: Tensor, height: int, width: int) -> Tensor:
-    """Resize bicubically if needed: SigLIP's 384 pixels are 27 patches, or 27 x 16 pixels for the CNN."""
+    """Resize images bicubically to `height` x `width`, unless they already have that size.
+
+    For example, SigLIP's 384 pixels make 27 patches, for which the CNN needs 27 x 16 pixels.
+    """
     if images_BCHW.shape[-2:] == (height, width):
         return images_BCHW
     return functional.interpolate(images_BCHW, size=(height, width), mode="bicubic")

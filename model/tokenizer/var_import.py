@@ -1,8 +1,8 @@
-"""Import the tokenizer of VAR, and Switti's fine-tuned one, with the same indices and images as their code.
+"""Convert VAR's tokenizer, and Switti's fine-tuned one, to ours, which gives the same codes and images.
 
-Both have one branch, a VQGAN with residual convolutions, and the same names. Their files do not store that
-codes are compared by plain distance, and that a residual convolution has half the weight: both are assumed,
-as in every published file.
+Both are a VQGAN with residual convolutions and no semantic branch, and use the same tensor names. Their files
+do not record that codes are compared by plain distance, or that a residual convolution has a weight of one
+half. Both are assumed, as they hold for every published file.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from nextscale.model.tokenizer.conversion import (
 RESIDUAL = "quantize.quant_resi"
 
 _SHARING = re.compile(rf"^{RESIDUAL}\.(?:qresi_ls\.(\d+)|qresi)\.")
-"""The names of partly and of fully shared convolutions; those of unshared ones are only numbered."""
+"""The pattern of the names of partly and fully shared residual convolutions. Unshared ones are numbered."""
 
 _MODULES = {
     "pixel_encoder.enter.1.@": r"encoder.conv_in.\1",
@@ -43,16 +43,18 @@ _MODULES = {
     "pixel_(en|de)coder.middle.2.*": r"\1coder.mid.block_2.\2",
     "quantizer.pixel_VP": "quantize.embedding.weight",
 }
-"""Our names and theirs, outside the CNNs' resolutions."""
+"""A map from our weight names to VAR's, for all weights outside the CNNs' per-resolution layers."""
 
 _LAYERS = {"blocks": "block", "attentions": "attn", "shortcut": "nin_shortcut", "out": "proj_out"}
 
 
 def convert(state: Mapping[str, Tensor]) -> Converted:
-    """Convert a state dict of VAR's or Switti's tokenizer, on any device, including `meta`.
+    """Convert a state dict of VAR's or Switti's tokenizer to our config and weights.
+
+    The tensors may be on any device, including `meta`.
 
     Raises:
-        ValueError: tensors are missing, unknown or of the wrong shape; names the first ones.
+        ValueError: tensors are missing, unknown or of the wrong shape. The message names the first few.
     """
     written = {_SHARING.sub(lambda found: f"{RESIDUAL}.{found[1] or 0}.", name): name for name in state}
     try:
@@ -102,7 +104,8 @@ def _source_of(name: str, config: TokenizerConfig) -> tuple[list[str], Callable[
 def _module_of(name: str, levels: int) -> str:
     if found := match_name("pixel_encoder.levels.#.*", name):
         return f"encoder.down.{found[1]}.{found[2].replace('resize', 'downsample')}"
-    if found := match_name("pixel_decoder.levels.#.*", name):  # ours are in the order of use, coarse first
+    # Our decoder numbers its levels from the coarsest, and VAR's from the finest.
+    if found := match_name("pixel_decoder.levels.#.*", name):
         return f"decoder.up.{levels - 1 - int(found[1])}.{found[2].replace('resize', 'upsample')}"
     matches = ((match_name(ours, name), theirs) for ours, theirs in _MODULES.items())
     return next(found.expand(theirs) for found, theirs in matches if found)

@@ -1,8 +1,8 @@
-"""The semantic encoders: vision models from transformers that return one state per patch.
+"""Wrap vision models from transformers as the tokenizer's semantic encoders, with one state per patch.
 
-transformers is imported late: that takes seconds, and a tokenizer that is only loaded may not need it.
+transformers is imported late, because that takes seconds and loading a saved tokenizer may not need it.
 
-Shapes: B batch, H W pixels, N patches of a picture row by row, D width, K values of a patch.
+Shapes: B batch, H W pixels, N patches of an image row by row, D width, K values of a patch.
 """
 
 from __future__ import annotations
@@ -22,16 +22,17 @@ from nextscale.model.tokenizer.siglip2 import ACTIVATION, Siglip2Vision
 
 
 class VisionTower(nn.Module):
-    """Images [B, 3, H, W] in [-1, 1] to states [B, N, D], one per cell of the tokenizer's finest grid.
+    """The base class of semantic encoders, which map images [B, 3, H, W] in [-1, 1] to states [B, N, D].
 
-    If the encoder's patches differ from the cells in size, it sees the image resized to a patch per cell.
+    There is one state per cell of the tokenizer's finest grid. If the encoder's patches differ from the cells
+    in size, it sees the image resized to one patch per cell.
 
     `core` is the transformer without the wrapper that some versions of transformers add, so that weight names
     stay the same.
     """
 
     family: str
-    """How the names of its classes in transformers begin."""
+    """The prefix of the encoder's config and model class names in transformers, such as `SiglipVision`."""
 
     _final_norm = "post_layernorm"
 
@@ -40,7 +41,7 @@ class VisionTower(nn.Module):
         self.patch = config.vision_resized_patch or config.stride
         self._stride, self._mean, self._std = config.stride, config.vision_mean, config.vision_std
         self.core: Any = self._build_core(config, settings)
-        # Positions are embedded here (`_embed`), without the list that some models compute and do not store.
+        # `_embed` adds the positions, so drop the buffer of position ids that some models build.
         self.core.embeddings.position_ids = None
         if not config.vision_final_norm:
             setattr(self.core, self._final_norm, nn.Identity())
@@ -62,7 +63,7 @@ class VisionTower(nn.Module):
         return getattr(model, "vision_model", model)
 
     def forward(self, images_BCHW: Tensor) -> Tensor:
-        """States of all cells; pixels beyond the last whole one are ignored."""
+        """Encode images to one state per cell, [B, N, D]. Pixels beyond the last whole cell are ignored."""
         rows, columns = images_BCHW.shape[-2] // self._stride, images_BCHW.shape[-1] // self._stride
         if self.patch != self._stride:
             whole_BCHW = images_BCHW[..., : rows * self._stride, : columns * self._stride]
@@ -76,12 +77,12 @@ class VisionTower(nn.Module):
         return states_BND
 
     def _embed(self, images_BCHW: Tensor, rows: int, columns: int) -> Tensor:
-        """Patches with their positions, as the first layer reads them."""
+        """Return the input of the first transformer layer: patch embeddings plus position embeddings."""
         raise NotImplementedError
 
 
 class Siglip2Tower(VisionTower):
-    """SigLIP2 NaFlex: any size and aspect ratio, without resizing the picture."""
+    """The SigLIP2 NaFlex semantic encoder, which takes any size and aspect ratio without resizing."""
 
     family = "Siglip2Vision"
 
@@ -89,19 +90,19 @@ class Siglip2Tower(VisionTower):
         super().__init__(config, num_patches=config.vision_patches, vision_use_head=False)
 
     def _build_core(self, config: TokenizerConfig, settings: dict[str, Any]) -> Any:
-        # Only new weights need transformers, for its initialisation.
+        # transformers is needed only to initialise new weights, not to load saved ones.
         if torch.get_default_device().type == "meta" and config.vision_activation in (None, ACTIVATION):
             return Siglip2Vision(config, self.patch)
         return super()._build_core(config, settings)
 
     def _embed(self, images_BCHW: Tensor, rows: int, columns: int) -> Tensor:
-        shapes_B2 = torch.tensor([[rows, columns]] * len(images_BCHW))  # read on the CPU alone
+        shapes_B2 = torch.tensor([[rows, columns]] * len(images_BCHW))  # This tensor is only read on the CPU.
         embedded_BND: Tensor = self.core.embeddings(patches(images_BCHW, self.patch), shapes_B2)
         return embedded_BND
 
 
 class SiglipTower(VisionTower):
-    """SigLIP at its training resolution; for other resolutions, positions are interpolated."""
+    """The SigLIP semantic encoder. It interpolates its positions for sizes other than its training size."""
 
     family = "SiglipVision"
 
@@ -115,7 +116,7 @@ class SiglipTower(VisionTower):
 
 
 class ClipTower(VisionTower):
-    """CLIP, with a class token. Without a `vision_mean`, images stay in [-1, 1], as in TokenFlow."""
+    """The CLIP semantic encoder. Without a `vision_mean`, its input stays in [-1, 1], as in TokenFlow."""
 
     family = "CLIPVision"
 
@@ -125,7 +126,7 @@ class ClipTower(VisionTower):
         )
 
     def forward(self, images_BCHW: Tensor) -> Tensor:
-        """States of all patches."""
+        """Encode images to one state per patch, [B, N, D], dropping the class token."""
         return super().forward(images_BCHW)[:, 1:]  # without the class token
 
     def _embed(self, images_BCHW: Tensor, rows: int, columns: int) -> Tensor:
@@ -139,7 +140,7 @@ class ClipTower(VisionTower):
 
 
 class _Dinov2Tower(VisionTower):
-    """DINOv2, with a class token."""
+    """The DINOv2 semantic encoder, whose class token is dropped from the output."""
 
     family = "Dinov2"
     _final_norm = "layernorm"
@@ -147,7 +148,7 @@ class _Dinov2Tower(VisionTower):
     def __init__(self, config: TokenizerConfig) -> None:
         gated = {"use_swiglu_ffn": True, "hidden_act": "silu"} if config.vision_activation == "swiglu" else {}
         ratio = config.vision_intermediate // config.vision_width
-        # Nothing is masked, and training on several workers refuses weights without a gradient.
+        # Omit the unused mask token, because distributed training refuses weights without a gradient.
         super().__init__(
             config, image_size=_table_side(config), mlp_ratio=ratio, use_mask_token=False, **gated
         )
@@ -161,18 +162,21 @@ class _Dinov2Tower(VisionTower):
 
 
 def _normalized(images_BCHW: Tensor, mean: Sequence[float], std: Sequence[float]) -> Tensor:
-    """From [-1, 1] to a processor's range. With plain numbers, nothing is copied to a GPU."""
+    """Map images from [-1, 1] to [0, 1], and normalise each channel with `mean` and `std`.
+
+    Plain Python numbers are used, so that nothing has to be copied to a GPU.
+    """
     channels = zip(((images_BCHW + 1) / 2).unbind(dim=1), mean, std, strict=True)
     return torch.stack([(channel_BHW - shift) / scale for channel_BHW, shift, scale in channels], dim=1)
 
 
 def _table_side(config: TokenizerConfig) -> int:
-    """Pixels per side of a picture with one patch per entry of the encoder's position table."""
+    """Return the side in pixels of an image with one patch per entry of the encoder's position table."""
     return math.isqrt(config.vision_patches) * (config.vision_resized_patch or config.stride)
 
 
 def build_vision_tower(config: TokenizerConfig) -> VisionTower:
-    """The semantic encoder of a config, with random weights."""
+    """Build the semantic encoder that a tokenizer's config describes, with random weights."""
     towers = {"siglip2": Siglip2Tower, "siglip": SiglipTower, "clip": ClipTower, "dinov2": _Dinov2Tower}
     return towers[config.vision](config)
 
@@ -202,10 +206,10 @@ def load_vision_tower(tower: VisionTower, name: str) -> None:
 
 
 def frozen_teacher(tower: VisionTower, name: str | None) -> nn.Module:
-    """The semantic decoder's training target: a frozen module, [B, 3, H, W] -> [B, N, D].
+    """Build the frozen teacher that gives the semantic decoder's targets, [B, 3, H, W] -> [B, N, D].
 
-    It is a copy of the initial encoder, except that CLIP's patches go through its projection
-    (TokenFlow), which is loaded from the published model `name`.
+    The teacher is a copy of the initial semantic encoder. For CLIP, the patch states also go through CLIP's
+    projection, as in TokenFlow. The projection is loaded from the published model `name`.
 
     Raises:
         ValueError: `name` is missing for CLIP, or the model does not exist.
@@ -218,7 +222,10 @@ def frozen_teacher(tower: VisionTower, name: str | None) -> nn.Module:
 
 
 class ClipTeacher(nn.Module):
-    """CLIP's patch states in its joint space with text, from images normalised for CLIP."""
+    """The teacher for a CLIP encoder, which projects each patch's state into CLIP's image-text space.
+
+    It normalises its input images as CLIP expects.
+    """
 
     def __init__(self, tower: ClipTower, name: str) -> None:
         import transformers
@@ -230,20 +237,20 @@ class ClipTeacher(nn.Module):
         self.tower = copy.deepcopy(tower)
         self.tower._mean = tower._mean or transformers.image_utils.OPENAI_CLIP_MEAN
         self.tower._std = tower._std or transformers.image_utils.OPENAI_CLIP_STD
-        # Not always as a vision model: in a whole CLIP, the vision part's own `projection_dim` may be wrong.
+        # Load the checkpoint's own class. In a whole CLIP, the vision config's `projection_dim` may be wrong.
         architecture = getattr(transformers, read_encoder_config(name).architecture)
         self.projection: Any = getattr(load_published(architecture, name), "visual_projection", None)
         if self.projection is None:
             raise ValueError(f"{name!r} lacks CLIP's projection, so it cannot be a teacher")
 
     def forward(self, images_BCHW: Tensor) -> Tensor:
-        """Projected states [B, N, D]."""
+        """Encode images, and return the patch states [B, N, D] after CLIP's visual projection."""
         states_BND: Tensor = self.projection(self.tower(images_BCHW))
         return states_BND
 
 
 def patches(images_BCHW: Tensor, patch: int) -> Tensor:
-    """Cut images into [B, N, patch * patch * 3], the layout of SigLIP2's image processor.
+    """Cut images into flat patches [B, N, patch * patch * 3], in the layout of SigLIP2's image processor.
 
     Patches are ordered row by row, and their values by row, column, channel.
     """

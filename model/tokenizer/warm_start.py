@@ -1,4 +1,4 @@
-"""Start each training of the tokenizer from the previous one (paper 3.1).
+"""Initialise each training stage of the tokenizer from the result of the previous stage (paper 3.1).
 
 Shapes: B batch, H W pixels.
 """
@@ -17,18 +17,18 @@ from nextscale.model.tokenizer.codebook import fit_semantic_codes
 from nextscale.model.tokenizer.tokenizer import ImageTokenizer
 
 _SPREAD = 0.4
-"""Shares of a split weight lie within 0.5 plus or minus this."""
+"""The maximum deviation from 0.5 of the random fraction by which a weight is split between two channels."""
 
 
 @torch.no_grad()
 def take_pixel_branch(joint: ImageTokenizer, pixel: ImageTokenizer) -> None:
-    """Initialise the pixel branch from its own training.
+    """Copy the CNNs and the pixel codebook of the pixel-only tokenizer `pixel` into `joint`.
 
     Raises:
         ValueError: `pixel` does not have the configuration of `joint`'s pixel branch.
     """
     wanted, found = dataclasses.asdict(joint.config.pixel_branch()), dataclasses.asdict(pixel.config)
-    # The semantic encoder is sized by its checkpoint, of which the pixel branch's training knew nothing.
+    # Ignore the semantic sizes. They come from a checkpoint that the pixel-only training never saw.
     semantic = {name for name in wanted if name.startswith(("vision", "teacher"))} - {"vision_patch"}
     compared = (name for name in wanted if name not in {"seed", *semantic})
     differ = {name: (wanted[name], found[name]) for name in compared if wanted[name] != found[name]}
@@ -47,10 +47,10 @@ def start_joint(
     schedule: ScaleSchedule,
     generator: torch.Generator,
 ) -> None:
-    """Initialise both branches: the pixel branch from its own training, the semantic codes from its indices.
+    """Initialise a two-branch tokenizer from a trained pixel-only one, and fit its semantic codes.
 
-    Load the semantic encoder first. A semantic code becomes the mean of the semantic features to which the
-    pixel branch assigned its index.
+    Load the semantic encoder first. The pixel branch is copied. Each semantic code is then fitted to the
+    semantic features of the cells to which the pixel branch assigned its index.
 
     Raises:
         ValueError: `pixel` does not have the configuration of `joint`'s pixel branch.
@@ -61,7 +61,7 @@ def start_joint(
 
 
 def enhanced_tokenizer(tokenizer: ImageTokenizer) -> ImageTokenizer:
-    """The same tokenizer with a pixel decoder of twice the width and depth that starts with the same output.
+    """Return a copy of a tokenizer whose pixel decoder has twice the width and depth, but the same output.
 
     Encoders and codes are unchanged, so indices stay the same.
     """
@@ -78,10 +78,10 @@ def enhanced_tokenizer(tokenizer: ImageTokenizer) -> ImageTokenizer:
 def _widen(small: PixelDecoder, large: PixelDecoder, generator: torch.Generator) -> None:
     """Set the weights of `large`, with twice the width and more blocks, so that it decodes like `small`.
 
-    After Net2Net. Each channel is duplicated. Weights that read a duplicated channel are split between its
-    two copies at a random ratio: the sum stays the same, but the copies learn different things. Blocks
-    without a counterpart start by adding nothing. Norms keep their number of groups: each group has the same
-    channels, twice.
+    This follows Net2Net. Each channel is duplicated. Weights that read a duplicated channel are split between
+    its two copies at a random ratio: the sum stays the same, but the copies learn different things. New
+    blocks start as the identity. Norms keep their number of groups, so each group has the same channels,
+    twice.
     """
     source = small.state_dict()
     for name, target in large.state_dict().items():
@@ -92,12 +92,12 @@ def _widen(small: PixelDecoder, large: PixelDecoder, generator: torch.Generator)
                 query, key, value = doubled.chunk(3)
                 doubled = torch.cat([query / 2**0.5, key, value])
             target.copy_(doubled)
-        elif re.search(r"\.(conv2|out)\.(weight|bias)$", name):  # the last of a block
+        elif re.search(r"\.(conv2|out)\.(weight|bias)$", name):  # Zero the last layer of each new block.
             target.zero_()
 
 
 def _double(weight: Tensor, shape: torch.Size, generator: torch.Generator) -> Tensor:
-    """Repeat output channels; repeat input channels and split their weights."""
+    """Widen a weight to `shape` by duplicating channels, splitting each input channel's weight randomly."""
     if weight.shape[0] != shape[0]:
         weight = weight.repeat_interleave(2, dim=0)
     if weight.dim() > 1 and weight.shape[1] != shape[1]:

@@ -1,4 +1,4 @@
-"""Translate the configuration of a published language model into ours; refuse what we compute differently."""
+"""Translate a published language model's config into ours, and reject features that our decoder lacks."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _MODELS = ("llama", "qwen2", "qwen2_5_vl", "qwen3", "qwen3_vl", "idefics3", "smo
 
 
 def decoder_fields(name: str | Path) -> dict[str, Any]:
-    """The fields of `TransformerConfig` that a checkpoint decides.
+    """Read a published checkpoint's config, and return the matching `TransformerConfig` fields by name.
 
     Raises:
         ValueError: the model does not exist, or differs from what our decoder computes.
@@ -41,7 +41,7 @@ def decoder_fields(name: str | Path) -> dict[str, Any]:
 
 
 def _read(name: str | Path) -> Any:
-    """A checkpoint's configuration. transformers knows earlier spellings and the defaults of each class."""
+    """Load a checkpoint's config with transformers, which handles older key names and class defaults."""
     from transformers import AutoConfig, PreTrainedConfig
 
     from nextscale.model.pretrained import quiet
@@ -65,7 +65,7 @@ def _unsupported(name: str | Path, what: str) -> ValueError:
 
 
 def _require_computed(name: str | Path, whole: Any, text: Any) -> None:
-    """Refuse the options of a supported class that our decoder lacks."""
+    """Raise ValueError if a checkpoint's config uses an option that our decoder does not implement."""
     if any(getattr(config, "quantization_config", None) for config in (whole, text)):
         raise ValueError(f"{str(name)!r} is quantised, but only float32, bfloat16 and float16 are supported")
     rope = text.rope_parameters
@@ -96,8 +96,8 @@ def _attention(text: Any) -> dict[str, Any]:
 
 def _positions(text: Any) -> dict[str, Any]:
     rope, length = text.rope_parameters, text.max_position_embeddings
-    # An image takes thousands of positions but advances RoPE by only its scales, so a short context is no
-    # limit for images. Qwen2.5's stays as stored models have it.
+    # An image takes thousands of positions but advances RoPE only by its number of scales, so a short context
+    # does not limit images. Qwen2.5 keeps its own limit, to match models that are already stored.
     if text.model_type not in _QWEN2:
         length = max(length, TransformerConfig.max_positions)
     fields = {"rope_theta": float(rope["rope_theta"]), "max_positions": length}

@@ -1,11 +1,11 @@
-"""Attention over packed documents in training.
+"""Compute attention over packed documents in training.
 
 The decoder calls attention as `attend(layer, queries, keys, values)` and knows nothing about masks.
-`layout.allowed` is the rule, applied with a mask per document on CPUs and with FlexAttention over the whole
-pack on GPUs.
+`layout.allowed` defines the mask. CPUs apply it to each document separately, and GPUs use FlexAttention over
+the whole pack.
 
-Shapes: T positions of a pack, L positions of a document, B samples, Q queries, S keys,
-H heads, G key and value heads, D width of a head.
+Shapes: T positions of a pack, L positions of a document, B samples, Q queries, S keys, H heads, G key and
+value heads, D width of a head.
 """
 
 from __future__ import annotations
@@ -24,24 +24,30 @@ from nextscale.model.transformer.kernels import compiled_on_gpu
 from nextscale.model.transformer.layout import PADDING, PackedBatch, allowed
 from nextscale.model.transformer.tiled_attention import LONGEST_TILED, Tile, TiledAttention, tiles
 
-if TYPE_CHECKING:  # importing FlexAttention loads SymPy, which generation does without
+if TYPE_CHECKING:  # Importing FlexAttention loads SymPy, which generation does not need.
     from torch.nn.attention.flex_attention import BlockMask
 
 
 class Attend(Protocol):
-    """Attention of one layer: queries [..., H, D], keys and values [..., G, D] -> [..., H, D]."""
+    """The interface of an attention function, from queries, keys and values to an output [..., H, D].
+
+    The queries are [..., H, D], and the keys and values are [..., G, D].
+    """
 
     def __call__(self, layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
-        """Mix the values for each query, by its scores for the keys it may attend to."""
+        """Compute one layer's attention output for each query, over the keys that it may attend to."""
 
 
 def pack_attention(batch: PackedBatch) -> Attend:
-    """The fastest attention over a pack for its device. Padding gets zeros."""
+    """Return the fastest attention function for a pack on its device. Padding positions get zeros."""
     return FlexPackedAttention(batch) if batch.document_T.is_cuda else PackedAttention(batch)
 
 
 class PackedAttention:
-    """Attention within each document of a pack; quadratic in the documents' lengths, not the pack's."""
+    """An attention function that handles each document of a pack separately.
+
+    Its cost is quadratic in the documents' lengths, not in the pack's.
+    """
 
     def __init__(self, batch: PackedBatch) -> None:
         self.padding = len(batch.tokens_T) - batch.spans[-1][1]
@@ -50,7 +56,7 @@ class PackedAttention:
 
     @cached_property
     def masks(self) -> list[Tensor]:
-        """Of each document: [L, L]."""
+        """The boolean attention mask [L, L] of each document in the pack."""
         batch = self._batch
         return [
             allowed(batch.document_T[start:stop], batch.step_T[start:stop]) for start, stop in batch.spans
@@ -61,7 +67,7 @@ class PackedAttention:
         return list(tiles(self._batch))
 
     def __call__(self, _layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
-        """[T, heads, D] -> [T, H, D]; padding gets zeros."""
+        """Compute attention within each document, [T, heads, D] -> [T, H, D]. Padding positions get zeros."""
         if trains_on_cpu(queries) and max(self.lengths[:-1]) <= LONGEST_TILED:
             mixed_THD: Tensor = TiledAttention.apply(queries, keys, values, self._tiles)
             return mixed_THD
@@ -75,9 +81,9 @@ class PackedAttention:
 
 
 class FlexPackedAttention:
-    """Attention over a whole pack with a block mask, built once and used by all layers.
+    """An attention function that runs FlexAttention over a whole pack, with one block mask for all layers.
 
-    Blocks that the rule forbids cost nothing, and no full mask of the pack is ever read. On CPUs it runs
+    Blocks that are fully masked cost nothing, and no full mask of the pack is ever read. On CPUs it runs
     uncompiled, for comparison, and has no backward pass.
     """
 
@@ -88,14 +94,14 @@ class FlexPackedAttention:
         self._flex = compiled_on_gpu(flex_attention, batch.document_T)
 
     def __call__(self, _layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
-        """[T, heads, D] -> [T, H, D]; padding gets zeros."""
+        """Run FlexAttention over the pack, [T, heads, D] -> [T, H, D]. Padding positions get zeros."""
         q_1HTD, k_1GTD, v_1GTD = (x.transpose(0, 1)[None] for x in (queries, keys, values))
         mixed_1HTD: Tensor = self._flex(q_1HTD, k_1GTD, v_1GTD, block_mask=self.block_mask, enable_gqa=True)
         return mixed_1HTD[0].transpose(0, 1)
 
 
 def block_mask(document_T: Tensor, step_T: Tensor) -> BlockMask:
-    """The rule of `layout.allowed` for FlexAttention, except that padding attends to nothing."""
+    """Build a pack's FlexAttention block mask from `layout.allowed`, with padding attending to nothing."""
     from torch.nn.attention.flex_attention import create_block_mask
 
     document_T, step_T = document_T.int(), step_T.int()
@@ -111,11 +117,12 @@ def block_mask(document_T: Tensor, step_T: Tensor) -> BlockMask:
 
 @contextmanager
 def without_cudnn_attention() -> Iterator[None]:
-    """Let torch choose another attention kernel than cuDNN's, its first choice on Hopper and Blackwell GPUs.
+    """Disable cuDNN's attention kernel during the block. It is torch's default on Hopper and Blackwell GPUs.
 
-    cuDNN spends tens of milliseconds on a plan for each new shape, and in generation each scale has new ones.
+    cuDNN spends tens of milliseconds on a plan for each new shape, and in generation each scale has new
+    shapes.
     """
-    backends: Any = torch.backends.cuda  # not annotated
+    backends: Any = torch.backends.cuda  # This module has no type annotations.
     enabled = backends.cudnn_sdp_enabled()
     backends.enable_cudnn_sdp(False)
     try:
@@ -127,7 +134,7 @@ def without_cudnn_attention() -> Iterator[None]:
 def dot_product_attention(
     queries_BQHD: Tensor, keys_BSGD: Tensor, values_BSGD: Tensor, mask: Tensor | None
 ) -> Tensor:
-    """Grouped-query attention: [B, Q, H, D]. The mask broadcasts to [B, H, Q, S]; None allows every key."""
+    """Compute grouped-query attention, [B, Q, H, D]. The mask broadcasts to [B, H, Q, S]; None allows all."""
     mixed_BHQD = scaled_dot_product_attention(
         queries_BQHD.transpose(1, 2),
         keys_BSGD.transpose(1, 2),

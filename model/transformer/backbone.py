@@ -1,7 +1,7 @@
-"""Start from a published language model, or from the one inside a vision-language model (paper 2.2).
+"""Initialise the transformer from a published language model, or the one inside a VLM (paper 2.2).
 
-Text weights are kept: for text alone, logits equal those of transformers. Image weights are new and start at
-the scale of the checkpoint's text weights.
+The text weights are kept, so for text alone the logits equal those of transformers. The image weights are
+new, and start with the same magnitude as the checkpoint's text weights.
 
 Shapes: V codes, C width of a code's row, R rows, E hidden width.
 """
@@ -29,7 +29,7 @@ from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
 _UNUSED = re.compile(r"(model\.)?(visual|vision_model|connector)\..+|.+\.rotary_emb\.inv_freq")
-"""Vision towers, and the frequencies that early Llama checkpoints store."""
+"""The pattern of checkpoint tensors to ignore: vision towers, and the RoPE frequencies of early Llamas."""
 _TEXT = re.compile(
     r"(?:model\.language_model|language_model\.model|model\.text_model|model)"
     r"\.((?:embed_tokens|layers|norm)\..+)"
@@ -46,11 +46,12 @@ def backbone_config(
     end_id: int,
     begin_id: int | None = None,
 ) -> TransformerConfig:
-    """The configuration of a checkpoint's language model, with the vocabularies of our tokenizers.
+    """Build a `TransformerConfig` from a published language model and our tokenizers' vocabularies.
 
     Args:
         name: a local folder or a hub name with a Llama, Qwen2.5, Qwen3, Qwen2.5-VL, Qwen3-VL or SmolVLM.
-        text_vocabulary: number of ids in the text tokenizer. Checkpoints often have more rows; all are kept.
+        text_vocabulary: the number of ids in the text tokenizer. Checkpoints often have more embedding rows,
+            which are all kept.
         begin_id: the token that the model's tokenizer puts before every text, if any.
 
     Raises:
@@ -90,10 +91,12 @@ def load_backbone(name: str | Path, config: TransformerConfig, codebook_VC: Tens
 
 
 def check_backbone(folder: Path, config: TransformerConfig, name: str) -> None:
-    """Refuse the weights that `load_backbone` would, without allocating a model; `name` is for the error.
+    """Check that `load_backbone` could load the weights in a folder, without allocating a model.
+
+    `name` is used in the error message.
 
     Raises:
-        ValueError: as `load_backbone`.
+        ValueError: as in `load_backbone`.
     """
     with torch.device("meta"):
         model = NextScaleTransformer(config)
@@ -102,7 +105,7 @@ def check_backbone(folder: Path, config: TransformerConfig, name: str) -> None:
 
 @torch.no_grad()
 def start_images(model: NextScaleTransformer, codebook_VC: Tensor) -> None:
-    """Initialise the image weights from the codebook, at the scale of the model's text weights.
+    """Initialise the image weights from the codebook, with the same magnitude as the model's text weights.
 
     Pretrained text embeddings are small, and the residual stream builds on them: inputs of unit size would
     dominate the output of the first layers. So markers, scale embeddings and, over all codes, the connector's
@@ -123,15 +126,15 @@ def start_images(model: NextScaleTransformer, codebook_VC: Tensor) -> None:
 
 
 def _length(rows_RE: Tensor) -> Tensor:
-    """Root mean square of the rows' lengths."""
+    """Return the root mean square of the Euclidean norms of a matrix's rows."""
     length: Tensor = rows_RE.norm(dim=1).square().mean().sqrt()
     return length
 
 
 def _text_tensors(folder: Path, model: NextScaleTransformer, name: str) -> dict[str, StoredTensor]:
-    """Where a checkpoint has each text parameter of a model."""
+    """Locate each text parameter of a model in a checkpoint's files, and check that the shapes match."""
     stored = list_tensors(weight_files(in_folder(folder), name), _our_name)
-    # Usually only the embedding of a tied pair is stored, but the head may be, too, or in its place.
+    # With tied weights, a checkpoint usually stores only the embedding, but may store the head or both.
     if model.config.tie_embeddings and (head := stored.pop(_HEAD, None)):
         embedding = stored.setdefault(_EMBEDDING, head)
         if embedding is not head and not torch.equal(head.read(), embedding.read()):
@@ -141,7 +144,10 @@ def _text_tensors(folder: Path, model: NextScaleTransformer, name: str) -> dict[
 
 
 def _our_name(stored: str) -> str | None:
-    """Our name of a stored tensor; transformers has named a VL's language model in several ways."""
+    """Translate a checkpoint's tensor name to ours, or return None if the tensor is not used.
+
+    transformers has used several prefixes for the language model inside a VLM.
+    """
     if _UNUSED.fullmatch(stored):
         return None
     text = _TEXT.fullmatch(stored)

@@ -1,7 +1,7 @@
-"""A model as a folder: `config.json` and safetensors weights. Loading one runs none of its author's code.
+"""Save and load a model as a folder with `config.json` and safetensors weights, which contains no code.
 
-Weights too large for one file are split into several with an index, named as in transformers. They are
-written first and the configuration last, each file atomically: a folder with a configuration is complete.
+Weights too large for one file are split into several with an index, named as in transformers. Each file is
+written atomically, and the configuration is written last, so a folder with a configuration is complete.
 """
 
 from __future__ import annotations
@@ -27,22 +27,25 @@ INDEX_FILE = "model.safetensors.index.json"
 MAX_FILE_BYTES = 5 * 10**9
 
 _MAPPED_BYTES = 1 << 26
-"""What is read from a file stays in memory until it is closed, but each opening parses its whole header."""
+"""The maximum bytes of tensors that are read per opening of a safetensors file.
+
+Data that has been read stays in memory until the file is closed, but each opening parses the whole header.
+"""
 
 Locate = Callable[[str], Path]
-"""Name of a checkpoint's file -> its path; raises OSError if it does not exist."""
+"""A function from the name of a checkpoint's file to its path. It raises OSError for a missing file."""
 
 
 @dataclass(frozen=True)
 class StoredTensor:
-    """The location of a stored tensor, and its shape, which is known before it is read."""
+    """The file, name and shape of a tensor in a safetensors checkpoint, known without reading its data."""
 
     file: Path
     name: str
     shape: tuple[int, ...]
 
     def read(self) -> Tensor:
-        """The tensor, memory-mapped from its file."""
+        """Return the tensor, memory-mapped from its file."""
         with safe_open(self.file, "pt") as file:
             tensor: Tensor = file.get_tensor(self.name)
         return tensor
@@ -54,7 +57,11 @@ def save_model(
     folder: Path,
     max_file_bytes: int = MAX_FILE_BYTES,
 ) -> None:
-    """Write a model's parameters, a tied one once, and its configuration."""
+    """Write a model's parameters as safetensors, and then its configuration, into a folder.
+
+    `parameters` must contain a tied parameter only once. Weight files of an earlier model in the folder are
+    removed.
+    """
     weights = {name: p.detach().contiguous().cpu() for name, p in parameters.items()}
     groups = _split(weights, max_file_bytes)
     files = {f"model-{i:05d}-of-{len(groups):05d}.safetensors": names for i, names in enumerate(groups, 1)}
@@ -84,10 +91,11 @@ def load_weights(
     dtype: torch.dtype | None = None,
     exact: Iterable[nn.Module] = (),
 ) -> None:
-    """Allocate a module that was built on the meta device, and read all its parameters and buffers.
+    """Allocate a module that was built on the meta device, and load its parameters and buffers from a folder.
 
-    Built there, it takes no time to draw random weights that the files replace. The weights go straight to
-    `device` and `dtype`: the host holds only a few tensors at a time. The `exact` parts keep their own dtype.
+    Building on the meta device avoids generating random weights that the files would replace. The weights go
+    straight to `device` and `dtype`, so the host holds only a few tensors at a time. The submodules in
+    `exact` keep their own dtype.
 
     Raises:
         ValueError: a file is missing or damaged, or names or shapes differ.
@@ -105,15 +113,15 @@ def _tensors(module: nn.Module) -> dict[str, Tensor]:
 
 
 def in_folder(folder: Path) -> Locate:
-    """The files of a local checkpoint."""
+    """Return a function that maps a file name to its path in a local checkpoint folder."""
     return lambda name: (folder / name).resolve(strict=True)
 
 
 def weight_files(locate: Locate, where: str) -> list[Path]:
-    """The weight files of a checkpoint: a single one, or those that its index lists.
+    """Return the paths of a checkpoint's weights: its single file, or the shards that its index lists.
 
     Raises:
-        ValueError: there are none, or the index is damaged or lists files outside its folder.
+        ValueError: there are no weights, or the index is damaged or lists files outside its folder.
     """
     with suppress(OSError):
         return [locate(WEIGHTS_FILE)]
@@ -127,7 +135,9 @@ def weight_files(locate: Locate, where: str) -> list[Path]:
 def list_tensors(
     files: Iterable[Path], rename: Callable[[str], str | None] = lambda name: name
 ) -> dict[str, StoredTensor]:
-    """The tensors in files by name. `rename` returns their new names, or None to leave them out.
+    """List the tensors in safetensors files by name, without reading their data.
+
+    `rename` returns the new name of a tensor, or None to skip it.
 
     Raises:
         ValueError: a file is missing or damaged, or two tensors get the same name.
@@ -150,10 +160,10 @@ def list_tensors(
 
 
 def check_tensors(stored: Mapping[str, StoredTensor], parameters: Mapping[str, Tensor], where: str) -> None:
-    """Compare names and shapes.
+    """Check that the stored tensors have exactly the names and shapes of a model's parameters.
 
     Raises:
-        ValueError: some differ; gives their number and names the first.
+        ValueError: some tensors differ. The message gives their number and names the first.
     """
     found = {name: list(tensor.shape) for name, tensor in stored.items()}
     wanted = {name: list(parameter.shape) for name, parameter in parameters.items()}
@@ -176,7 +186,7 @@ def copy_tensors(stored: Mapping[str, StoredTensor], parameters: Mapping[str, Te
 
 
 def _split(weights: Mapping[str, Tensor], max_bytes: int) -> list[list[str]]:
-    """Names in order, grouped so that no file becomes too large. A larger tensor gets its own file."""
+    """Group the names of weights, in order, into at most `max_bytes` each. A larger tensor stays alone."""
     groups: list[list[str]] = [[]]
     room = max_bytes
     for name, weight in weights.items():
@@ -189,7 +199,7 @@ def _split(weights: Mapping[str, Tensor], max_bytes: int) -> list[list[str]]:
 
 
 def _indexed_files(index: Path) -> list[str]:
-    """The names of the files in an index, all without a path."""
+    """Return the shard file names in a safetensors index, refusing any name that includes a path."""
     try:
         names = sorted(set(json.loads(index.read_text())["weight_map"].values()))
     except (ValueError, KeyError, TypeError, AttributeError) as error:

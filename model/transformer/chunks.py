@@ -7,27 +7,33 @@ from itertools import pairwise
 import torch
 
 POSITIONS_AT_ONCE = 8192
-"""That go through the layers together; with 7B parameters they take 1 GiB. A row is never cut."""
+"""The maximum number of positions that go through the layers together during generation.
+
+With 7B parameters, they take 1 GiB. The positions of one row are never split.
+"""
 
 LOGITS_AT_ONCE = {"cpu": 1 << 20, "cuda": 1 << 25}
-"""Of the head. On a CPU they stay in its cache; on a GPU they are enough to hide the launches of kernels."""
+"""The maximum number of logits that the output head computes at once, by device type.
+
+On a CPU, they fit into its cache. On a GPU, they are enough to hide the latency of kernel launches.
+"""
 
 LEAST_POSITIONS = 4
-"""Of a chunk. For fewer rows, BLAS takes another kernel, which rounds differently."""
+"""The minimum number of positions in a chunk. For fewer, BLAS uses a kernel that rounds differently."""
 
 
 def row_chunks(rows: int, positions: int) -> list[slice]:
-    """The rows that go through the layers together, given the number of new positions of each."""
+    """Split `rows` sequences with `positions` new positions each into slices, one per forward pass."""
     return _even(rows, POSITIONS_AT_ONCE // positions, -(-LEAST_POSITIONS // positions))
 
 
 def position_chunks(positions: int, logits: int, device: torch.device) -> list[slice]:
-    """The positions of a scale that are sampled together, given the number of logits at each."""
+    """Split a scale's positions, with `logits` logits each, into slices that are sampled together."""
     at_once = LOGITS_AT_ONCE.get(device.type, LOGITS_AT_ONCE["cuda"])
     return _even(positions, at_once // logits, LEAST_POSITIONS)
 
 
 def _even(count: int, most: int, least: int) -> list[slice]:
-    """Slices of nearly equal lengths up to `most`, unless they would then be shorter than `least`."""
+    """Split `count` items into nearly equal slices of at most `most`, but never of fewer than `least`."""
     chunks = max(1, min(-(-count // max(1, most)), count // least))
     return [slice(*ends) for ends in pairwise(count * number // chunks for number in range(chunks + 1))]

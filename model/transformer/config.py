@@ -1,4 +1,4 @@
-"""The transformer's configuration: sizes, and options where the paper is ambiguous."""
+"""Define the transformer's configuration: its sizes, and options for points that the paper leaves open."""
 
 from __future__ import annotations
 
@@ -23,22 +23,29 @@ Passes = Literal[1, 2, 4, 8, 16]
 
 _T = TypeVar("_T")
 Option = Annotated[_T, "option"]
-"""Marks a field that a recipe can set, as a key of `model`. Its default must keep what stored models do."""
+"""The annotation for a field that a recipe can set under `model`. Its default must not change old models."""
 
 _ALWAYS_WRITTEN = (
     *("rope_theta", "norm_epsilon", "tie_embeddings", "max_scales", "coordinate_range", "rope_axes"),
     *("position_offset", "input_features", "context_mode", "read_again", "max_positions", "dialogue"),
     *("prefix_scales", "prefix_rank"),
 )
-"""Later fields are not written at their default, so that earlier releases read the models they can run."""
+"""The optional fields that `save` writes even if they have their default values.
+
+Fields added later are omitted at their defaults, so that earlier releases can read the models that they can
+run.
+"""
 
 _ALIGNED = 8
-"""Grouped matrix products need rows that start at multiples of 16 bytes: 8 numbers in half precision."""
+"""The number of which an expert's widths must be a multiple.
+
+Grouped matrix products need rows that start at multiples of 16 bytes, which is 8 numbers in half precision.
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
 class TransformerConfig:
-    """Sizes of the decoder, its vocabularies, and options where the paper is silent or ambiguous.
+    """The sizes and vocabularies of the transformer, and options for points that the paper leaves open.
 
     The unified vocabulary consists of text ids, then `codebook_size` visual codes, then `<boi>` and `<eoi>`.
     """
@@ -52,64 +59,79 @@ class TransformerConfig:
     codebook_size: int
     codebook_width: int
     end_id: int
-    """Text id that ends a document."""
+    """The id of the text token that ends a document."""
     rope_theta: float = 1_000_000.0
     norm_epsilon: float = 1e-6
     tie_embeddings: bool = False
-    """Share the text rows between input embedding and output head."""
+    """Whether the input embedding and the output head share their weights for text tokens."""
     max_scales: int = 18
     coordinate_range: float = 64.0
-    """C of eq. 1: the coordinates of every grid span this range."""
+    """The range that the RoPE coordinates of every image grid span (C in eq. 1)."""
     rope_axes: RopeAxes = "interleaved"
-    """How frequencies are assigned to the axes: in turn, or in Qwen's sections of 1/4, 3/8 and 3/8."""
+    """The assignment of RoPE frequencies to the three axes: alternating, or Qwen's sections (1/4, 3/8, 3/8).
+    """
     position_offset: PositionOffset = "scale"
-    """Which axes of an image's positions start at its `<boi>`; `none` is eq. 1 as printed."""
+    """The RoPE axes of an image that are offset by the position of its `<boi>`. `none` is eq. 1 as printed.
+    """
     input_features: Option[InputFeatures] = "residual"
-    """Input of a block: the codes of the previous scale alone, or the sum of all previous scales."""
+    """The input for predicting a scale: the previous scale's codes alone, or the sum of all previous scales.
+    """
     context_mode: Option[ContextMode] = "native"
-    """Input of an image that is read but not predicted. `native`: every scale's codes on their own grid.
-    `final`: the sum of all scales, on the last grid. `shifted`: as for a predicted one, so its finest codes
-    are never an input."""
+    """The input format of a context image, which the model reads but does not predict.
+
+    `native` gives every scale's codes on their own grid. `final` gives the sum of all scales, on the last
+    grid. `shifted` uses the format of a predicted image, so the finest codes are never an input.
+    """
     read_again: Option[bool] = False
-    """Whether a predicted image is also read, in `context_mode`, if its document goes on. Without that, what
-    follows does not see its finest codes; with it, such documents are about twice as long."""
+    """Whether a predicted image is fed to the model again, in `context_mode`, if its document continues.
+
+    Without this, the rest of the document does not see the image's finest codes. With it, such documents are
+    about twice as long.
+    """
     max_positions: int = 32_768
-    """Maximum length of a document."""
+    """The maximum number of positions in a document."""
     dialogue: bool = False
-    """Whether it was last trained on dialogues, so that prompts need the text tokenizer's markers."""
+    """Whether the model was last trained on dialogues, so that prompts need the tokenizer's chat markers."""
     prefix_scales: int = 0
-    """How many scales of a picture, from the coarsest, are drawn with an adapter of their own."""
+    """The number of coarsest scales that are generated with a low-rank adapter switched on. 0 means none."""
     prefix_rank: int = 0
-    """The rank of that adapter."""
+    """The rank of the adapter for the first `prefix_scales` scales."""
     experts: int = 0
-    """Of each feed-forward layer; 0 is a dense one."""
+    """The number of experts in each feed-forward layer. 0 makes the layers dense."""
     active_experts: int = 0
-    """How many of them compute a position. Together they have `intermediate` channels."""
+    """The number of experts that process each position. Together they have `intermediate` channels."""
     begin_id: int | None = None
-    """Text id that every document starts with, if the language model was trained with one."""
+    """The id of the text token that starts every document, if the language model was trained with one."""
     head_channels: int | None = None
-    """Width of an attention head, if it is not `hidden / heads`."""
+    """The width of an attention head, or None for `hidden / heads`."""
     attention_bias: AttentionBias = "qkv"
-    """Which of attention's projections have a bias; `all` includes the output's."""
+    """The attention projections that have a bias: query, key and value, none, or all including the output."""
     qk_norm: bool = False
     """Whether each head's queries and keys go through an RMSNorm before they are rotated, as in Qwen3."""
     rope_slowdown: float = 1.0
-    """Llama 3.1's RoPE scaling: long waves turn this many times more slowly."""
+    """The factor by which Llama 3.1's RoPE scaling divides the low frequencies. 1 turns scaling off."""
     rope_short_wave: float = 2048.0
-    """Wavelength, in positions, up to which a wave keeps its frequency."""
+    """The wavelength, in positions, up to which RoPE scaling leaves a frequency unchanged."""
     rope_long_wave: float = 8192.0
-    """Wavelength from which a wave is slowed down in full."""
+    """The wavelength, in positions, from which RoPE scaling divides a frequency by the full `rope_slowdown`.
+    """
     residual_convolutions: int = 0
-    """Of the image tokenizer, as in VAR's: they are part of every sum of scales."""
+    """The number of residual convolutions in the image tokenizer, as in VAR's. Sums of scales include them.
+    """
     extra_inputs: Option[tuple[ExtraInput, ...]] = ()
-    """What a cell's input holds besides its own features: its `position` in the image, its `neighbours`, and
-    if it is predicted, the same place in the document's previous image, its `source`, and the mean embedding
-    of the text before the image, its `prompt`."""
+    """The additional features that are added to the input of each image cell.
+
+    `position` is the cell's position in the image, and `neighbours` are the surrounding cells. The other two
+    apply only to predicted images: `source` is the same location in the document's previous image, and
+    `prompt` is the mean embedding of the text before the image.
+    """
     separate_heads: Option[bool] = False
-    """Whether training leaves text ids out of the softmax where codes are predicted, as generation does."""
+    """Whether training uses separate softmaxes for text ids and image codes, as generation does."""
     passes: Option[Passes] = 1
-    """The most passes in which a scale is predicted, each conditioned on the earlier ones; see `passes.py`.
-    Small grids get fewer."""
+    """The maximum number of passes in which a scale is predicted, each conditioned on the earlier passes.
+
+    Small grids get fewer passes. See `passes.py`.
+    """
 
     def __post_init__(self) -> None:
         if (
@@ -141,7 +163,7 @@ class TransformerConfig:
             self._check_experts()
 
     def _order_extra_inputs(self) -> None:
-        """Make them a tuple in one order, without repeats; a file has a list."""
+        """Validate `extra_inputs`, and store it as a tuple in canonical order without repeats."""
         if unknown := [name for name in self.extra_inputs if name not in get_args(ExtraInput)]:
             raise ValueError(f"extra_inputs must be among {get_args(ExtraInput)}, not {unknown[0]!r}")
         known = tuple(name for name in get_args(ExtraInput) if name in self.extra_inputs)
@@ -149,7 +171,7 @@ class TransformerConfig:
 
     def _check_experts(self) -> None:
         experts, active = self.experts, self.active_experts
-        # The weights of a position's experts are relative to each other: one alone teaches no router.
+        # The weights of a position's experts are normalised, so a single expert would not train the router.
         if not 2 <= active < experts or experts % active:
             raise ValueError(
                 f"experts {experts}, active_experts {active}: at least 2 must be active, "
@@ -163,22 +185,22 @@ class TransformerConfig:
 
     @property
     def head_width(self) -> int:
-        """Channels of one attention head."""
+        """The number of channels of one attention head."""
         return self.head_channels or self.hidden // self.heads
 
     @property
     def boi(self) -> int:
-        """Id of the begin-of-image token."""
+        """The id of the begin-of-image token."""
         return self.text_vocabulary + self.codebook_size
 
     @property
     def eoi(self) -> int:
-        """Id of the end-of-image token."""
+        """The id of the end-of-image token."""
         return self.boi + 1
 
     @property
     def vocabulary(self) -> int:
-        """Number of rows of the output head: text, visual codes, `<boi>` and `<eoi>`."""
+        """The size of the unified vocabulary: text ids, visual codes, `<boi>` and `<eoi>`."""
         return self.boi + 2
 
     @classmethod
@@ -191,7 +213,7 @@ class TransformerConfig:
         codebook_width: int,
         end_id: int,
     ) -> TransformerConfig:
-        """The configuration of a named size (`tiny`, `small`, `2b`, `7b`) for the tokenizers' vocabularies.
+        """Return the configuration of a named size (`tiny`, `small`, `2b`, `7b`) with the given vocabularies.
 
         Raises:
             ValueError: the preset is unknown.
@@ -208,7 +230,7 @@ class TransformerConfig:
         )
 
     def save(self, folder: Path) -> None:
-        """Write `config.json` into a folder, atomically."""
+        """Write this configuration to `config.json` in a folder, atomically."""
         optional = {f.name: f.default for f in fields(self) if f.name not in _ALWAYS_WRITTEN}
         values = {name: v for name, v in asdict(self).items() if v != optional.get(name, MISSING)}
         text = json.dumps(values, indent=2, sort_keys=True) + "\n"
@@ -216,10 +238,10 @@ class TransformerConfig:
 
     @classmethod
     def load(cls, folder: Path) -> TransformerConfig:
-        """Read `config.json` from a folder.
+        """Read a transformer's configuration from `config.json` in a folder.
 
         Raises:
-            ValueError: keys are unknown or missing, or a newer release wrote it.
+            ValueError: keys are unknown or missing, or a newer release wrote the file.
         """
         path = folder / CONFIG_FILE
         values = read_config(path)
@@ -235,11 +257,11 @@ class TransformerConfig:
 _TYPES = get_type_hints(TransformerConfig)
 _MARKED_TYPES = get_type_hints(TransformerConfig, include_extras=True)
 OPTIONS = {name: _TYPES[name] for name, kind in _MARKED_TYPES.items() if get_origin(kind) is Annotated}
-"""The types of the fields that are marked with `Option`."""
+"""The type of each config field that a recipe can set (those marked with `Option`), keyed by name."""
 
 
 def write_atomically(path: Path, write: Callable[[Path], object]) -> None:
-    """Let `write` fill a temporary file beside `path`, sync it to disk, then rename it to `path`."""
+    """Write a file atomically: let `write` fill a temporary file, sync it, then rename it to `path`."""
     path.parent.mkdir(parents=True, exist_ok=True)
     temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
     try:
@@ -258,5 +280,8 @@ _PRESETS = {
     "2b": (2048, 28, 16, 2, 8192, 1_000_000.0),
     "7b": (3584, 28, 28, 4, 18944, 1_000_000.0),
 }
-"""`7b` has the shapes of Qwen2.5-7B. The small presets have a lower `rope_theta`: they have few frequencies,
-and slow ones cannot tell cells apart."""
+"""The values of `_PRESET_FIELDS` for each named model size. `7b` has the shapes of Qwen2.5-7B.
+
+The small presets have a lower `rope_theta`, because they have few frequencies, and low frequencies cannot
+tell cells apart.
+"""

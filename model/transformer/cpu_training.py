@@ -1,8 +1,8 @@
-"""Norms and rotations with their own backward passes, for training on a CPU.
+"""Implement RMSNorm and RoPE with hand-written backward passes, for faster training on a CPU.
 
-On GPUs torch's compiler fuses these. On CPUs it would need a C++ compiler and time at every start, so they
-are written to pass over memory as few times as possible. They round differently from the plain versions,
-so only the loss of packs uses them: generation and its scores keep those.
+On GPUs, torch's compiler fuses these operations. On CPUs it would need a C++ compiler and time at every
+start, so they are written to pass over memory as few times as possible. They round differently from the plain
+versions, so only the training loss uses them. Generation and scoring keep the plain versions.
 
 Shapes: E hidden width, D width of a head.
 """
@@ -19,12 +19,12 @@ from torch import Tensor
 from torch.autograd.function import once_differentiable
 
 IN_LOSS: ContextVar[bool] = ContextVar("in_loss", default=False)
-"""Whether the layers run for the loss of a pack."""
+"""Whether the layers are currently running to compute the training loss of a pack."""
 
 
 @contextmanager
 def in_loss(is_so: bool = True) -> Iterator[None]:
-    """Set `IN_LOSS` for a while."""
+    """Set `IN_LOSS` during the block, which enables the CPU training kernels."""
     token = IN_LOSS.set(is_so)
     try:
         yield
@@ -33,13 +33,13 @@ def in_loss(is_so: bool = True) -> Iterator[None]:
 
 
 def trains_on_cpu(x: Tensor) -> bool:
-    """Whether a tensor is in fp32 on a CPU, and goes through uncompiled layers for the loss of a pack."""
+    """Return whether the CPU training kernels apply: `x` is fp32 on a CPU, in an uncompiled loss."""
     is_plain = not torch.compiler.is_compiling() and x.device.type == "cpu" and x.dtype == torch.float32
     return is_plain and IN_LOSS.get()
 
 
 class Normalisation(torch.autograd.Function):
-    """RMSNorm: (x [..., E], weight [E], epsilon) -> [..., E]."""
+    """RMSNorm with a hand-written backward pass: (x [..., E], weight [E], epsilon) -> [..., E]."""
 
     @staticmethod
     def forward(ctx: Any, x: Tensor, weight_E: Tensor, epsilon: float) -> Tensor:
@@ -64,7 +64,10 @@ class Normalisation(torch.autograd.Function):
 
 
 class Rotation(torch.autograd.Function):
-    """`positions.rotate`: (x [..., heads, D], cosines and sines [..., 1, D]) -> [..., heads, D]."""
+    """The RoPE rotation of `positions.rotate`, with a hand-written backward pass.
+
+    It maps (x [..., heads, D], cosines and sines [..., 1, D]) to [..., heads, D].
+    """
 
     @staticmethod
     def forward(ctx: Any, x: Tensor, cos: Tensor, sin: Tensor) -> Tensor:

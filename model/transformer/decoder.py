@@ -1,10 +1,10 @@
-"""The decoder of Qwen2.5, Qwen3 and Llama: grouped-query attention, RMSNorm, SwiGLU.
+"""Implement the decoder of Qwen2.5, Qwen3 and Llama, with grouped-query attention, RMSNorm and SwiGLU.
 
-Parameters are named as in transformers, so that its checkpoints load unchanged. Positions and masks are
-passed in: rotations as cosines and sines, attention as a callable.
+Parameters are named as in transformers, so that its checkpoints load unchanged. The caller passes in
+positions as RoPE cosines and sines, and the masking as an attention function.
 
-Shapes: T positions, of a pack or of growing rows, P some of them; E hidden width, H heads, G key and value
-heads, D width of a head, K active experts, A choices for each.
+Shapes: T positions of a pack or of a generation step, P a subset of them, E hidden width, H heads, G key and
+value heads, D width of a head, K active experts, A choices for each.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from nextscale.model.transformer.kernels import compiled_for_any_length
 from nextscale.model.transformer.positions import rotate
 
 Rotation = tuple[Tensor, Tensor]
-"""Cosines and sines of the positions' angles, [T, D] each."""
+"""The RoPE cosines and sines of all positions, [T, D] each."""
 Pieces = tuple[Callable[..., Any], Callable[..., Any]]
-"""The parts of a layer before and after its attention."""
+"""The two functions that compute a layer before and after its attention, possibly compiled."""
 Routed = tuple[Tensor, Tensor | None]
-"""A result [T, E], and if experts computed it, their router's probabilities [T, K, A]."""
+"""A layer's output [T, E] and its router's probabilities [T, K, A], which are None for a dense layer."""
 
 
 def _linear(config: TransformerConfig, inputs: int, outputs: int, bias: bool = True) -> nn.Linear:
@@ -50,7 +50,7 @@ class _RMSNorm(nn.RMSNorm):
 
 
 class SelfAttention(nn.Module):
-    """The projections of one layer's attention; the attention function itself is passed in elsewhere."""
+    """The query, key, value and output projections of one layer. Attention itself is computed elsewhere."""
 
     def __init__(self, config: TransformerConfig) -> None:
         super().__init__()
@@ -66,7 +66,7 @@ class SelfAttention(nn.Module):
         self.k_norm = norm(config.head_width, config.norm_epsilon)
 
     def forward(self, x_TE: Tensor, cos_TD: Tensor, sin_TD: Tensor) -> tuple[Tensor, Tensor, Tensor]:
-        """Queries [T, H, D], keys and values [T, G, D]."""
+        """Project hidden states to queries [T, H, D], keys and values [T, G, D], with RoPE applied."""
         heads = (-1, self.head_width)
         queries_THD = rotate(self.q_norm(self.q_proj(x_TE).unflatten(-1, heads)), cos_TD, sin_TD)
         keys_TGD = rotate(self.k_norm(self.k_proj(x_TE).unflatten(-1, heads)), cos_TD, sin_TD)
@@ -74,7 +74,7 @@ class SelfAttention(nn.Module):
 
 
 class FeedForward(nn.Module):
-    """SwiGLU."""
+    """The dense SwiGLU feed-forward network of a decoder layer."""
 
     def __init__(self, config: TransformerConfig) -> None:
         super().__init__()
@@ -83,14 +83,14 @@ class FeedForward(nn.Module):
         self.down_proj = _linear(config, config.intermediate, config.hidden, bias=False)
 
     def forward(self, x_TE: Tensor) -> Routed:
-        """[T, E] -> [T, E], without a router."""
+        """Apply SwiGLU, and return the output [T, E] with None in place of router probabilities."""
         gates, values = self.gate_proj(x_TE), self.up_proj(x_TE)
         gated = silu(gates) * values if torch.is_grad_enabled() else silu(gates, inplace=True).mul_(values)
         return self.down_proj(gated), None
 
 
 class DecoderLayer(nn.Module):
-    """Attention, then feed-forward, each on the normalised residual stream."""
+    """One pre-norm transformer layer: attention and then a feed-forward network, each with a residual."""
 
     def __init__(self, config: TransformerConfig, layer: int) -> None:
         super().__init__()
@@ -108,7 +108,11 @@ class DecoderLayer(nn.Module):
         pieces: Pieces | None = None,
         wanted_P: Tensor | None = None,
     ) -> Routed:
-        """[T, E] -> [T, E], or the wanted [P, E]. `pieces` are `project` and `combine`, or equivalents."""
+        """Run the layer, and return its output [T, E] and any router probabilities.
+
+        With `wanted_P`, only those positions are computed after attention, giving [P, E]. `pieces` replaces
+        `project` and `combine`, for example with compiled versions.
+        """
         project, combine = pieces or (DecoderLayer.project, DecoderLayer.combine)
         mixed_THD = attend(self.layer, *project(self, x_TE, *rotation))
         if wanted_P is not None:
@@ -117,19 +121,23 @@ class DecoderLayer(nn.Module):
         return result
 
     def project(self, x_TE: Tensor, cos_TD: Tensor, sin_TD: Tensor) -> tuple[Tensor, Tensor, Tensor]:
-        """The part before attention: queries [T, H, D], keys and values [T, G, D]."""
+        """Run the layer up to its attention, and return queries [T, H, D], keys and values [T, G, D]."""
         heads: tuple[Tensor, Tensor, Tensor] = self.self_attn(self.input_layernorm(x_TE), cos_TD, sin_TD)
         return heads
 
     def combine(self, x_TE: Tensor, mixed_TE: Tensor) -> Routed:
-        """The part after attention, given the mixed values of all heads, [T, H * D]: [T, E]."""
+        """Run the part of the layer after attention: the output projection and the feed-forward network.
+
+        `mixed_TE` is the attention output of all heads, [T, H * D]. Returns the layer's output [T, E] and any
+        router probabilities.
+        """
         x_TE = x_TE + self.self_attn.o_proj(mixed_TE)
         added_TE, routing_TKA = self.mlp(self.post_attention_layernorm(x_TE))
         return x_TE + added_TE, routing_TKA
 
 
 class Decoder(nn.Module):
-    """Text embedding, layers and final norm (`model.` in transformers' names)."""
+    """The text embedding, the stack of layers and the final norm, which transformers names `model`."""
 
     def __init__(self, config: TransformerConfig) -> None:
         super().__init__()
@@ -140,16 +148,17 @@ class Decoder(nn.Module):
         self.pieces: Pieces | None = None
 
     def set_checkpointing(self, enabled: bool) -> None:
-        """Keep only the layers' inputs for the backward pass, which then repeats their forward pass.
+        """Turn gradient checkpointing of the layers on or off.
 
-        Saves memory for a third more compute; losses and gradients stay the same.
+        Only the layers' inputs are kept, and the backward pass repeats their forward pass. This saves memory
+        for a third more compute. Losses and gradients stay the same.
         """
         self.checkpointing = enabled
 
     def set_compilation(self, enabled: bool) -> None:
-        """Compile the parts of layers before and after attention.
+        """Turn `torch.compile` on or off for the parts of each layer before and after attention.
 
-        The compiler runs once for several positions and once for a single one, and again for gradients: the
+        The compiler runs once for several positions, once for a single position, and again for gradients. The
         result serves every layer, every scale, and packs and prompts of any length.
         """
         self.pieces = self._compiled_pieces if enabled else None
@@ -166,10 +175,11 @@ class Decoder(nn.Module):
         note: Callable[[Tensor], None] | None = None,
         wanted_P: Tensor | None = None,
     ) -> Tensor:
-        """Hidden states [T, E] of embedded inputs [T, E].
+        """Run all layers and the final norm on embedded inputs [T, E], and return the hidden states [T, E].
 
-        `note` gets the probabilities [T, K, A] of each router, once, also if its layer is computed again.
-        With `wanted_P`, the result is [P, E], and the last layer skips what only other positions would need.
+        `note` is called with the probabilities [T, K, A] of each router, only once even if its layer is
+        recomputed. With `wanted_P`, the result is [P, E], and the last layer skips the work that only other
+        positions would need.
         """
         for layer in self.layers:
             inputs = x_TE, rotation, attend, self.pieces, wanted_P if layer is self.layers[-1] else None
@@ -187,7 +197,10 @@ class Decoder(nn.Module):
 def _checkpoint_contexts(
     layer: nn.Module,
 ) -> tuple[AbstractContextManager[None], AbstractContextManager[None]]:
-    """A `context_fn` for gradient checkpointing: the backward pass computes a layer as it is computed now."""
+    """Return the contexts for gradient checkpointing's `context_fn`.
+
+    They make the recomputation use the same adapter state and `IN_LOSS` value as the forward pass.
+    """
     is_on, is_in_loss = any(getattr(part, "is_on", False) for part in layer.modules()), IN_LOSS.get()
 
     @contextmanager

@@ -1,8 +1,8 @@
-"""Experts in the feed-forward part (paper 7): more weights, for the compute of the dense layer.
+"""Implement mixture-of-experts feed-forward layers (paper 7): more weights for the same compute.
 
 The channels of the dense layer are cut into `active_experts` slices. Each slice has several experts, and a
 router chooses one of them for every position (grouped experts, arXiv 2505.21411). Experts take any number of
-positions: none is dropped, and none depends on the others of its batch.
+positions, so no position is dropped, and none depends on the others in its batch.
 
 Shapes: T positions, E hidden width, L layers, K slices, A experts of a slice, X = K * A experts, I channels
 of the dense layer, W = I / K of an expert, R = T * K choices.
@@ -16,14 +16,20 @@ from torch import Tensor, nn
 from nextscale.model.transformer.config import TransformerConfig
 
 BALANCE_WEIGHT = 0.1
-"""Of the balance loss of all layers together. Switch Transformer (arXiv 2101.03961, 2.2) gives each layer
-0.01; with that for all, one expert of a slice took nearly every position early in small trainings."""
+"""The weight of the load-balancing loss, which is averaged over all layers.
+
+Switch Transformer (arXiv 2101.03961, 2.2) gives each layer 0.01. With that weight for all layers together,
+one expert of a slice took nearly every position early in small trainings.
+"""
 
 _INITIAL_STD = 0.02
 
 
 class Experts(nn.Module):
-    """A router (`gate`), and SwiGLU experts on transformers' grouped matrix products."""
+    """A mixture-of-experts feed-forward layer: a router (`gate`) and SwiGLU experts.
+
+    The experts use the grouped matrix products of transformers.
+    """
 
     def __init__(self, config: TransformerConfig) -> None:
         # Importing these takes seconds, which dense models should not spend.
@@ -43,30 +49,34 @@ class Experts(nn.Module):
             nn.init.normal_(weight, std=_INITIAL_STD)
 
     def forward(self, x_TE: Tensor) -> tuple[Tensor, Tensor]:
-        """[T, E] -> the result [T, E], and the router's probabilities [T, K, A] in fp32."""
+        """Run each position's experts, and return the output [T, E] and router probabilities [T, K, A].
+
+        The probabilities are in fp32.
+        """
         # In bf16, close scores would be equal, and the first expert would win them all.
         scores_TX = x_TE.float() @ self.gate.weight.float().T
         routing_TKA = scores_TX.view(len(x_TE), self.slices, -1).softmax(2)
         best_TK, choice_TK = routing_TKA.max(2)
         chosen_TK = choice_TK + routing_TKA.shape[2] * torch.arange(self.slices, device=x_TE.device)
         weights_TK = best_TK / best_TK.mean(1, keepdim=True)
-        # A row for each choice. transformers would repeat rows by indexing, whose gradient several threads
-        # add up in another order each time.
+        # Make one row per choice. transformers would repeat rows by indexing, whose gradient is not
+        # deterministic with several threads.
         rows_RE = x_TE[:, None].expand(-1, self.slices, -1).flatten(0, 1)
         results_RE = self.experts(rows_RE, chosen_TK.view(-1, 1), weights_TK.view(-1, 1).to(x_TE.dtype))
         result_TE = results_RE.unflatten(0, (-1, self.slices)).sum(1)
-        # With a frozen router, the balance loss would bend the inputs instead.
+        # With a frozen router, the balance loss would distort the layer's inputs instead.
         return result_TE, routing_TKA if self.gate.weight.requires_grad else routing_TKA.detach()
 
 
 def balance(routing_LTKA: Tensor, counts_T: Tensor) -> tuple[Tensor, Tensor]:
-    """The balance loss of a pack (Switch Transformer, eq. 4), and the positions of each expert, [L, X].
+    """Return a pack's load-balancing loss, and the number of positions routed to each expert, [L, X].
 
-    The loss is 1 for even loads and at most A; it is the mean over layers and slices.
+    The loss is that of Switch Transformer (eq. 4), averaged over layers and slices. It is 1 for even loads
+    and at most A.
 
     Args:
         routing_LTKA: the routers' probabilities.
-        counts_T: whether a position counts; padding does not.
+        counts_T: whether each position counts. Padding does not.
     """
     choices, counts_T11 = routing_LTKA.shape[3], counts_T[:, None, None]
     is_chosen_LTKA = routing_LTKA.argmax(3, keepdim=True) == torch.arange(choices, device=counts_T.device)
@@ -77,17 +87,17 @@ def balance(routing_LTKA: Tensor, counts_T: Tensor) -> tuple[Tensor, Tensor]:
 
 
 def load_figures(loads_LX: Tensor) -> dict[str, float]:
-    """The loads of the busiest and the idlest expert of all layers, as multiples of an even load."""
+    """Return the loads of the busiest and the idlest expert of all layers, relative to an even load."""
     relative_LX = loads_LX / loads_LX.double().mean()
     return {"experts/busiest": float(relative_LX.max()), "experts/idlest": float(relative_LX.min())}
 
 
 @torch.no_grad()
 def upcycled(dense: nn.Module, config: TransformerConfig, generator: torch.Generator) -> dict[str, Tensor]:
-    """The weights of `Experts` that compute what a dense feed-forward layer does, by name.
+    """Return a state dict for `Experts` that computes the same function as a dense feed-forward layer.
 
-    The experts of a slice are copies of it. All slices get the same random router, so that the experts of a
-    position have the weight 1, whichever they are (after arXiv 2410.07524).
+    The experts of a slice are copies of that slice of the dense layer. All slices get the same random router,
+    so that the experts of a position have the weight 1, whichever they are (after arXiv 2410.07524).
     """
     slices, choices = config.active_experts, config.experts // config.active_experts
     gate_IE, up_IE, down_EI = (dense.get_parameter(f"{name}_proj.weight") for name in ("gate", "up", "down"))

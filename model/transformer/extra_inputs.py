@@ -1,9 +1,11 @@
-"""What a cell's input can hold besides its own features. The paper has none of it: see docs/findings.md.
+"""Add optional features to each image cell's input: its position, neighbours, source image and prompt.
 
-A large model learns to collect all this by attention. A small one spends most of a short training on that.
+The paper has none of these; see docs/findings.md. A large model learns to gather this information by
+attention, but a small model spends most of a short training on that. The *source* of an image is the previous
+image in its document, such as the input of an edit.
 
-Shapes: I images, C width of a code's row, H x W cells of a grid, M = H * W, P cells of several images,
-F features of a cell, E hidden width, T positions of a pack.
+Shapes: I images, C width of a code's row, H x W cells of a grid, M = H * W, P cells of several images, F
+features of a cell, E hidden width, T positions of a pack.
 """
 
 from __future__ import annotations
@@ -19,13 +21,13 @@ from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import PackedBatch
 
 _WAVES = 16
-"""Of a position along each axis; enough to tell the cells of a side of 16 apart by a linear map."""
+"""The number of frequencies per axis in the `position` input, enough to separate 16 cells linearly."""
 _AROUND = 9
-"""Cells in a window of 3 x 3."""
+"""The number of cells in a 3 x 3 neighbourhood."""
 
 
 class ExtraInputs(nn.ModuleDict):
-    """A small network for each of the configuration's `extra_inputs`; their outputs add up."""
+    """The small networks, one for each of the config's `extra_inputs`, that add to a cell's input."""
 
     def __init__(self, config: TransformerConfig) -> None:
         super().__init__()
@@ -40,7 +42,7 @@ class ExtraInputs(nn.ModuleDict):
             self[name] = nn.Sequential(nn.Linear(widths.get(name, hidden), hidden, bias=False), *deeper)
 
     def reset_parameters(self, is_trained: bool) -> None:
-        """Initialise the networks; for a transformer that `is_trained`, so that they add nothing at first."""
+        """Initialise the networks. If the transformer `is_trained`, make their output zero at first."""
         for network in self.values():
             layers = [layer for layer in network.modules() if isinstance(layer, nn.Linear)]
             for layer in layers:
@@ -49,7 +51,7 @@ class ExtraInputs(nn.ModuleDict):
                 nn.init.zeros_(layers[-1].weight)
 
     def features(self, own_ICHW: Tensor, source_IMF: Tensor | None) -> list[Tensor]:
-        """What each network reads, [I, M, F], given the cells' features and any `source_features`."""
+        """Build each per-cell network's input [I, M, F] from the cells' features and `source_features`."""
         images, _, height, width = own_ICHW.shape
         found = []
         for name, size in zip(self._of_cells, self.widths, strict=True):
@@ -64,14 +66,17 @@ class ExtraInputs(nn.ModuleDict):
         return found
 
     def forward(self, features: Tensor) -> Tensor:
-        """The concatenated `features` [..., F] to what they add to the inputs, [..., E]."""
+        """Apply each network to its part of the concatenated features, and sum the outputs to [..., E]."""
         parts = zip(self._of_cells, torch.split(features, self.widths, dim=-1), strict=True)
         return torch.stack([self[name](part) for name, part in parts]).sum(0)
 
     def prompts(self, batch: PackedBatch, texts_TE: Tensor, is_text_T: Tensor, boi: int) -> Tensor:
-        """What `prompt` adds to the inputs of a pack, given its text embeddings: [T, E]."""
+        """Return a pack's `prompt` input [T, E]: a projected mean text embedding at each predicted image.
+
+        The mean covers the text before the image in the same document. All other positions get zeros.
+        """
         places_T = torch.arange(len(is_text_T), device=is_text_T.device)
-        # Position 0 stands for no image. Nothing comes before it, so it adds nothing.
+        # Position 0 stands for "no image". No text precedes it, so its mean is zero.
         starts_I = torch.cat([places_T[:1], *(group.places_IM[:, 0] for group in batch.images)]).sort().values
         is_own_IT = batch.document_T == batch.document_T[starts_I, None]
         before_IT = (is_own_IT & is_text_T & (places_T < starts_I[:, None])).float()
@@ -81,16 +86,17 @@ class ExtraInputs(nn.ModuleDict):
 
 
 def source_features(source_ICHW: Tensor, so_far_ICHW: Tensor) -> Tensor:
-    """For each cell of an image so far, what it lacks to be the source, and the source's shape around it.
+    """Build the `source` input [I, M, F], which compares each cell of a partial image with its source image.
 
-    The source may have any grid. Returns [I, M, F] on the grid of `so_far_ICHW`.
+    It holds the source minus the image so far, and the source's differences within each 3 x 3 window. The
+    source may have any grid, and is pooled to the grid of `so_far_ICHW`.
     """
     pooled_ICHW = interpolate(source_ICHW, so_far_ICHW.shape[2:], mode="area")
     return torch.cat([(pooled_ICHW - so_far_ICHW).flatten(2).mT, _contrasts(pooled_ICHW)], dim=2)
 
 
 def source_features_of_some(sources: Sequence[Tensor | None], so_far_ICHW: Tensor) -> Tensor:
-    """`source_features` of images whose sources [C, H, W] differ in size; zeros for those without one."""
+    """Compute `source_features` for images whose sources [C, H, W] differ in size. None gives zeros."""
     images, codes, height, width = so_far_ICHW.shape
     found_IMF = so_far_ICHW.new_zeros(images, height * width, (_AROUND + 1) * codes)
     for number, source_CHW in enumerate(sources):
@@ -100,13 +106,13 @@ def source_features_of_some(sources: Sequence[Tensor | None], so_far_ICHW: Tenso
 
 
 def _contrasts(features_ICHW: Tensor) -> Tensor:
-    """How the cells of each window of 3 x 3 differ from its centre: [I, M, 9 C]."""
+    """Return the difference between each cell and all cells of its 3 x 3 window: [I, M, 9 C]."""
     windows_IFM = unfold(pad(features_ICHW, (1, 1, 1, 1), mode="replicate"), 3)
     return (windows_IFM - features_ICHW.flatten(2).repeat_interleave(_AROUND, dim=1)).mT
 
 
 def _waves(height: int, width: int, device: torch.device) -> Tensor:
-    """Sines and cosines of the cells' centres, as shares of the image's height and width: [M, F]."""
+    """Return sine and cosine features [M, F] of each cell's centre, relative to the image's size."""
     rows_H, columns_W = ((torch.arange(side, device=device) + 0.5) / side for side in (height, width))
     centres_M2 = torch.cartesian_prod(rows_H, columns_W)
     angles_MF = (math.pi * centres_M2[:, :, None] * torch.arange(1, _WAVES + 1, device=device)).flatten(1)

@@ -1,14 +1,15 @@
-"""Generate documents: text token by token, images scale by scale, with a single cache.
+"""Generate documents with one key-value cache: text token by token, and images scale by scale.
 
-A request defines what is read and what is written: an image directly, text, text that leads to an image (a
-thought before the picture), or text and images until the end token. Requests at the same kind of step go
-through the model together. Each draws from its own generator, so a seed gives the same document alone and in
-any batch, up to rounding in batched products.
+A request defines the context and what to generate: an image, a text, a text followed by an image (a chain of
+thought), or interleaved text and images until the end token. Requests at the same kind of step go through the
+model together. Each request has its own random generator, so a seed gives the same document alone and in any
+batch, up to rounding in batched products.
 
-Guidance uses up to three rows per document: one that sees everything, one that sees only its images, and one
-that sees nothing. The last two also see a negative prompt, if there is one.
+Classifier-free guidance uses up to three rows of the cache per document, one for each branch. The branch
+`everything` sees the whole document, `images` sees only its images, and `nothing` is unconditional. The last
+two also see a negative prompt, if there is one.
 
-Shapes: B documents, R rows, L codes of a scale, P of one of its passes, N codes so far, V codes, W ids
+Shapes: B documents, R rows, L codes of a scale, P codes of one of its passes, N codes so far, V codes, W ids
 allowed in text, E hidden width, C x H x W features of an image.
 """
 
@@ -43,14 +44,14 @@ from nextscale.model.transformer.writer import Request, UnfinishedImage, Writer,
 
 Decode = Callable[..., Tensor]
 Progress = Callable[[int, int, str], None]
-"""Called with the number done, the maximum, and the unit: `scales` of images, or `tokens` of text."""
+"""A progress callback. It gets the number done, the maximum, and the unit (`scales` or `tokens`)."""
 
 _BRANCHES: tuple[Branch, ...] = ("everything", "images", "nothing")
 
 
 @dataclass(frozen=True)
 class GeneratedImages:
-    """Codes [B, N] and the pictures [B, 3, height, width] in [-1, 1] they decode to."""
+    """The codes [B, N] of generated images, and the decoded images [B, 3, height, width] in [-1, 1]."""
 
     indices_BN: Tensor
     images_BCHW: Tensor
@@ -65,14 +66,14 @@ def generate_images(
     seeds: Sequence[int],
     progress: Progress | None = None,
 ) -> GeneratedImages:
-    """Sample one image per prompt.
+    """Sample one image per prompt, and return its codes and decoded pixels.
 
     Args:
-        decode: codes [B, N] of a schedule to images, such as `ImageTokenizer.decode`. If scales are skipped,
-            it also gets the number of the others.
-        prompts: text ids, without `<boi>`; may be empty.
-        seeds: one per prompt.
-        progress: called after every scale.
+        decode: a function from codes [B, N] and a schedule to images, such as `ImageTokenizer.decode`. If
+            scales are skipped, it also gets the number of generated scales.
+        prompts: the text ids of each prompt, without `<boi>`. A prompt may be empty.
+        seeds: one random seed per prompt.
+        progress: a callback that is called after every scale.
 
     Raises:
         ValueError: a prompt is longer than the model's context.
@@ -114,12 +115,12 @@ def generate(
     progress: Progress | None = None,
     watch: Callable[[Sequence[Writer]], None] | None = None,
 ) -> list[tuple[Part, ...]]:
-    """Continue documents.
+    """Generate the text and images that continue each request's context, as one batch.
 
     Args:
-        progress: called after every scale of images and every text id, with the totals over all requests.
-        watch: called with the documents in progress, one for each request, whenever all have taken a step.
-            It may abandon one by setting `finished`.
+        progress: a callback for after every scale and every text token, with the totals over all requests.
+        watch: a callback that gets the documents in progress, one per request, whenever all have taken a
+            step. It may cancel a document by setting its `finished`.
 
     Returns:
         The continuation of each request's document: text and images in order.
@@ -141,7 +142,7 @@ def generate(
         for number, request in enumerate(requests)
     ]
     _write_all(model, writers, sampling, text, progress, watch)
-    if watch:  # now that the cache is freed, for a watcher that decodes the images
+    if watch:  # The cache is freed by now, which leaves memory for a watcher that decodes images.
         watch(writers)
     return [tuple(writer.parts) for writer in writers]
 
@@ -154,12 +155,12 @@ def _write_all(
     progress: Progress | None,
     watch: Callable[[Sequence[Writer]], None] | None,
 ) -> None:
-    """Take steps until all documents are finished. `watch` is called after each but the last."""
+    """Generate step by step until all documents are finished, calling `watch` after all but the last step."""
     rows, config = sum(len(writer.rows) for writer in writers), model.config
     session = Session(model, rows, max(_capacity(writer, config, writer.scales) for writer in writers))
     coarse = None
     if config.prefix_scales:
-        # The adapter that draws the first scales also reads what comes before.
+        # The adapter for the first scales also processes the context, so it needs its own cache.
         coarse = Session(
             model, rows, max(_capacity(writer, config, config.prefix_scales) for writer in writers)
         )
@@ -189,7 +190,10 @@ def _write_all(
 
 
 def _skipped_scales(request: Request, sampling: SamplingOptions) -> int:
-    """How many scales of a request's image are left out. No model has learnt to go on after such an image."""
+    """Return the number of finest scales to skip in a request's image.
+
+    It is 0 if the document may continue, because no model has learnt to continue after an incomplete image.
+    """
     if request.until_end or not (request.images and request.schedule and sampling.skipped_scales):
         return 0
     most = len(request.schedule.grids) - max(1, request.scored_scales)
@@ -201,14 +205,14 @@ def _skipped_scales(request: Request, sampling: SamplingOptions) -> int:
 
 
 def _capacity(writer: Writer, config: TransformerConfig, scales: int) -> int:
-    """The most positions that a document has after so many scales of its last image."""
+    """Return the maximum cache length of a document whose last image has only its first `scales` scales."""
     request = writer.request
     finer = request.schedule.lengths[scales:] if request.schedule and request.images else ()
     return request.capacity(config) - sum(finer)
 
 
 def _branches(requests: Sequence[Request], sampling: SamplingOptions) -> list[Branch]:
-    """The branches with a nonzero weight at any scale of any image."""
+    """Return the guidance branches that need rows: `everything`, and any with a weight at some scale."""
     found: set[Branch] = {"everything"}
     for request in requests:
         scales = len(request.schedule.grids) if request.schedule else 0
@@ -219,7 +223,7 @@ def _branches(requests: Sequence[Request], sampling: SamplingOptions) -> list[Br
 
 
 def _read_contexts(session: Session, writers: Sequence[Writer]) -> None:
-    """Fill the rows that see everything, and those that see the images of a context."""
+    """Prefill the cache with each request's context, for the branches `everything` and `images`."""
     contexts = [
         (writer, branch, writer.request.seen_by(branch))
         for branch in _BRANCHES[:2]
@@ -238,7 +242,7 @@ def _read_contexts(session: Session, writers: Sequence[Writer]) -> None:
 
 
 def _write_token(session: Session, writers: Sequence[Writer], text: TextSampling) -> None:
-    """Draw the next text id or `<boi>` of documents, and feed it to the model."""
+    """Sample the next text token or `<boi>` for each document, and feed the text tokens to the model."""
     config = session.model.config
     for writer in writers:
         if not writer.text_left:
@@ -274,7 +278,10 @@ def _write_scale(
     sampling: SamplingOptions,
     text: TextSampling,
 ) -> None:
-    """Draw the codes of one scale for images that are at the same scale; after the last, go on or end."""
+    """Sample the next scale for documents whose images are all at the same scale.
+
+    After the last scale, documents that continue get their `<eoi>`.
+    """
     image = writers[0].image
     assert image is not None
     schedule, scale, scales = image.schedule, image.scale, len(image.schedule.grids)
@@ -295,7 +302,8 @@ def _write_scale(
             writer.hidden_E = hidden_E
             written = writer.parts[-1]
             assert isinstance(written, ImagePart)
-            for row in writer.rows.values():  # the one that sees nothing is cleared before the next image
+            # This includes the unconditional row, which is cleared before the next image.
+            for row in writer.rows.values():
                 session.set_source(row, written)
         if session.model.config.read_again:
             _read_again(session, continuing, schedule, text)
@@ -308,7 +316,7 @@ def _draw_passes(
     temperature: float,
     sampling: SamplingOptions,
 ) -> tuple[Tensor, Tensor | None]:
-    """Draw the next scale pass by pass. Return its codes [B, L], and its logits [B, L, V] if it is scored."""
+    """Sample the next scale pass by pass, and return its codes [B, L] and, if scored, logits [B, L, V]."""
     image, config = writers[0].image, session.model.config
     assert image is not None
     schedule, scale = image.schedule, image.scale
@@ -318,7 +326,7 @@ def _draw_passes(
     codes_BL, logits = torch.zeros(len(writers), length, dtype=torch.int64), []
     for number, cells in enumerate(passes):
         known_BL = codes_BL
-        if number:  # This pass is conditioned on the codes that the image will get, not on those drawn.
+        if number:  # Condition on the codes after the request's constraints, not on the raw samples.
             known_BL = torch.stack([w.constrain_codes(one) for w, one in zip(writers, codes_BL, strict=True)])
         own = (cells, known_BL) if len(passes) > 1 else None
         states = _guided_states(session, writers, schedule, scale, sampling, own)
@@ -338,7 +346,7 @@ def _draw_passes(
 
 
 def _restart_unconditional(session: Session, writers: Sequence[Writer]) -> None:
-    """Before an image, empty the rows that see nothing, except for their negative prompts."""
+    """Reset the unconditional rows before a new image, so that they hold only their negative prompts."""
     rows = {w.rows["nothing"]: w.request.seen_by("nothing") for w in writers if "nothing" in w.rows}
     session.clear(list(rows))
     if negatives := {row: parts for row, parts in rows.items() if parts}:
@@ -346,7 +354,7 @@ def _restart_unconditional(session: Session, writers: Sequence[Writer]) -> None:
 
 
 def _read_adapted(coarse: Session, writers: Sequence[Writer]) -> None:
-    """Start rows anew with all that comes before the next image, read with the adapter."""
+    """Refill the adapter's own cache with everything that precedes the next image in each document."""
     coarse.clear([row for writer in writers for row in writer.rows.values()])
     _restart_unconditional(coarse, writers)
     known: dict[int, list[Part]] = {}
@@ -364,7 +372,7 @@ def _read_adapted(coarse: Session, writers: Sequence[Writer]) -> None:
 def _read_again(
     session: Session, writers: Sequence[Writer], schedule: ScaleSchedule, text: TextSampling
 ) -> None:
-    """After an image, end the documents that are complete; the others go on, and read the image whole."""
+    """Sample whether each document ends after its image. If it continues, feed the whole image again."""
     config = session.model.config
     logits_BW = session.model.text_logits(torch.stack([writer.hidden for writer in writers]))
     end_id = config.end_id if text.end_id is None else text.end_id
@@ -395,9 +403,10 @@ def _guided_states(
     sampling: SamplingOptions,
     own: tuple[Indices, Tensor] | None,
 ) -> GuidedStates:
-    """Feed a scale to the rows of all branches that have a weight, now or later.
+    """Run one scale through the model, and return the hidden states and guidance weights of its rows.
 
-    For one of several passes, `own` has its cells and the scale's codes so far [B, L].
+    The scale is fed to every branch that has a weight at this or a later scale. If the scale has several
+    passes, `own` holds the cells of this pass and the scale's codes so far [B, L].
     """
     scales = len(schedule.grids)
     ahead = {
@@ -427,7 +436,7 @@ def _guided_states(
 
 
 def _add_last_scale(session: Session, images: Sequence[UnfinishedImage]) -> None:
-    """Bring the sums of images at the same scale up to date, once for all their rows."""
+    """Add the last generated scale to each image's running sum of features, once for all its rows."""
     codes_BN = torch.stack([image.codes_N for image in images]).to(session.device, non_blocking=True)
     added_BCHW = session.model.visual.contribution(codes_BN, images[0].schedule, images[0].scale - 1)
     for image, added_CHW in zip(images, added_BCHW, strict=True):
@@ -435,14 +444,14 @@ def _add_last_scale(session: Session, images: Sequence[UnfinishedImage]) -> None
 
 
 def _finite(logits: Tensor) -> Tensor:
-    """Whether all logits are finite, as a scalar. Finding the extremes is much faster than checking each."""
+    """Return a scalar tensor that says whether all logits are finite, checking only their extremes."""
     return torch.stack(logits.aminmax()).isfinite().all()
 
 
 def _receive(drawn_BL: Tensor, finite: Tensor, where: str) -> Tensor:
-    """Copy drawn ids to the CPU, and check there that the logits were finite.
+    """Copy sampled ids to the CPU, and raise FloatingPointError if their logits were not finite.
 
-    This is the only time in a step that the CPU waits for a GPU, which is idle until it gets new work.
+    This is the only time in a step that the CPU waits for a GPU, which is then idle until it gets new work.
     """
     drawn_BL = drawn_BL.where(finite, -1).cpu()
     if drawn_BL.min() < 0:

@@ -1,8 +1,9 @@
-"""From the hidden states of a scale to its codes: the head, guidance and sampling, a chunk at a time.
+"""Turn the hidden states of a scale into sampled codes: apply the head, guidance and sampling in chunks.
 
-With 32,768 codes, the logits of the last scale at 1024x1024 take 0.5 GiB for each row and each copy.
+Chunks limit memory use. With 32,768 codes, the logits of the last scale at 1024x1024 take 0.5 GiB for each
+row and each copy.
 
-Shapes: R rows, B documents, L codes of a scale, C of a chunk, V codes, E hidden width, X either V or E.
+Shapes: R rows, B documents, L codes of a scale, C codes of a chunk, V codes, E hidden width, X either V or E.
 """
 
 from __future__ import annotations
@@ -19,26 +20,33 @@ from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sampling import SamplingOptions, _pick
 
 _SMALL_CODEBOOK = 1024
-"""The head is linear, so guiding the hidden states saves it all rows but one. That rounds differently, and
-gains little up to this many codes: such models guide their logits, and a seed keeps its pixels."""
+"""The largest codebook size for which guidance is applied to the logits instead of the hidden states.
+
+The head is linear, so guiding the hidden states lets it run on one row per document. That rounds differently,
+and gains little for a small codebook. Small models therefore guide their logits, which keeps the images of
+existing seeds unchanged.
+"""
 
 _Run = tuple[slice, slice, float]
-"""Neighbouring rows, their neighbouring documents, and the weight that they all have."""
+"""A run of consecutive rows, the consecutive documents that they belong to, and their common weight."""
 
 
 @dataclass(frozen=True)
 class GuidedStates:
-    """The last hidden states of a scale. A document's logits are the weighted sum of those of its rows."""
+    """The final hidden states of one scale for all rows, with each row's document and guidance weight.
+
+    A document's logits are the weighted sum of the logits of its rows.
+    """
 
     hidden_RLE: Tensor
     documents: Sequence[int]
-    """The number of each row's document."""
+    """The index of the document to which each row belongs."""
     weights: Sequence[float]
 
 
 @dataclass(frozen=True)
 class Drawn:
-    """The codes of a scale, whether all logits were finite, and if they were asked for, the logits."""
+    """The result of sampling a scale: its codes, a flag for finite logits, and optionally the logits."""
 
     codes_BL: Tensor
     finite: Tensor
@@ -53,7 +61,10 @@ def draw_scale(
     sampling: SamplingOptions,
     keeps_logits: bool,
 ) -> Drawn:
-    """Draw a code for each random number. The CPU does not wait for a GPU here."""
+    """Apply the output head and guidance to a scale's states, and sample one code per uniform random number.
+
+    This function never makes the CPU wait for a GPU.
+    """
     (documents, length), hidden_RLE, runs = uniforms_BL.shape, states.hidden_RLE, list(_runs(states))
     size = model.config.codebook_size
     guides_first = size > _SMALL_CODEBOOK
@@ -75,7 +86,7 @@ def draw_scale(
 
 
 def _guided(x_RCX: Tensor, runs: Sequence[_Run], documents: int) -> Tensor:
-    """The weighted sum of each document's rows, in fp32: [B, C, X]."""
+    """Apply guidance by summing each document's rows with their weights, in fp32: [B, C, X]."""
     mixed_BCX = x_RCX.new_zeros(documents, *x_RCX.shape[1:], dtype=torch.float32)
     for rows, owners, weight in runs:
         mixed_BCX[owners].add_(x_RCX[rows].float() * weight)

@@ -1,8 +1,8 @@
-"""What torch's compiler is asked for: attention on GPUs, and parts of layers on request.
+"""Wrap `torch.compile`, which is used for attention on GPUs, and for parts of layers on request.
 
-It turns chains of pointwise operations, such as norms, rotations and SwiGLU, into fused kernels, forward and
-backward, as good as hand-written ones and without another dependency. Functions are compiled, not layers, so
-that the hooks of sharded or checkpointed layers stay outside.
+The compiler fuses chains of pointwise operations, such as norms, rotations and SwiGLU, forward and backward.
+The kernels are as good as hand-written ones and need no other dependency. Functions are compiled instead of
+layers, so that the hooks of sharded or checkpointed layers stay outside the compiled code.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from torch import Tensor, nn
 
 
 def compiled_on_gpu(function: Callable[..., Any], x: Tensor) -> Callable[..., Any]:
-    """The function itself, or if `x` is on a GPU, a version that is compiled on its first call."""
+    """Return the function compiled with `torch.compile` if `x` is on a GPU, and otherwise unchanged."""
     return _compiled(function) if x.is_cuda else function
 
 

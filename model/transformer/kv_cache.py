@@ -1,12 +1,13 @@
-"""The keys and values of documents in progress, and attention over them.
+"""Implement the key-value cache for generation, and attention over it.
 
-Every row is as long as its own document. New positions attend to exact slices of it, without padding or a
-mask, which the fastest kernels need. But on a GPU, a step of few positions waits for launches rather than for
-arithmetic. It therefore attends to a padded window, and takes the rows' lengths from a tensor: rows of any
-lengths share a kernel, and no shape or argument depends on them, as a CUDA graph requires.
+Every row is as long as its own document. New positions attend to an exact slice of the row, because the
+fastest kernels allow neither padding nor a mask. On a GPU, however, a step with few positions is limited by
+kernel launches rather than by arithmetic. Such a step therefore attends to a padded window, and takes the
+rows' lengths from a tensor. Rows of any length then share a kernel, and no shape or argument depends on the
+lengths, as a CUDA graph requires.
 
-Shapes: R rows of the cache, B rows of a step, Q new positions of a row, T = B * Q, S positions so far,
-L layers, H heads, G key and value heads, D width of a head.
+Shapes: R rows of the cache, B rows of a step, Q new positions of a row, T = B * Q, S positions so far, L
+layers, H heads, G key and value heads, D width of a head.
 """
 
 from __future__ import annotations
@@ -21,33 +22,36 @@ from nextscale.model.transformer.attention import Attend, dot_product_attention
 from nextscale.model.transformer.config import TransformerConfig
 
 WINDOW = 256
-"""Windows are multiples of this many positions, and are used for steps of up to as many."""
+"""The multiple to which attention windows are padded on a GPU, and the longest step that uses a window."""
 
 
 class KeyValueCache:
-    """Rows with room for `capacity` positions each.
+    """A preallocated key-value cache for `rows` sequences of up to `capacity` positions each.
 
     Attributes:
-        lengths: how many positions each row has.
+        lengths: the number of positions that each row currently holds.
     """
 
     def __init__(self, config: TransformerConfig, rows: int, capacity: int, like: Tensor) -> None:
-        """`like` has the device and the dtype."""
+        """Allocate the cache with the device and dtype of the tensor `like`."""
         self._has_windows = like.is_cuda
-        # A mask does not hide a NaN in the padding.
+        # Windows need zeros, because a mask does not hide a NaN in the padding.
         new, room = (like.new_zeros, _padded(capacity)) if self._has_windows else (like.new_empty, capacity)
         shape = (config.layers, rows, room, config.kv_heads, config.head_width)
         self._keys_LRSGD, self._values_LRSGD = new(shape), new(shape)
         self.lengths = [0] * rows
 
     def fill(self, layer: int, row: int, keys_SGD: Tensor, values_SGD: Tensor) -> None:
-        """Replace what a row has in a layer."""
+        """Replace the cached keys and values of one row in one layer, and set the row's length to match."""
         self.lengths[row] = len(keys_SGD)
         self._keys_LRSGD[layer, row, : len(keys_SGD)] = keys_SGD
         self._values_LRSGD[layer, row, : len(keys_SGD)] = values_SGD
 
     def extend(self, rows: Sequence[int], count: int) -> Attend:
-        """Add `count` positions to each row. The result stores them, and lets them attend to their rows."""
+        """Reserve `count` new positions in each row, and return the attention function for them.
+
+        That function stores the new keys and values, and lets the new positions attend to their whole row.
+        """
         before = [self.lengths[row] for row in rows]
         for row in rows:
             self.lengths[row] += count
@@ -76,7 +80,7 @@ class KeyValueCache:
         device = self._keys_LRSGD.device
         rows_B1, before_B1 = torch.tensor([list(rows), before])[..., None].to(device, non_blocking=True)
         places_BQ = before_B1 + torch.arange(count, device=device)
-        # What is added to the scores; of a boolean mask, torch would make this in every layer.
+        # Build an additive mask once. torch would convert a boolean mask again in every layer.
         is_padding_B11S = (torch.arange(window, device=device) >= before_B1 + count)[:, None, None]
         mask_B11S = self._keys_LRSGD.new_zeros(is_padding_B11S.shape).masked_fill(is_padding_B11S, -torch.inf)
 
@@ -94,14 +98,17 @@ class KeyValueCache:
 
 
 def _runs(rows: Sequence[int], lengths: Sequence[int]) -> Iterator[tuple[slice, slice]]:
-    """Neighbouring rows of equal length, which share a call: their places in the step and in the cache."""
+    """Yield the runs of consecutive rows of equal length, as slices of the step's rows and of the cache.
+
+    The rows of a run share one attention call.
+    """
     for _, group in groupby(range(len(rows)), lambda place: (rows[place] - place, lengths[place])):
         places = list(group)
         yield slice(places[0], places[-1] + 1), slice(rows[places[0]], rows[places[-1]] + 1)
 
 
 def _joined(mixed: list[Tensor]) -> Tensor:
-    """The results [B, Q, H, D] of all runs as [T, H, D]."""
+    """Concatenate the attention outputs [B, Q, H, D] of all runs into [T, H, D]."""
     return (mixed[0] if len(mixed) == 1 else torch.cat(mixed)).flatten(0, 1)
 
 

@@ -1,15 +1,17 @@
-"""How documents are packed into one sequence: attention, positions, and what each position predicts.
+"""Pack documents into one sequence, and define its attention mask, positions, targets and loss weights.
 
     [text] <boi> [block 2] ... [block K] <eoi> [text] ...
 
 `<boi>` is the query for scale 1. Block s has one input per code of scale s and predicts these codes at the
-same positions, so nothing is shifted inside a block. Text is predicted one position ahead; the last position
-of a document predicts the end token. An image of N tokens takes N + 1 positions; the layout of an image that
-is read but not predicted depends on `TransformerConfig.context_mode`. A predicted image may be followed by
-itself, to be read. For a model with a `begin_id`, that token comes first in every document.
+same positions, so nothing is shifted inside a block. Text is predicted one position ahead, and the last
+position of a document predicts the end token. An image of N tokens takes N + 1 positions. The layout of an
+image that is read but not predicted depends on `TransformerConfig.context_mode`. A predicted image may be
+followed by a copy of itself, which is only read. For a model with a `begin_id`, that token comes first in
+every document.
 
 A *step* is a set of positions that attend to one another: a text token or a block. In a model with `passes`,
-each pass of a predicted block is a step, so steps do not grow monotonically within a block.
+each pass of a predicted block is a step, so steps do not grow monotonically within a block. *Time* is the
+RoPE position of text, which an image advances by its number of scales plus two.
 
 Shapes: T positions of a pack, I images of one schedule, N tokens of an image, M positions of an image.
 """
@@ -33,18 +35,18 @@ from nextscale.model.transformer.passes import assign_passes
 from nextscale.model.transformer.positions import Positions, grid_positions, text_positions
 
 IGNORED = -100
-"""Target of a position that predicts nothing."""
+"""The target id of a position that has no loss."""
 BLOCK_INPUT = -1
-"""Token id of a position whose input is image features, not a token."""
+"""The placeholder token id of a position whose input is image features instead of a token."""
 PADDING = -1
-"""Document number of padding."""
+"""The document index of the padding positions in a pack."""
 
 Ids = npt.NDArray[np.int64]
 
 
 @dataclass(frozen=True)
 class TextPart:
-    """Text of a document. Without `loss` it is read but not predicted."""
+    """A run of text token ids in a document. If `loss` is False, it is read but not predicted."""
 
     ids: npt.NDArray[np.integer] | Sequence[int]
     loss: bool = True
@@ -52,16 +54,19 @@ class TextPart:
 
 @dataclass(frozen=True)
 class ImagePart:
-    """An image of a document: the codes the model reads and the codes it predicts, coarse to fine."""
+    """An image in a document, as the input codes that the model reads and the target codes that it predicts.
+
+    Codes are ordered from coarse to fine. If `loss` is False, the image is only context.
+    """
 
     schedule: ScaleSchedule
     inputs: npt.NDArray[np.integer]
     targets: npt.NDArray[np.integer]
     loss: bool = True
     scales: int | None = None
-    """Of a predicted image, only the first so many scales; the finer ones take no positions."""
+    """The number of coarsest scales of a predicted image to lay out. None includes all scales."""
     log_probabilities: npt.NDArray[np.float32] | None = None
-    """Of a generated image, if they were asked for: how likely its first codes were when they were drawn."""
+    """The log-probability with which each of a generated image's first codes was sampled, if requested."""
 
     def __post_init__(self) -> None:
         if self.scales is not None and not (self.loss and 1 <= self.scales <= len(self.schedule.grids)):
@@ -78,19 +83,22 @@ Part = TextPart | ImagePart
 
 @dataclass(frozen=True)
 class ImageGroup:
-    """Images of a pack with one schedule and mode: their input codes, and positions `<boi>` to `<eoi>`."""
+    """The images of a pack that share a schedule and a context mode, so that they can be embedded together.
+
+    It holds their input codes, and their positions in the pack from `<boi>` to `<eoi>`.
+    """
 
     schedule: ScaleSchedule
     mode: ContextMode
     inputs_IN: Tensor
     places_IM: Tensor
     scales: int | None = None
-    """If not all: how many, from the coarsest."""
+    """The number of coarsest scales that the images include, or None for all scales."""
     source: tuple[ScaleSchedule, Tensor] | None = None
-    """For a model that reads it: the schedule and the input codes [I, N] of the image before each."""
+    """The schedule and input codes [I, N] of each image's previous image, for the extra input `source`."""
 
     def to(self, device: torch.device | str) -> ImageGroup:
-        """The same group on another device."""
+        """Return a copy of the group with its tensors on another device."""
         source = self.source and (self.source[0], self.source[1].to(device))
         return replace(
             self, inputs_IN=self.inputs_IN.to(device), places_IM=self.places_IM.to(device), source=source
@@ -99,11 +107,12 @@ class ImageGroup:
 
 @dataclass(frozen=True)
 class PackedBatch:
-    """Documents packed into one sequence. A position attends to its own document up to its own step.
+    """The model's input for training: documents packed into one sequence, with positions and targets.
 
-    `tokens_T` holds unified ids, and BLOCK_INPUT in blocks. `scale_T` is 1 at `<boi>`, s in block s and 0
-    elsewhere. `targets_T` holds unified ids, or IGNORED where nothing is predicted and the weight is 0.
-    `spans` holds the first and one-past-last position of every document.
+    A position attends to its own document up to its own step. `tokens_T` holds unified ids, and BLOCK_INPUT
+    in blocks. `scale_T` is 1 at `<boi>`, s in block s and 0 elsewhere. `targets_T` holds unified ids, or
+    IGNORED where nothing is predicted and the weight is 0. `spans` holds the first and one-past-last position
+    of every document.
     """
 
     tokens_T: Tensor
@@ -117,23 +126,23 @@ class PackedBatch:
     spans: tuple[tuple[int, int], ...]
 
     def to(self, device: torch.device | str) -> PackedBatch:
-        """The same batch on another device."""
+        """Return a copy of the batch with its tensors on another device."""
         tensors: dict[str, Any] = {k: v.to(device) for k, v in vars(self).items() if isinstance(v, Tensor)}
         return replace(self, images=tuple(g.to(device) for g in self.images), **tensors)
 
 
 def allowed(document_T: Tensor, step_T: Tensor) -> Tensor:
-    """The attention rule as a mask [query, key]: the same document, and a step no later than the query's."""
+    """Return the attention mask [query, key] that allows the same document's keys up to the query's step."""
     return (document_T[:, None] == document_T) & (step_T <= step_T[:, None])
 
 
 def image_mode(part: ImagePart, context_mode: ContextMode) -> ContextMode:
-    """The context mode of an image; always `shifted` if it is predicted."""
+    """Return the input format of an image: `shifted` if it is predicted, and otherwise `context_mode`."""
     return "shifted" if part.loss else context_mode
 
 
 def step_lengths(part: Part, context_mode: ContextMode) -> list[int]:
-    """Number of positions in each step of a part, for a model without passes."""
+    """Return the number of positions in each attention step of a text or image part, ignoring passes."""
     if isinstance(part, TextPart):
         return [1] * len(part.ids)
     mode, lengths = image_mode(part, context_mode), part.schedule.lengths
@@ -143,14 +152,15 @@ def step_lengths(part: Part, context_mode: ContextMode) -> list[int]:
 
 
 def position_count(parts: Sequence[Part], context_mode: ContextMode) -> int:
-    """Number of positions a document takes in a packed sequence."""
+    """Return the number of positions that a document takes in a packed sequence."""
     return sum(sum(step_lengths(part, context_mode)) for part in parts)
 
 
 def with_begin(parts: Sequence[Part], config: TransformerConfig) -> Sequence[Part]:
-    """A document that starts with the model's beginning-of-text token, if it has one. Empty ones stay empty.
+    """Prepend the model's beginning-of-text token to a document, if the model has one.
 
-    The token is never doubled: the markers of a dialogue may have it already.
+    An empty document stays empty. The token is not added twice, since the markers of a dialogue may already
+    contain it.
     """
     first = next((part for part in parts if isinstance(part, ImagePart) or len(part.ids)), None)
     if config.begin_id is None or first is None:
@@ -161,12 +171,15 @@ def with_begin(parts: Sequence[Part], config: TransformerConfig) -> Sequence[Par
 
 
 def duration(part: Part) -> int:
-    """How far a part advances the time for the next one: K + 2 for an image of K scales."""
+    """Return how far a part advances the RoPE position: 1 per text token, K + 2 for K image scales."""
     return len(part.ids) if isinstance(part, TextPart) else len(part.schedule.grids) + 2
 
 
 def scale_weights(schedule: ScaleSchedule, alpha: float) -> npt.NDArray[np.float64]:
-    """Loss weight of a code of each scale (eq. 2); those of a whole image sum to its number of codes."""
+    """Return the loss weight of one code at each scale, proportional to the scale's size ** -alpha (eq. 2).
+
+    The weights of all codes of an image sum to its number of codes.
+    """
     sizes = np.array(schedule.lengths, np.float64)
     weights = sizes**-alpha
     scaled: npt.NDArray[np.float64] = weights * sizes.sum() / (sizes * weights).sum()
@@ -218,9 +231,10 @@ def pack(
 
 @dataclass(frozen=True)
 class _Row:
-    """The arrays of one or more parts. `announced` is the target of the position before, if that is text.
+    """The per-position arrays of one laid-out part, or of a whole document.
 
-    `images` holds the image parts with the positions of their `<boi>`.
+    `announced` holds the next-token target that the preceding position gets for each position. `images` holds
+    the image parts with the positions of their `<boi>`.
     """
 
     tokens: Ids
@@ -234,7 +248,7 @@ class _Row:
 
 
 def _document(parts: Sequence[Part], config: TransformerConfig, alpha: float) -> _Row:
-    """Lay out the parts one after the other, then set text targets one position ahead."""
+    """Lay out a document's parts one after the other, and shift the text targets by one position."""
     rows: list[_Row] = []
     images: list[tuple[int, ImagePart]] = []
     at = step = time = 0
@@ -244,7 +258,8 @@ def _document(parts: Sequence[Part], config: TransformerConfig, alpha: float) ->
         else:
             row = _image_row(part, config, step, time, alpha)
             images.append((at, part))
-            if isinstance(before, ImagePart) and before.loss:  # which is read again, as the document goes on
+            # This is the repeated copy of a predicted image, so the document continues.
+            if isinstance(before, ImagePart) and before.loss:
                 row.announced[0] = config.boi
         rows.append(row)
         at, step = at + len(row.tokens), int(row.step.max(initial=step - 1)) + 1
@@ -274,7 +289,7 @@ def _text_row(part: TextPart, config: TransformerConfig, step: int, time: int) -
 
 
 def _image_row(part: ImagePart, config: TransformerConfig, step: int, time: int, alpha: float) -> _Row:
-    """`<boi>`, the blocks of an image, `<eoi>`."""
+    """Lay out one image as `<boi>`, its blocks and `<eoi>`, with its target codes."""
     grids = part.schedule.grids
     if len(grids) > config.max_scales:
         raise ValueError(
@@ -299,7 +314,10 @@ def _image_layout(
     time: int,
     alpha: float,
 ) -> _Row:
-    """All of an image's row but its codes, from step 0. Images share its arrays, so they must not change."""
+    """Build and cache an image's layout without its target codes, with steps counted from 0.
+
+    Images share the returned arrays, so callers must not modify them.
+    """
     no_codes = np.zeros(schedule.tokens, np.int64)
     part = ImagePart(schedule, no_codes, no_codes, loss, scales)
     count = position_count([part], config.context_mode)
@@ -309,7 +327,7 @@ def _image_layout(
     announced = none + IGNORED
     announced[0] = config.boi if part.loss else IGNORED
     scale, weights = none, np.zeros(count, np.float32)
-    weights[-1] = 1  # `<eoi>` predicts what follows, also after an image that is only read
+    weights[-1] = 1  # `<eoi>` predicts the next token, even after a context image.
     if part.loss:
         sizes = part.schedule.lengths[: part.scales]
         scale = np.append(np.repeat(np.arange(1, len(sizes) + 1), sizes), 0)
@@ -335,7 +353,7 @@ def _image_steps(part: ImagePart, config: TransformerConfig) -> Ids:
 
 
 def _image_positions(part: ImagePart, config: TransformerConfig, time: int) -> Positions:
-    """`<boi>` and `<eoi>` have text positions, blocks those of their grids."""
+    """Return an image's RoPE positions: text positions for its markers, grid positions for its blocks."""
     grids, mode = part.schedule.grids, image_mode(part, config.context_mode)
     first = {"shifted": 2, "native": 1, "final": len(grids)}[mode]
     blocks = [
@@ -352,7 +370,7 @@ def _require_below(ids: npt.NDArray[np.integer], bound: int, what: str) -> None:
 
 
 def _group_images(rows: list[tuple[int, _Row]], config: TransformerConfig) -> tuple[ImageGroup, ...]:
-    """The images of a pack, grouped by schedule, mode, scales and source in order of first appearance."""
+    """Group a pack's images by schedule, mode, scales and source schedule, in order of first appearance."""
     found: dict[tuple[object, ...], list[tuple[int, ImagePart, ImagePart | None]]] = {}
     for start, row in rows:
         before: ImagePart | None = None
@@ -366,7 +384,7 @@ def _group_images(rows: list[tuple[int, _Row]], config: TransformerConfig) -> tu
 
 
 def _group(images: list[tuple[int, ImagePart, ImagePart | None]], context_mode: ContextMode) -> ImageGroup:
-    """Images of one kind, given the position of each `<boi>`, the image, and its source."""
+    """Build an `ImageGroup` from matching images, each given as (`<boi>` position, image, source image)."""
     starts, parts, sources = zip(*images, strict=True)
     return ImageGroup(
         parts[0].schedule,

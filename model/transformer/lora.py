@@ -1,7 +1,8 @@
-"""LoRA (arXiv 2106.09685): a linear layer computes W + scale * B A, and only the factors A and B learn.
+"""Implement LoRA (arXiv 2106.09685): a linear layer computes W + scale * B A, and only A and B learn.
 
-The factors exist only while a stage trains; what it publishes is merged. They are parameters of the layer
-itself, so every other weight keeps its name, and a layer may also have the adapter of `adapter.py`.
+The factors A and B exist only while a stage trains, and are merged into the weights of its saved model. They
+are parameters of the layer itself, so every other weight keeps its name, and a layer may also have the
+adapter of `adapter.py`.
 
 Shapes: E inputs, O outputs, R rank.
 """
@@ -16,22 +17,23 @@ from torch import Tensor, nn
 from torch.nn.functional import linear
 
 A, B = ".lora_A", ".lora_B"
-"""After a layer's name: its factors, [R, E] and [O, R]."""
+"""The suffixes that turn a layer's name into the names of its LoRA factors A [R, E] and B [O, R]."""
 
 SCALE = "lora_scale"
-"""The name of alpha / rank, where it is stored with the factors."""
+"""The name of the tensor that holds LoRA's scale (alpha / rank) when it is stored with the factors."""
 
 _PARENTS = {"attention": "self_attn", "feed_forward": "mlp"}
 
 Update = tuple[Tensor, Tensor]
-"""The factors B [O, R] and A [R, E] whose product is added to a weight; the scale is part of B."""
+"""The LoRA factors B [O, R] and A [R, E] whose product is added to a weight. B includes the scale."""
 
 
 def add_factors(model: nn.Module, rank: int, scale: float, targets: Collection[str], seed: int) -> None:
-    """Give factors that change nothing yet to the projections of `attention` and `feed_forward` layers.
+    """Add LoRA factors, with no initial effect, to the projections in `attention` or `feed_forward` layers.
 
     Raises:
-        ValueError: there are none. Experts are not linear layers, and their routers stay as they are.
+        ValueError: `targets` selects no linear layer. Experts are not linear layers, and their routers are
+            never adapted.
     """
     parents = {_PARENTS[target] for target in targets}
     layers = [
@@ -58,29 +60,29 @@ def _add_update(scale: float, layer: nn.Module, inputs: tuple[Tensor], output: T
 
 
 def is_lora(name: str) -> bool:
-    """Whether a stored tensor is a factor or the scale."""
+    """Return whether a tensor's name is that of a LoRA factor or of the LoRA scale."""
     return name.endswith((A, B)) or name == SCALE
 
 
 def adapted_weights(tensors: Collection[str]) -> list[str]:
-    """The names of the weights that have factors among some tensors."""
+    """Return the names of the weights that have LoRA factors among the given tensor names."""
     return [f"{name.removesuffix(A)}.weight" for name in tensors if name.endswith(A)]
 
 
 def update_of(weight: str, tensors: Mapping[str, Tensor]) -> Update:
-    """What is added to the weight with this name, from tensors with its factors and the scale."""
+    """Return the LoRA factors of the named weight from stored tensors, as B times the scale, and A."""
     layer = weight.removesuffix(".weight")
     return tensors[layer + B] * float(tensors[SCALE]), tensors[layer + A]
 
 
 def plus(weight_OE: Tensor, change_OE: Tensor) -> Tensor:
-    """The sum; where nothing changes, the same bits, although -0 + 0 is 0."""
+    """Add an update to a weight, keeping the weight's exact bits (such as -0) wherever the update is zero."""
     return weight_OE.where(change_OE == 0, weight_OE + change_OE)
 
 
 @torch.no_grad()
 def merged(weights: Mapping[str, Tensor], scale: float) -> dict[str, Tensor]:
-    """A model's weights without factors, whose products are added to the weights of their layers."""
+    """Merge the LoRA factors into their layers' weights, and return the weights without the factors."""
     tensors = {**weights, SCALE: torch.tensor(scale)}
     found = {name: weight for name, weight in weights.items() if not is_lora(name)}
     for name in adapted_weights(weights):

@@ -1,14 +1,14 @@
-"""Cross-entropy over the unified vocabulary, weighted by position, without storing all logits.
+"""Compute the position-weighted cross-entropy over the unified vocabulary, without storing all logits.
 
-The forward pass handles the positions a piece at a time, computing logits, losses and also the gradients of
-the weighted sum. So a piece's logits are computed once and then discarded; the backward pass only scales the
-gradients. Losses and the heads' gradients are summed in fp32, whatever the dtype of the weights.
+The forward pass handles the positions in chunks, computing logits, losses and also the gradients of the
+weighted sum. A chunk's logits are therefore computed once and then discarded, and the backward pass only
+scales the gradients. Losses and the heads' gradients are summed in fp32, whatever the dtype of the weights.
 
 The loss is returned as a sum and a sum of weights, so that ranks with different packs can normalise by the
 global sum.
 
-Shapes: P supervised positions, p of one piece, E hidden width, V rows of a head or of all heads together,
-L layers, X experts.
+Shapes: P supervised positions, p positions of one chunk, E hidden width, V rows of a head or of all heads
+together, L layers, X experts.
 """
 
 from __future__ import annotations
@@ -22,21 +22,27 @@ from torch import Tensor, nn
 from torch.autograd.function import once_differentiable
 
 MAX_LOGITS = 2**24
-"""Maximum number of logits in memory at once: 64 MiB in fp32."""
+"""The maximum number of logits in memory at once on a CPU: 64 MiB in fp32."""
 MAX_LOGITS_GPU = 2**28
-"""On a GPU, pieces must be large enough for matrix products to outweigh adding to the heads' gradients."""
+"""The maximum number of logits in memory at once on a GPU.
+
+Chunks must be large enough for their matrix products to outweigh the cost of adding to the heads' gradients.
+"""
 _ROWS = 2**14
-"""Rows of a head whose gradient is computed and added at a time, for pieces in half precision."""
+"""The number of rows of a head whose gradient is computed and accumulated at once in half precision."""
 
 _ALIGNED = 8
-"""Tensor cores are fast only if rows start at multiples of 16 bytes: 8 numbers in half precision."""
+"""The number of which a head's rows must be a multiple for fast products on a GPU.
+
+Tensor cores are fast only if rows start at multiples of 16 bytes, which is 8 numbers in half precision.
+"""
 
 UseWeight = Callable[[Tensor, Tensor], Any]
 
 
 @dataclass(frozen=True)
 class LossReport:
-    """A batch's contribution to the loss.
+    """The weighted loss sum and the weight sum of one batch, with per-position losses for logging.
 
     The loss of a step is the sum of `loss_sum` divided by the sum of `weight_sum`, both over all ranks.
     """
@@ -44,21 +50,23 @@ class LossReport:
     loss_sum: Tensor
     weight_sum: Tensor
     losses_P: Tensor
-    """Unweighted, in fp32, without a gradient: for measurements."""
+    """The unweighted fp32 loss of each supervised position, without a gradient, for computing metrics."""
     loads_LX: Tensor | None = None
-    """Of a model with experts: how many positions each expert of each layer computed, without padding."""
+    """The number of non-padding positions that each expert of each layer processed. None for a dense model.
+    """
 
 
 class OutputHead(nn.Linear):
-    """Maps hidden states to the logits of one part of the vocabulary."""
+    """A linear layer that maps hidden states to the logits of one part of the vocabulary."""
 
     def __init__(self, hidden: int, rows: int) -> None:
         super().__init__(hidden, rows, bias=False)
 
     def forward(self, hidden: Tensor, use: UseWeight | None = None) -> Any:
-        """Logits [..., V] of [..., E], or the result of `use` on the hidden states and the weight [V, E].
+        """Return the logits [..., V] of hidden states [..., E] or, if given, `use(hidden, weight)`.
 
-        A sharded weight is whole only while its module is called, so anything beyond a product needs `use`.
+        A sharded weight is gathered only while its module is being called, so any other computation with the
+        weight [V, E] must go through `use`.
         """
         return super().forward(hidden) if use is None else use(hidden, self.weight)
 
@@ -70,12 +78,12 @@ def weighted_loss(
     heads: Sequence[OutputHead],
     rows: slice = slice(None),
 ) -> LossReport:
-    """The loss of supervised positions.
+    """Compute the weighted cross-entropy of the supervised positions, in chunks to limit memory use.
 
     Args:
-        targets_P: rows of the heads, numbered consecutively across them.
-        heads: output heads that share one softmax.
-        rows: those of the last head that take part, and are numbered.
+        targets_P: the target of each position, as a row index that runs consecutively across the heads.
+        heads: the output heads, which share one softmax.
+        rows: the rows of the last head that take part in the softmax and in the numbering of targets.
     """
     learning = torch.is_grad_enabled()
 
@@ -90,7 +98,7 @@ def weighted_loss(
 
 
 def _with_weights(heads: Sequence[OutputHead], hidden_PE: Tensor, use: Callable[..., Any]) -> Any:
-    """Call `use(hidden, weight of every head...)` inside all heads."""
+    """Call `use(hidden, *weights)` inside nested calls of all heads, so that sharded weights are gathered."""
     if not heads:
         return use(hidden_PE)
     first, *others = heads
@@ -102,9 +110,10 @@ def _with_weights(heads: Sequence[OutputHead], hidden_PE: Tensor, use: Callable[
 
 
 def _aligned(head_VE: Tensor) -> Sequence[Tensor]:
-    """A head as parts that are multiplied separately: on a GPU, a multiple of 8 rows and the rest.
+    """Split a head's weight on a GPU into a multiple of 8 rows and the remainder, to multiply separately.
 
-    The visual head has two more rows than there are codes; in one product, they would slow down all others.
+    The visual head has two more rows than there are codes. In one product, those two would slow down all
+    others.
     """
     rest = len(head_VE) % _ALIGNED
     if not head_VE.is_cuda or not rest:
@@ -113,9 +122,10 @@ def _aligned(head_VE: Tensor) -> Sequence[Tensor]:
 
 
 class _WeightedCrossEntropy(torch.autograd.Function):
-    """(hidden, targets, weights, whether to differentiate, heads...) -> weighted sum, losses [P].
+    """The chunked cross-entropy, which computes its gradients already in the forward pass.
 
-    Only the sum is differentiable, with respect to the hidden states and the trainable heads.
+    It maps (hidden, targets, weights, whether to differentiate, heads...) to the weighted sum and the losses
+    [P]. Only the sum is differentiable, with respect to the hidden states and the trainable heads.
     """
 
     @staticmethod
@@ -132,7 +142,7 @@ class _WeightedCrossEntropy(torch.autograd.Function):
         for piece, logits_pV in _logits(hidden_PE, heads_VE):
             losses_P[piece] = _differentiate(logits_pV, targets_P[piece], weights_P[piece])
             parts = [
-                part_pV.to(hidden_PE.dtype)  # separately, so that its rows are aligned
+                part_pV.to(hidden_PE.dtype)  # Convert each part separately, so that its rows are aligned.
                 for part_pV in torch.split(logits_pV, [len(h) for h in heads_VE], dim=1)
             ]
             if grad_PE is not None:
@@ -153,7 +163,7 @@ class _WeightedCrossEntropy(torch.autograd.Function):
 
 
 def _logits(hidden_PE: Tensor, heads_VE: Sequence[Tensor]) -> Iterator[tuple[slice, Tensor]]:
-    """Pieces of the positions with their logits [p, V] in fp32, all in the same buffer."""
+    """Yield each chunk of positions as a slice with its fp32 logits [p, V]. All chunks reuse one buffer."""
     limit = MAX_LOGITS if hidden_PE.device.type == "cpu" else MAX_LOGITS_GPU
     vocabulary = sum(map(len, heads_VE))
     size = max(1, min(len(hidden_PE), limit // vocabulary))
@@ -169,7 +179,7 @@ def _logits(hidden_PE: Tensor, heads_VE: Sequence[Tensor]) -> Iterator[tuple[sli
 
 
 def _differentiate(logits_pV: Tensor, targets_p: Tensor, weights_p: Tensor) -> Tensor:
-    """Losses [p]; overwrites the logits with the gradient of the weighted sum of the losses."""
+    """Return the cross-entropy [p] of each position, and overwrite the logits with the weighted gradient."""
     targets_p1 = targets_p[:, None]
     logits_pV -= logits_pV.amax(dim=1, keepdim=True)
     chosen_p = logits_pV.gather(1, targets_p1)[:, 0]
@@ -180,14 +190,15 @@ def _differentiate(logits_pV: Tensor, targets_p: Tensor, weights_p: Tensor) -> T
 
 
 def _product(a: Tensor, b: Tensor) -> Tensor:
-    """Matrix product, in fp32 if the device supports it, so that nothing is rounded to half precision."""
-    if (a.is_cuda or a.is_meta) and a.dtype != torch.float32:  # memory is counted on the meta device
+    """Multiply two matrices, with an fp32 result on a GPU, so that it is not rounded to half precision."""
+    # Memory estimates use the meta device as a GPU.
+    if (a.is_cuda or a.is_meta) and a.dtype != torch.float32:
         return torch.mm(a, b, out_dtype=torch.float32)
     return torch.mm(a, b)
 
 
 def _add_product(grad_VE: Tensor, part_pV: Tensor, hidden_pE: Tensor) -> None:
-    """Add a piece's contribution to a head's gradient, in fp32."""
+    """Add one chunk's contribution to the gradient of a head's weight, in fp32."""
     if hidden_pE.dtype == torch.float32:
         grad_VE.addmm_(part_pV.T, hidden_pE)
         return

@@ -1,7 +1,7 @@
-"""The transformer: text and image inputs, the decoder, and one output head over text and codes.
+"""Define the whole transformer: text and image inputs, the decoder, and one output head over both.
 
-Shapes: T positions of a pack, P supervised positions, I images, N tokens of an image, V codes,
-C width of a code's row, E hidden width, L layers, X experts.
+Shapes: T positions of a pack, P supervised positions, I images, N tokens of an image, V codes, C width of a
+code's row, E hidden width, L layers, X experts.
 """
 
 from __future__ import annotations
@@ -32,21 +32,22 @@ from nextscale.model.transformer.positions import rotations
 from nextscale.model.transformer.visual import VisualEmbedding
 
 _INITIAL_STD = 0.02
-_EMBEDDING_STD = 0.5  # of untrained embeddings: smaller ones are negligible next to unit-size image features
+_EMBEDDING_STD = 0.5  # Smaller initial embeddings would be negligible next to unit-size image features.
 _CODE_ROW_LENGTH = 1.0
 
 
 class NextScaleTransformer(nn.Module):
-    """A Qwen2.5 decoder for text (`model.*`, `lm_head`), extended with weights for images (`visual*`).
+    """The transformer that generates text token by token and images scale by scale.
 
-    The output head is `lm_head` (text) followed by `visual_head` (codes, `<boi>`, `<eoi>`).
+    It is a Qwen2.5-style decoder for text (`model.*`, `lm_head`), extended with weights for images
+    (`visual*`). The output head is `lm_head` (text) followed by `visual_head` (codes, `<boi>`, `<eoi>`).
     """
 
     lora_scale = 0.0
-    """Alpha / rank, after `add_lora`."""
+    """The scale of the LoRA update (alpha / rank) after `add_lora`, or 0 if the model has no LoRA."""
 
     def __init__(self, config: TransformerConfig, text_device: str | None = None) -> None:
-        """`text_device="meta"` leaves text weights unallocated, for when they are loaded from a file."""
+        """Build the model. `text_device="meta"` leaves the text weights unallocated, to be loaded later."""
         super().__init__()
         self.config = config
         with torch.device(text_device) if text_device else nullcontext():
@@ -59,28 +60,29 @@ class NextScaleTransformer(nn.Module):
         self.tie_weights()
 
     def tie_weights(self) -> None:
-        """Share one parameter between the text rows of input and output, if the configuration says so."""
+        """Tie the text embedding to the text output head, if the configuration has `tie_embeddings`."""
         if self.config.tie_embeddings:
             self.model.embed_tokens.weight = self.lm_head.weight
 
     def to_empty(self, *, device: Any, recurse: bool = True) -> Self:
-        """Move to a device without copying values; a shared parameter stays shared."""
+        """Allocate the model on a device without copying its values, keeping tied weights tied."""
         super().to_empty(device=device, recurse=recurse)
         self.tie_weights()
         return self
 
     def forward(self, batch: Any, loss: Callable[[Self, Any], Any] | None = None) -> Any:
-        """The loss of a pack, or `loss` of the model and the batch.
+        """Return the training loss of a pack or, if a `loss` function is given, `loss(self, batch)`.
 
-        Sharded weights are whole only in a call of the model, so any other loss has to be computed in one.
+        Sharded weights are gathered only during a call of the model, so any other loss must be computed
+        through this argument.
         """
         return self.pack_loss(batch) if loss is None else loss(self, batch)
 
     def pack_loss(self, batch: PackedBatch) -> LossReport:
-        """The loss of a pack. Logits are computed at supervised positions only, a piece at a time.
+        """Compute the weighted cross-entropy of a pack, with logits only at supervised positions, in chunks.
 
-        With experts, its gradient also balances their loads within the pack, so that it does not matter which
-        process has which packs. Its value stays the cross-entropy, as that of a dense model.
+        With experts, the gradient also balances their loads within the pack, so that it does not matter which
+        process has which packs. The value of the loss stays the cross-entropy, as for a dense model.
         """
         routings: list[Tensor] = []
         supervised_P = (batch.targets_T != IGNORED).nonzero().squeeze(1)
@@ -94,7 +96,11 @@ class NextScaleTransformer(nn.Module):
         return replace(report, loss_sum=report.loss_sum + pull, loads_LX=loads_LX)
 
     def _cross_entropy(self, hidden_PE: Tensor, supervised_P: Tensor, batch: PackedBatch) -> LossReport:
-        """Over the unified vocabulary; with `separate_heads`, over the codes, or over text and `<boi>`."""
+        """Compute the weighted cross-entropy of the supervised positions from their hidden states.
+
+        The softmax covers the unified vocabulary. With `separate_heads`, it covers only the codes at image
+        positions, and only text and `<boi>` elsewhere.
+        """
         targets_P, weights_P = batch.targets_T[supervised_P], batch.weights_T[supervised_P]
         if not self.config.separate_heads:
             return weighted_loss(hidden_PE, targets_P, weights_P, (self.lm_head, self.visual_head))
@@ -117,15 +123,16 @@ class NextScaleTransformer(nn.Module):
         return LossReport(text.loss_sum + codes.loss_sum, text.weight_sum + codes.weight_sum, losses_P)
 
     def _as_generated(self, batch: PackedBatch, places_P: Tensor, note: Callable[[Tensor], None]) -> Tensor:
-        """The hidden states [P, E] from which generation predicts the targets of some positions.
+        """Return the hidden states [P, E] at the positions `places_P`, computed as generation would.
 
-        The adapter of the first scales also reads all that comes before them, and nothing else sees what it
-        computes. So a model that has one needs two passes.
+        The adapter of the first scales also processes everything before them, but no other position sees its
+        results. A model with an adapter therefore needs two forward passes.
         """
         inputs = self.embed(batch), rotations(batch.positions_T3, self.config), pack_attention(batch)
 
         def states(note: Callable[[Tensor], None] | None) -> Tensor:
-            # Routers are balanced over all positions, and compiled layers would need versions for 0 and 1.
+            # Routers are balanced over all positions, and compiled layers would recompile for 0 and for 1
+            # selected position.
             needs_all = self.config.experts or self.model.pieces
             found: Tensor = self.model(*inputs, note, None if needs_all else places_P)
             return found[places_P] if needs_all else found
@@ -140,13 +147,13 @@ class NextScaleTransformer(nn.Module):
         return adapted_PE.where((scale_P1 > 0) & (scale_P1 <= self.config.prefix_scales), plain_PE)
 
     def hidden(self, batch: PackedBatch, note: Callable[[Tensor], None] | None = None) -> Tensor:
-        """Last hidden states of a pack: [T, E]. `note` gets the probabilities of each router."""
+        """Return a pack's final hidden states [T, E], and call `note` with each router's probabilities."""
         rotation = rotations(batch.positions_T3, self.config)
         hidden_TE: Tensor = self.model(self.embed(batch), rotation, pack_attention(batch), note)
         return hidden_TE
 
     def embed(self, batch: PackedBatch) -> Tensor:
-        """Input embeddings of a pack, [T, E]: text embeddings, with image inputs in the images' positions."""
+        """Return the input embeddings [T, E] of a pack, for both its text and its image positions."""
         is_text = (batch.tokens_T >= 0) & (batch.tokens_T < self.config.text_vocabulary)
         x_TE: Tensor = self.model.embed_tokens(batch.tokens_T.where(is_text, self.config.end_id))
         images_PE = self.visual(batch.images)
@@ -158,16 +165,16 @@ class NextScaleTransformer(nn.Module):
         return inputs_TE
 
     def logits(self, hidden: Tensor) -> Tensor:
-        """Logits over the unified vocabulary: [..., E] -> [..., text + V + 2]."""
+        """Return the logits over the unified vocabulary: [..., E] -> [..., text + V + 2]."""
         return torch.cat([self.lm_head(hidden), self.visual_head(hidden)], dim=-1)
 
     def code_logits(self, hidden: Tensor) -> Tensor:
-        """Logits over the codes alone, which are all that a block can emit: [..., E] -> [..., V]."""
+        """Return the logits over the image codes alone, which are all that a block can emit: [..., V]."""
         logits: Tensor = nn.functional.linear(hidden, self.visual_head.weight[: self.config.codebook_size])
         return logits
 
     def text_logits(self, hidden: Tensor) -> Tensor:
-        """Logits over what can follow text: text ids, then `<boi>`: [..., E] -> [..., text + 1]."""
+        """Return the logits [..., text + 1] of the tokens that can follow text: text ids, then `<boi>`."""
         boi = self.visual_head.weight[self.config.codebook_size : self.config.codebook_size + 1]
         return torch.cat([self.lm_head(hidden), nn.functional.linear(hidden, boi)], dim=-1)
 
@@ -188,16 +195,16 @@ class NextScaleTransformer(nn.Module):
         self.visual_head.weight.copy_(self.lm_head.weight.mean(0) + rows)
 
     def new_parameters(self) -> dict[str, nn.Parameter]:
-        """The parameters added for images, which the alignment stage trains."""
+        """Return, by name, the parameters that were added for images, which the alignment stage trains."""
         return {name: p for name, p in self.named_parameters() if name.startswith("visual")}
 
     def add_lora(self, rank: int, alpha: float, targets: Collection[str], seed: int) -> None:
-        """Add LoRA's factors to the layers of `attention` or `feed_forward`. Saving merges them.
+        """Add LoRA factors to the `attention` or `feed_forward` layers, in place. Saving merges them.
 
-        They change nothing at first. Other weights go on learning unless the caller freezes them.
+        The factors have no effect at first. Other weights keep learning unless the caller freezes them.
 
         Raises:
-            ValueError: it has them already, or the targets are only experts.
+            ValueError: the model already has a LoRA, or the targets are only experts.
         """
         if self.lora_scale:
             raise ValueError("the model has a LoRA already")
@@ -205,10 +212,12 @@ class NextScaleTransformer(nn.Module):
         self.lora_scale = alpha / rank
 
     def with_adapter(self, scales: int, rank: int, seed: int) -> Self:
-        """This model with a new adapter for the first scales, which alone learns. Other weights are shared.
+        """Return a model with a new low-rank adapter for the first `scales` scales, and all else frozen.
+
+        The other weights are shared with this model.
 
         Raises:
-            ValueError: it has one already.
+            ValueError: the model already has an adapter.
         """
         if self.config.prefix_rank:
             raise ValueError("the model has an adapter already")
@@ -227,10 +236,12 @@ class NextScaleTransformer(nn.Module):
         return model
 
     def with_experts(self, experts: int, active_experts: int, seed: int) -> Self:
-        """This dense model as one with experts that computes the same. Other weights are shared.
+        """Upcycle this dense model to a mixture of experts that computes the same function, and return that.
+
+        The weights outside the feed-forward layers are shared with this model.
 
         Raises:
-            ValueError: it has experts or an adapter, or the numbers do not fit its widths.
+            ValueError: the model has experts or an adapter, or the numbers do not fit its widths.
         """
         if self.config.experts or self.config.prefix_rank:
             raise ValueError("only a dense model without an adapter can be upcycled to a mixture of experts")
@@ -244,7 +255,7 @@ class NextScaleTransformer(nn.Module):
         return self._rebuilt(config, weights)
 
     def with_extra_inputs(self, names: Collection[ExtraInput], seed: int) -> Self:
-        """This model with these extra inputs besides its own. It computes the same. Weights are shared."""
+        """Return a model with these additional extra inputs, which add zero at first. Weights are shared."""
         config = replace(self.config, extra_inputs=(*self.config.extra_inputs, *names))
         if config == self.config:
             return self
@@ -274,10 +285,11 @@ class NextScaleTransformer(nn.Module):
         return self._rebuilt(config, weights)
 
     def with_kv_heads(self, kv_heads: int) -> Self:
-        """This model with more key and value heads, copies of its own. It computes the same.
+        """Return an equivalent model with `kv_heads` key and value heads, duplicated from its own.
 
         Raises:
-            ValueError: they are no multiple of its own, or do not divide its heads.
+            ValueError: `kv_heads` is not a multiple of the current number, or does not divide the number of
+                query heads.
         """
         own = self.config.kv_heads
         if kv_heads % own or self.config.prefix_rank:
@@ -289,9 +301,10 @@ class NextScaleTransformer(nn.Module):
         return self._rebuilt(replace(self.config, kv_heads=kv_heads), weights)
 
     def with_pixel_codes(self, codebook_VC: Tensor) -> Self:
-        """This model for the pixel branch alone of its tokenizer, given that branch's codebook.
+        """Return a model that reads only the pixel half of each code, given the pixel branch's codebook.
 
-        It no longer reads the semantic half of the codes, and needs some training to do without.
+        The model needs some training to do without the semantic half. It also loses its extra inputs and
+        passes.
         """
         width = codebook_VC.shape[1]
         changed = {
@@ -307,10 +320,12 @@ class NextScaleTransformer(nn.Module):
         return self._rebuilt(config, kept | changed)
 
     def with_config(self, config: TransformerConfig) -> Self:
-        """This model with other options, also in modules that read them when they are built; shares weights.
+        """Return a model with the same, shared weights, rebuilt with another configuration.
+
+        Rebuilding also updates the modules that read their options only when they are constructed.
 
         Raises:
-            ValueError: they need other weights.
+            ValueError: the new configuration needs different weights.
         """
         try:
             return self if config == self.config else self._rebuilt(config, self.state_dict())
@@ -326,7 +341,10 @@ class NextScaleTransformer(nn.Module):
         return model
 
     def save_pretrained(self, folder: Path | str, max_file_bytes: int = MAX_FILE_BYTES) -> None:
-        """Write `model.safetensors`, split if larger than `max_file_bytes`, and then `config.json`."""
+        """Save the model into a folder, with any LoRA merged: first the safetensors, then `config.json`.
+
+        Weights larger than `max_file_bytes` are split into several files.
+        """
         weights = merged(dict(self.named_parameters()), self.lora_scale)
         save_model(weights, self.config, Path(folder), max_file_bytes)
 

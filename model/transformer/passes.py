@@ -39,9 +39,12 @@ Indices = npt.NDArray[np.int64]
 _BAYER = np.array([[0, 8, 2, 10], [12, 4, 14, 6], [3, 11, 1, 9], [15, 7, 13, 5]], np.int64)
 
 _WINDOW = 5
-"""The side of the window of earlier codes. The first four of 16 passes are two cells apart."""
+"""The side of the window in which a cell sees the codes of earlier passes.
+
+The window must reach two cells, because the first four of 16 passes are two cells apart.
+"""
 _COARSE_WINDOW = 3
-"""The side of the window of the coarser scales' features, with which the earlier codes are combined."""
+"""The side of the window in which a cell's pass input sees the features of the coarser scales."""
 
 
 @lru_cache(maxsize=1024)
@@ -105,11 +108,12 @@ class PassInputs(nn.Sequential):
 
 @lru_cache(maxsize=256)
 def _describe_passes(grid: Grid, most_passes: int) -> tuple[npt.NDArray[np.float32], npt.NDArray[np.float32]]:
-    """Return the features that depend only on the grid.
+    """Return the inputs of `PassInputs` that depend only on the grid, and not on any codes.
 
     Returns:
-        1 for the cells of each window that are in an earlier pass, and otherwise 0: [K, M]. Then the same
-        values followed by the one-hot number of the cell's own pass: [M, F].
+        Two arrays. The first, [K, M], is 1 for each cell of a window that is in an earlier pass, and
+        otherwise 0. The second, [M, F], has the same values followed by the one-hot number of the cell's own
+        pass.
     """
     passes_M = assign_passes(grid, most_passes)
     padded_HW = np.pad(passes_M.reshape(grid), _WINDOW // 2, constant_values=_BAYER.size)

@@ -1,8 +1,8 @@
-"""Multi-scale 3D rotary position embedding (paper 2.2, eq. 1).
+"""Compute the multi-scale 3D rotary position embedding (RoPE) of the paper (2.2, eq. 1).
 
-A position has three coordinates: scale, row, column. Text lies on the diagonal (t, t, t), where the
-embedding equals ordinary RoPE, however frequencies are assigned to the axes. A cell (i, j) of an H x W grid
-lies at C/sqrt(HW) * (i + 0.5), C/sqrt(HW) * (j + 0.5), so that every grid spans the same range.
+A position has three coordinates: scale, row, column. Text lies on the diagonal (t, t, t), where the embedding
+equals ordinary RoPE, however frequencies are assigned to the axes. A cell (i, j) of an H x W grid lies at
+C/sqrt(HW) * (i + 0.5), C/sqrt(HW) * (j + 0.5), so that every grid spans the same range.
 
 Shapes: T positions, F frequencies (half the width of a head), N cells of a grid.
 """
@@ -23,16 +23,17 @@ Positions = npt.NDArray[np.float32]
 
 
 def text_positions(start: int, count: int) -> Positions:
-    """Positions of `count` tokens from time `start`: [count, 3]."""
+    """Return the 3D RoPE positions (t, t, t) of `count` text tokens, starting at t = `start`: [count, 3]."""
     return np.repeat(np.arange(start, start + count, dtype=np.float32)[:, None], 3, axis=1)
 
 
 def grid_positions(height: int, width: int, scale: int, boi: int, config: TransformerConfig) -> Positions:
-    """Positions of the cells of one scale, row by row: [height * width, 3].
+    """Return the 3D RoPE positions of the cells of one scale, row by row: [height * width, 3].
 
     Args:
-        scale: 1 for the coarsest.
-        boi: time of the image's `<boi>`; without this offset, the images of a document would collide.
+        scale: the number of the scale, with 1 for the coarsest.
+        boi: the text position of the image's `<boi>`. Without this offset, the images of a document would
+            have the same positions.
     """
     cell = config.coordinate_range / np.sqrt(height * width)
     rows, columns = np.meshgrid(np.arange(height), np.arange(width), indexing="ij")
@@ -47,7 +48,7 @@ def grid_positions(height: int, width: int, scale: int, boi: int, config: Transf
 
 
 def frequency_axes(config: TransformerConfig, device: torch.device | None = None) -> Tensor:
-    """Axis (0 scale, 1 row, 2 column) that each of the F frequencies encodes."""
+    """Return the axis (0 scale, 1 row, 2 column) that each of the F RoPE frequencies encodes."""
     count = config.head_width // 2
     numbers_F = torch.arange(count, device=device)
     if config.rope_axes == "interleaved":
@@ -58,7 +59,7 @@ def frequency_axes(config: TransformerConfig, device: torch.device | None = None
 
 
 def rotations(positions_T3: Tensor, config: TransformerConfig) -> tuple[Tensor, Tensor]:
-    """Cosine and sine of every angle, in fp32: two tensors [..., T, 2F]."""
+    """Return the RoPE cosines and sines of 3D positions, as two fp32 tensors [..., T, 2F]."""
     frequencies_F = _frequencies(config, positions_T3.device)
     axes_F = frequency_axes(config, positions_T3.device)
     angles_TF = positions_T3.float()[..., axes_F] * frequencies_F
@@ -67,7 +68,10 @@ def rotations(positions_T3: Tensor, config: TransformerConfig) -> tuple[Tensor, 
 
 
 def _frequencies(config: TransformerConfig, device: torch.device) -> Tensor:
-    """Radians per position. Between short and long waves, Llama 3.1's scaling is linear in the frequency."""
+    """Return the RoPE frequencies in radians per position, with Llama 3.1's scaling if it is configured.
+
+    Between the short and the long wavelength, that scaling is interpolated linearly in the frequency.
+    """
     count = config.head_width // 2
     exponents_F = torch.arange(count, dtype=torch.float32, device=device) / count
     frequencies_F: Tensor = 1.0 / config.rope_theta**exponents_F
@@ -79,7 +83,7 @@ def _frequencies(config: TransformerConfig, device: torch.device) -> Tensor:
 
 
 def rotate(x: Tensor, cos: Tensor, sin: Tensor) -> Tensor:
-    """Rotate queries or keys [..., T, heads, 2F] by rotations [..., T, 2F]."""
+    """Apply RoPE to queries or keys [..., T, heads, 2F], given cosines and sines [..., T, 2F]."""
     cos, sin = cos.unsqueeze(-2), sin.unsqueeze(-2)
     if trains_on_cpu(x):
         rotated: Tensor = Rotation.apply(x, cos, sin)

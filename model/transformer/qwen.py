@@ -1,4 +1,4 @@
-"""The earlier names of `backbone`'s functions, which load more models than Qwen2.5."""
+"""Keep the earlier, Qwen-specific names of the functions in `backbone`, which now load other models too."""
 
 from nextscale.model.transformer.backbone import backbone_config as qwen_config
 from nextscale.model.transformer.backbone import load_backbone as load_qwen

@@ -1,4 +1,4 @@
-"""Sampling ids from logits: temperature, top-k and top-p. `sampling_options.py` declares the options.
+"""Sample ids from logits with temperature, top-k and top-p. `sampling_options.py` declares the options.
 
 Shapes: B samples, L positions of a sample, V ids.
 """
@@ -17,24 +17,24 @@ from nextscale.model.transformer.sampling_options import SamplingOptions as Samp
 from nextscale.model.transformer.sampling_options import scale_progress as scale_progress
 
 _MIN_TEMPERATURE = 1e-18
-"""A lower temperature is greedy decoding, like 0: dividing by it could overflow fp32."""
+"""The temperature below which decoding is greedy, because dividing by it could overflow fp32."""
 
 
 @dataclass(frozen=True)
 class TextSampling:
-    """How text is sampled.
+    """The options for sampling text tokens.
 
-    `top_k` keeps the most likely ids (0 or -1: all), `top_p` the fewest with this total probability.
-    A temperature of 0 is greedy decoding.
+    `top_k` keeps the most likely ids (0 or -1 keeps all), and `top_p` keeps the fewest ids with this total
+    probability. A temperature of 0 is greedy decoding.
     """
 
     temperature: float = 1.0
     top_k: int = 0
     top_p: float = 1.0
     ids: int | None = None
-    """Number of ids in the text tokenizer; published models have more rows than that."""
+    """The number of ids in the text tokenizer. Higher ids, which published models have, are never sampled."""
     end_id: int | None = None
-    """What ends a document, besides the model's own end token: the token after an answer, in dialogues."""
+    """An additional token that ends a document, such as the token that closes an answer in a dialogue."""
 
     def __post_init__(self) -> None:
         if not all(OPTIONS[name].allows(getattr(self, name)) for name in ("temperature", "top_k", "top_p")):
@@ -48,22 +48,25 @@ def draw(
     top_p: float,
     generators: Sequence[torch.Generator],
 ) -> Tensor:
-    """Draw ids [B, L] in fp32, each sample with its own generator."""
+    """Sample ids [B, L] from logits in fp32 with temperature, top-k and top-p, and a generator per row."""
     uniforms_BL = _uniforms(generators, logits_BLV.shape[1], logits_BLV.device)
     return _pick(logits_BLV, uniforms_BL, temperature, top_k, top_p)
 
 
 def _uniforms(generators: Sequence[torch.Generator], length: int, device: torch.device) -> Tensor:
-    """Random numbers [B, L] in [0, 1). They are drawn on the CPU, so that they are the same on any device."""
+    """Return uniform random numbers [B, L] in [0, 1), generated on the CPU to be the same on any device."""
     return torch.stack([torch.rand(length, generator=g) for g in generators]).to(device, non_blocking=True)
 
 
 def _pick(logits_BLV: Tensor, uniforms_BL: Tensor, temperature: float, top_k: int, top_p: float) -> Tensor:
-    """The ids [B, L] that random numbers select. Each position depends only on its own logits and number."""
+    """Sample ids [B, L] from logits by inverse transform sampling, with one given uniform number each.
+
+    Each position depends only on its own logits and its own number.
+    """
     if temperature < _MIN_TEMPERATURE:
         temperature, top_k = 1.0, 1
     kept_BLV = None
-    if 0 < top_k < logits_BLV.shape[-1]:  # what follows is faster for fewer ids
+    if 0 < top_k < logits_BLV.shape[-1]:  # The remaining steps are faster with fewer ids.
         kept_BLV = logits_BLV.topk(top_k, sorted=False).indices.sort().values
         logits_BLV = logits_BLV.gather(-1, kept_BLV)
     logits_BLV = logits_BLV.float()
@@ -72,24 +75,25 @@ def _pick(logits_BLV: Tensor, uniforms_BL: Tensor, temperature: float, top_k: in
         probabilities_BLV = keep_likeliest(probabilities_BLV, top_p)
     cumulative_BLV = probabilities_BLV.cumsum_(-1)
     thresholds_BL1 = uniforms_BL[..., None] * cumulative_BLV[..., -1:]
-    # The first id whose cumulative probability exceeds the threshold; one of probability 0 never does.
+    # Take the first id whose cumulative probability exceeds the threshold. It never has probability 0.
     drawn_BL1 = torch.searchsorted(cumulative_BLV, thresholds_BL1, right=True)
     drawn_BL1 = drawn_BL1.clamp(max=logits_BLV.shape[-1] - 1)
     return (drawn_BL1 if kept_BLV is None else kept_BLV.gather(-1, drawn_BL1)).squeeze(-1)
 
 
 def keep_likeliest(probabilities: Tensor, top_p: float) -> Tensor:
-    """Zero all but the fewest most likely ids with total probability `top_p`; ties are kept: [..., V].
+    """Apply top-p filtering: zero all but the fewest most likely ids with total probability `top_p`.
 
-    Sorting is avoided, as it would be the slowest step of a large scale. The smallest probability to keep is
-    found by bisection over the bit patterns of fp32, which for positive numbers have the same order.
+    The result [..., V] keeps ties and is not renormalised. Sorting is avoided, as it would be the slowest
+    step of a large scale. The smallest probability to keep is found by bisection over the bit patterns of
+    fp32, which for positive numbers have the same order as the numbers.
     """
     low = torch.zeros(*probabilities.shape[:-1], 1, dtype=torch.int32, device=probabilities.device)
     high = probabilities.amax(-1, keepdim=True).view(torch.int32) + 1
     kept = torch.empty_like(probabilities)
 
     def at_least(bits: Tensor) -> Tensor:
-        # A comparison into floats is vectorised on a CPU; one into booleans, and `where`, are not.
+        # On a CPU, a comparison with a float output is vectorised, unlike a boolean output and `where`.
         return torch.ge(probabilities, bits.view(torch.float32), out=kept).mul_(probabilities)
 
     for _ in range(31):

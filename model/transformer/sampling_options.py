@@ -1,4 +1,4 @@
-"""The declaration of the sampling options: the name, type, bounds, default and help of each.
+"""Declare the sampling options: the name, type, bounds, default and help text of each.
 
 The recipe's `sampling` sections, the flags of `nextscale generate`, the fields of the server's requests and
 the keywords in `nextscale.Options` are all derived from `OPTIONS`. This module imports neither torch nor
@@ -12,10 +12,10 @@ from dataclasses import dataclass, fields
 from typing import Annotated, Any, Literal, get_args, get_type_hints
 
 Branch = Literal["everything", "images", "nothing"]
-"""The part of the context that one row of a guided batch is conditioned on."""
+"""A branch of classifier-free guidance, named by the part of the context that it is conditioned on."""
 
 _MAX_GUIDANCE = 1e15
-"""Stronger guidance is computed as this, so that the logits stay finite in fp32."""
+"""The cap on the guidance scale, which keeps the logits finite in fp32."""
 
 _BOUND_WORDS = {"ge": "from", "gt": "above", "le": "up to"}
 
@@ -44,16 +44,16 @@ class Option:
 
 @dataclass(frozen=True)
 class SamplingOptions:
-    """How the codes of an image are sampled, and the temperature of text.
+    """The options for sampling the codes of an image, and the temperature of text.
 
     With only text as context, logits are unconditional + guidance * (conditional - unconditional), divided by
     the temperature; a guidance of 1 has no effect. If the context has images, too, an additional branch sees
     only the images, and `image_guidance` sets their weight (see `branch_weights`).
 
-    Guidance and temperature change linearly from the first scale to the last: coarse codes decide what a
-    picture shows, fine ones fill in the details. `top_k` keeps the most likely codes, `top_p` the fewest with
-    this total probability. With `skipped_scales`, the other scales get the codes that they have in the whole
-    image, and images stay whole if their document may go on.
+    Guidance and temperature change linearly from the first scale to the last: coarse codes decide what an
+    image shows, and fine codes fill in the details. `top_k` keeps the most likely codes, and `top_p` the
+    fewest codes with this total probability. `skipped_scales` does not change the codes of the remaining
+    scales, and is ignored if the document may continue after the image.
 
     Add a new option at the end, with a default that preserves the current behaviour.
     """
@@ -116,20 +116,21 @@ class SamplingOptions:
 
     @property
     def temperature_of_text(self) -> float:
-        """`text_temperature`, or 1 if it is unset."""
+        """The temperature for sampling text: `text_temperature`, or 1 if that is unset."""
         return 1.0 if self.text_temperature is None else self.text_temperature
 
     def temperature_at(self, progress: float) -> float:
-        """The temperature of a scale, given its progress from 0 (first scale) to 1 (last scale)."""
+        """Return the sampling temperature at a scale, given its progress from 0 (first) to 1 (last scale)."""
         if self.temperature == 0:  # A request for greedy decoding overrides the model's `final_temperature`.
             return 0.0
         return _between(self.temperature, self.final_temperature, progress)
 
     def branch_weights(self, scale: int, scales: int, reads_images: bool) -> dict[Branch, float]:
-        """The weight of each branch in the logits of a scale, from 1 to `scales`; zero weights are left out.
+        """Return the weight of each guidance branch in the logits of a scale, omitting zero weights.
 
-        Branches see everything, only the images, or nothing. They are weighted as in InstructPix2Pix (arXiv
-        2211.09800, eq. 3): nothing + image_guidance * (images - nothing) + guidance * (everything - images).
+        `scale` runs from 1 to `scales`. The branches see everything, only the images, or nothing. They are
+        weighted as in InstructPix2Pix (arXiv 2211.09800, eq. 3): nothing + image_guidance * (images -
+        nothing) + guidance * (everything - images).
         """
         if scale > scales - self.unguided_scales:
             return {"everything": 1.0}
@@ -146,15 +147,15 @@ _NUMBER_TYPES: dict[Any, type] = {int: int, int | None: int, float: float, float
 _HINTS = get_type_hints(SamplingOptions, include_extras=True)
 
 OPTIONS: dict[str, Option] = {name: get_args(hint)[1] for name, hint in _HINTS.items()}
-"""The help and the bounds of each option, by its name."""
+"""The help text and the bounds of each sampling option, keyed by its name."""
 TYPES: dict[str, type] = {name: _NUMBER_TYPES[get_args(hint)[0]] for name, hint in _HINTS.items()}
-"""The type of each option, without None."""
+"""The type (int or float) of each sampling option, ignoring whether it may be None."""
 DEFAULTS: dict[str, Any] = {field.name: field.default for field in fields(SamplingOptions)}
 """The default of each option. Only an option whose default is None may be set to None."""
 
 
 def scale_progress(scale: int, scales: int) -> float:
-    """0 at the first scale, 1 at the last."""
+    """Map a scale's number, from 1 to `scales`, linearly to 0 for the first scale and 1 for the last."""
     return (scale - 1) / max(1, scales - 1)
 
 

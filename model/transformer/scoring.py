@@ -1,9 +1,10 @@
-"""How likely the codes of pictures are under the distribution that `generate` draws them from.
+"""Compute the log-probabilities of images' codes under the distribution that `generate` samples from.
 
-Guidance and temperature belong to that distribution: without them, the probabilities of most codes differ by
-more than 20%. Only the first scales are encoded, so scoring them costs little, however large the pictures.
+Guidance and temperature are part of that distribution: without them, the probabilities of most codes differ
+by more than 20%. Only the first scales go through the model, so scoring them costs little, however large the
+images are.
 
-Shapes: B pictures, R rows of the pack, P codes of the scored scales, N codes of an image, V codes, E hidden
+Shapes: B images, R rows of the pack, P codes of the scored scales, N codes of an image, V codes, E hidden
 width.
 """
 
@@ -32,13 +33,15 @@ def code_log_probabilities(
     scales: int | None = None,
     multiple: int = 1,
 ) -> Tensor:
-    """Log-probabilities [B, P, V] of all codes at the positions of the first scales, in fp32.
+    """Return fp32 log-probabilities [B, P, V] over the codebook at each position of images' first scales.
+
+    They include the guidance and temperature of `sampling`.
 
     Args:
-        contexts: what each picture was drawn from; without losses.
-        codes_BN: the pictures' codes; those of scales that are not scored are ignored.
-        scales: how many to score, from the coarsest; None scores all.
-        multiple: positions are padded to a multiple of this, so that kernels are compiled for few lengths.
+        contexts: the prompt from which each image was generated, as parts with `loss=False`.
+        codes_BN: the images' codes. The codes of scales that are not scored are ignored.
+        scales: the number of coarsest scales to score. None scores all.
+        multiple: the pack is padded to a multiple of this, so that kernels are compiled for few lengths.
 
     Raises:
         ValueError: `sampling` excludes codes (see `keeps_all_codes`), whose probability would be 0.

@@ -1,10 +1,10 @@
-"""Documents in progress: contexts are read once, then text and images are appended to one cache.
+"""Run the model incrementally for generation: prefill contexts, then append text and scales to one cache.
 
-A document may have several rows that see different parts of it, for guidance. A row's results do not depend
+For guidance, a document may have several rows that see different parts of it. A row's results do not depend
 on the other rows, so a call with many positions goes through the layers a few rows at a time.
 
-Shapes: B rows of a call, Q new positions of a row, T positions of a pass, N codes so far, V codes, E hidden
-width, C x H x W features of an image.
+Shapes: B rows of a call, Q new positions of a row, T positions of a forward pass, N codes so far, V codes, E
+hidden width, C x H x W features of an image.
 """
 
 from __future__ import annotations
@@ -25,11 +25,14 @@ from nextscale.model.transformer.passes import Indices, list_pass_cells
 from nextscale.model.transformer.positions import Positions, grid_positions, rotations, text_positions
 
 _SHARED_FROM = 64
-"""Positions from which it pays to read a context once for all its samples."""
+"""The minimum length of a context that is computed only once for all the rows that share it."""
 
 
 class Session:
-    """Rows of a cache with room for `capacity` positions, each with the current time of its document."""
+    """The state of a batch of sequences during generation: their key-value cache and current RoPE positions.
+
+    It has `rows` sequences of up to `capacity` positions each.
+    """
 
     def __init__(self, model: NextScaleTransformer, rows: int, capacity: int) -> None:
         self.model = model
@@ -41,7 +44,7 @@ class Session:
         self._texts: list[list[int]] = [[] for _ in range(rows)]
 
     def read(self, rows: Sequence[int], contexts: Sequence[Sequence[Part]]) -> Tensor:
-        """Start rows with non-empty contexts; return their last hidden states [B, E].
+        """Reset rows and prefill them with non-empty contexts, and return their last hidden states [B, E].
 
         A long context that consists of the same objects in several rows is computed once.
         """
@@ -67,7 +70,7 @@ class Session:
         return torch.stack([last[row] for row in rows])
 
     def _read(self, groups: Sequence[Sequence[int]], contexts: Sequence[Sequence[Part]]) -> Tensor:
-        """One pass over contexts, each for a group of rows: their last hidden states [B, E]."""
+        """Prefill each group of rows with its context in one pass, and return the last states [B, E]."""
         batch = pack(contexts, self.model.config).to(self.device)
         packed = PackedAttention(batch)
 
@@ -90,7 +93,7 @@ class Session:
             self._texts[row].clear()
 
     def set_source(self, row: int, image: ImagePart) -> None:
-        """Tell a row its latest image, which a model with the extra input `source` sees in the next."""
+        """Store a row's latest image as the `source` input of its next image, if the model uses that."""
         if "source" in self.model.config.extra_inputs:
             codes_1N = torch.tensor(np.asarray(image.inputs, np.int64))[None].to(
                 self.device, non_blocking=True
@@ -98,7 +101,7 @@ class Session:
             self._sources[row] = self.model.visual.summed(codes_1N, image.schedule)[0]
 
     def append_text(self, rows: Sequence[int], ids: Sequence[int]) -> Tensor:
-        """Append one text id to each row; return hidden states [B, E]."""
+        """Append one text token to each row, and return the new hidden states [B, E]."""
         for row, one in zip(rows, ids, strict=True):
             self._texts[row].append(one)
         ids_BQ = torch.tensor(ids)[:, None].to(self.device, non_blocking=True)
@@ -107,9 +110,10 @@ class Session:
     def scale_logits(
         self, rows: Sequence[int], codes_BN: Tensor, schedule: ScaleSchedule, scale: int
     ) -> Tensor:
-        """Return a scale's logits [B, Q, V], given the codes of coarser scales. Call in order of scales.
+        """Append a scale to each row, and return its logits [B, Q, V], given the codes of the coarser scales.
 
-        For a model with passes, `codes_BN` must also include the codes of this scale.
+        Call this for each scale in order. For a model with passes, `codes_BN` must also include the codes of
+        this scale.
         """
         return self.model.code_logits(self.scale_states(rows, codes_BN, schedule, scale))
 
@@ -121,7 +125,10 @@ class Session:
         scale: int,
         sum_BCHW: Tensor | None = None,
     ) -> Tensor:
-        """As `scale_logits`, but the last hidden states [B, Q, E]. `sum_BCHW`: as in `visual.block`.
+        """Append a scale to each row, and return its final hidden states [B, Q, E].
+
+        The arguments are those of `scale_logits`. `sum_BCHW` is the sum of the coarser scales, as in
+        `visual.block`.
 
         Raises:
             ValueError: the scale has several passes, and `codes_BN` lacks its codes.
@@ -164,7 +171,7 @@ class Session:
         return self._extend(rows, inputs_BQE, positions)
 
     def _mean_texts(self, rows: Sequence[int]) -> Tensor:
-        """The mean embedding of each row's text so far, or zeros: [B, E]."""
+        """Return the mean embedding [B, E] of each row's text so far, or zeros for a row without text."""
         texts = [self._texts[row] for row in rows]
         ids_T = torch.tensor([one for text in texts for one in text], dtype=torch.int64)
         embedded_TE = self.model.model.embed_tokens(ids_T.to(self.device, non_blocking=True))
@@ -172,7 +179,7 @@ class Session:
         return torch.stack([piece.sum(0) / max(1, len(piece)) for piece in pieces])
 
     def read_images(self, rows: Sequence[int], codes_BN: Tensor, schedule: ScaleSchedule) -> Tensor:
-        """Append images that are only read, as in a context; return the last hidden states [B, E]."""
+        """Append a whole image to each row as a context image, and return the last hidden states [B, E]."""
         codes_BN = codes_BN.to(self.device, non_blocking=True)
         begin_BQE = self.model.visual.block(codes_BN, schedule, 1)
         self._extend(rows, begin_BQE, [text_positions(self._times[row], 1) for row in rows])
@@ -182,20 +189,20 @@ class Session:
         return self.end_image(rows, schedule)
 
     def end_image(self, rows: Sequence[int], schedule: ScaleSchedule) -> Tensor:
-        """Append `<eoi>` after all scales; return hidden states [B, E]."""
+        """Append `<eoi>` to each row after an image's last scale, and return its hidden states [B, E]."""
         for row in rows:
             self._times[row] += len(schedule.grids) + 1
         nothing = torch.empty(len(rows), 0, dtype=torch.int64, device=self.device)
         return self._append_token(rows, self.model.visual.eoi(nothing))
 
     def _cells(self, rows: Sequence[int], schedule: ScaleSchedule, scale: int) -> list[Positions]:
-        """The positions of a scale's cells in each row."""
+        """Return the RoPE positions of a scale's cells for each row."""
         grid, times = schedule.grids[scale - 1], [self._times[row] for row in rows]
         at_time = {time: grid_positions(*grid, scale, time, self.model.config) for time in set(times)}
         return [at_time[time] for time in times]
 
     def _begin(self, rows: Sequence[int]) -> None:
-        """Give empty rows the model's beginning-of-text token: its training had it without a prompt, too."""
+        """Append the model's beginning-of-text token to empty rows, as training does without a prompt."""
         begin_id, empty = self.model.config.begin_id, [row for row in rows if not self._cache.lengths[row]]
         if begin_id is not None and empty:
             self.append_text(empty, [begin_id] * len(empty))
@@ -207,7 +214,10 @@ class Session:
         return self._extend(rows, inputs_BQE, positions)[:, -1]
 
     def _extend(self, rows: Sequence[int], inputs_BQE: Tensor, positions: Sequence[Positions]) -> Tensor:
-        """Hidden states [B, Q, E] of new positions, which attend to their whole row and each other."""
+        """Run new inputs through the decoder and cache them, and return their hidden states [B, Q, E].
+
+        The new positions attend to their whole row and to each other.
+        """
 
         def one_pass(chunk: slice) -> Tensor:
             positions_T3 = torch.from_numpy(np.concatenate(positions[chunk]))

@@ -1,7 +1,7 @@
-"""Attention over short documents for training on a CPU: plain products, a tile of queries at a time.
+"""Compute attention over short documents for CPU training, with plain products over tiles of queries.
 
-Shapes: T positions of a pack, q queries and s keys of a tile, H heads, G key and value heads, R = H / G,
-Q = q * R, D width of a head.
+Shapes: T positions of a pack, q queries and s keys of a tile, H heads, G key and value heads, R = H / G, Q =
+q * R, D width of a head.
 """
 
 from __future__ import annotations
@@ -18,24 +18,30 @@ from torch.autograd.function import once_differentiable
 from nextscale.model.transformer.layout import PackedBatch
 
 LONGEST_TILED = 1024
-"""Positions of a document. Tiles keep their probabilities, which beyond this outweigh other activations."""
+"""The maximum length of a document for tiled attention.
+
+Tiles store their attention probabilities, which for longer documents outweigh all other activations.
+"""
 _MOST_MASKED = 4096
-"""Forbidden pairs of a query and a key in a tile. Computing so many takes about as long as another tile."""
+"""The maximum number of masked (query, key) pairs in a tile. They cost about as much as another tile."""
 _SOFTMAX_BACKWARD = torch.ops.aten._softmax_backward_data.out
 
 
 @dataclass(frozen=True)
 class Tile:
-    """Consecutive steps of a document, and the keys up to their end. One step alone needs no mask."""
+    """A range of queries that covers consecutive steps of a document, with all keys up to its end.
+
+    A tile with a single step needs no mask.
+    """
 
     queries: slice
     keys: slice
     mask_q1q: Tensor | None
-    """Added to the scores of the tile's own positions: 0 or minus infinity."""
+    """The additive mask (0 or minus infinity) among the tile's own positions, or None if none is needed."""
 
 
 def tiles(batch: PackedBatch) -> Iterator[Tile]:
-    """Tiles that cover every pair of a query and a key that `layout.allowed` allows."""
+    """Yield tiles that together cover every (query, key) pair that a pack's attention mask allows."""
     steps = batch.step_T.tolist()
     for start, stop in batch.spans:
         bounds = [start + at for at in _find_bounds(steps[start:stop])]
@@ -54,18 +60,19 @@ def tiles(batch: PackedBatch) -> Iterator[Tile]:
 
 
 def _find_bounds(steps: list[int]) -> list[int]:
-    """Return the places where a document may be cut, because no position before attends to one after.
+    """Return the offsets at which a document may be split, because no earlier position attends across them.
 
-    The passes of a scale are interleaved, so there is no such place within a scale.
+    The passes of a scale are interleaved, so there is no such offset within a scale.
     """
     latest, earliest = list(accumulate(steps, max)), list(accumulate(reversed(steps), min))[::-1]
     return [0, *(at for at in range(1, len(steps)) if latest[at - 1] < earliest[at]), len(steps)]
 
 
 class TiledAttention(torch.autograd.Function):
-    """(queries [T, H, D], keys and values [T, G, D], tiles) -> [T, H, D]; zeros outside the tiles.
+    """Masked attention computed tile by tile, with a hand-written backward pass.
 
-    Unlike torch's kernel, it skips most of what the mask forbids, and computes no score twice.
+    It maps (queries [T, H, D], keys and values [T, G, D], tiles) to [T, H, D], with zeros outside the tiles.
+    Unlike torch's kernel, it skips most masked pairs, and computes no score twice.
     """
 
     @staticmethod
@@ -105,14 +112,14 @@ class TiledAttention(torch.autograd.Function):
 
 
 def _split(x_THD: Tensor, groups: int, tiled: list[Tile]) -> tuple[Tensor, ...]:
-    """The rows of each tile as [G, Q, D]: the heads that share their keys are rows of one matrix."""
+    """Split [T, H, D] into one tensor [G, Q, D] per tile, stacking the heads that share keys as rows."""
     shared = x_THD.shape[1] // groups
     rows = torch.unflatten(x_THD[: tiled[-1].queries.stop], 1, (groups, shared)).transpose(0, 1).flatten(1, 2)
     return torch.split(rows, [shared * (tile.queries.stop - tile.queries.start) for tile in tiled], dim=1)
 
 
 def _joined(pieces: list[Tensor], like_THD: Tensor) -> Tensor:
-    """The reverse of `_split`, with zeros for padding."""
+    """Reassemble the per-tile tensors of `_split` into [T, H, D], with zeros at padding positions."""
     groups, _, width = pieces[0].shape
     shared, x_THD = like_THD.shape[1] // groups, like_THD.new_empty(like_THD.shape)
     x_GTRD, at = torch.unflatten(x_THD, 1, (groups, shared)).transpose(0, 1), 0

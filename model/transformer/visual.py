@@ -1,8 +1,11 @@
-"""The image inputs of the language model: embeddings of codes, scales and markers.
+"""Compute the transformer's inputs at image positions, from embeddings of codes, scales and markers.
+
+A block's *label* is the embedding of its scale and of the image's number of scales. The *connector* is the
+small MLP that maps code features to the hidden width.
 
 Shapes: I images of one schedule, N tokens of an image, M positions of an image, P positions of several
-images, L labels, H x W cells of a grid, C width of a code's row, E hidden width, K residual
-convolutions of the tokenizer, F numbers of one.
+images, L labels, H x W cells of a grid, C width of a code's row, E hidden width, K residual convolutions of
+the tokenizer, F parameters of one convolution.
 """
 
 from __future__ import annotations
@@ -21,16 +24,17 @@ from nextscale.model.transformer.layout import ImageGroup
 from nextscale.model.transformer.passes import PassInputs
 
 Blocks = dict[int, Tensor]
-"""Features of the grid cells, image after image, [P, C or more], by the scale that labels the block."""
+"""The input features [P, C or more] of the cells of each block, image after image, keyed by scale."""
 
 
 class VisualEmbedding(nn.Module):
-    """Inputs at the positions of an image: `<boi>`, its blocks, `<eoi>`.
+    """The module that computes the input embeddings at an image's positions: `<boi>`, its blocks, `<eoi>`.
 
     In a predicted image, the input of block s is connector(bicubic upsampling of the code rows of scale s - 1
-    to grid s). An image that is only read may use each scale's own codes, or the sum of all on the last grid.
-    `<boi>` and the blocks also carry embeddings of their scale and of the image's number of scales. Sums
-    are those of the tokenizer: if it has residual convolutions, they are copied here as its codebook is.
+    to grid s). An image that is only read may use each scale's own codes, or the sum of all scales on the
+    last grid. `<boi>` and the blocks also carry embeddings of their scale and of the image's number of
+    scales. Scales are summed as in the tokenizer, so its residual convolutions, if any, are copied here like
+    its codebook.
     """
 
     def __init__(self, config: TransformerConfig) -> None:
@@ -49,7 +53,7 @@ class VisualEmbedding(nn.Module):
         self.passes = PassInputs(config) if config.passes > 1 else None
 
     def reset_parameters(self) -> None:
-        """Initialise to features of unit size, and ignore the number of scales at first."""
+        """Initialise the connector for features of unit size, with the scale-count embedding at zero."""
         nn.init.normal_(self.widen.weight, std=self.widen.in_features**-0.5)
         nn.init.zeros_(self.scale_count.weight)
         if self.extra:
@@ -59,15 +63,15 @@ class VisualEmbedding(nn.Module):
 
     @torch.no_grad()
     def set_filters(self, filters_KF: Tensor | None) -> None:
-        """Copy the tokenizer's residual convolutions, if it has any."""
+        """Copy the tokenizer's residual convolutions into this module, if the model uses them."""
         if self.filters is not None:
             assert filters_KF is not None
             self.filters.weight.copy_(filters_KF)
 
     def forward(self, images: Sequence[ImageGroup]) -> Tensor:
-        """Inputs at all positions of a pack's images, group after group: [P, E].
+        """Return the input embeddings [P, E] at all positions of a pack's images, group after group.
 
-        Every layer is called exactly once, even if there are no images: processes that train together on
+        Every layer is called exactly once, even if there are no images. Processes that train together on
         different packs must gather weights and reduce gradients in the same order.
         """
         none = torch.empty(0, dtype=torch.int64, device=self.markers.weight.device)
@@ -75,7 +79,7 @@ class VisualEmbedding(nn.Module):
         source_codes = [group.source[1].flatten() if group.source else none for group in images]
         *rows, no_rows = _in_one_call(self.codebook, [*codes, *source_codes, none])
         filters_KF = self._filters()
-        if filters_KF is not None:  # they get a gradient even if nothing is summed
+        if filters_KF is not None:  # The filters must get a gradient even if no scales are summed.
             no_rows = no_rows + filters_KF[:0, :1]
         blocks = [
             self._blocks(
@@ -108,7 +112,7 @@ class VisualEmbedding(nn.Module):
         scales: int | None = None,
         source_ICHW: Tensor | None = None,
     ) -> Blocks:
-        """The blocks of images, from the rows of all their codes; only of the first `scales`, if given."""
+        """Compute each block's input features from the images' code embeddings, up to `scales` if given."""
         last = scales or len(schedule.grids)
         if mode == "final":
             return {last: self._cells(_sum(rows_INC, filters_KF, schedule, last)).flatten(0, 1)}
@@ -120,7 +124,8 @@ class VisualEmbedding(nn.Module):
             grid, source_IMF = schedule.grids[scale - 1], None
             if needs_sums:
                 features_ICHW = interpolate(torch.stack(added[: scale - behind]).sum(0), grid, mode="area")
-            if source_ICHW is not None:  # only predicted images have one, so the sum is of coarser scales
+            # Only predicted images have a source, so the sum covers coarser scales.
+            if source_ICHW is not None:
                 source_IMF = source_features(source_ICHW, features_ICHW)
             if not self.accumulated:
                 features_ICHW = _resample(_on_grid(rows_INC, schedule, scale - behind), grid)
@@ -137,13 +142,14 @@ class VisualEmbedding(nn.Module):
         sum_ICHW: Tensor | None = None,
         cells_P: Tensor | None = None,
     ) -> Tensor:
-        """Inputs that query the codes of a scale, where scale 1 is `<boi>`: [I, H * W, E].
+        """Return the input embeddings [I, H * W, E] from which one scale is predicted.
 
-        Only codes of coarser scales are needed. `sources` has the `summed` image before each, if it has one.
-        `sum_ICHW` is the sum of the coarser scales' `contribution`s, if the caller has kept it.
+        For scale 1, the input is `<boi>`. Only the codes of coarser scales are needed. `sources` holds each
+        image's previous image, as returned by `summed`, or None. `sum_ICHW` is the sum of the coarser scales'
+        `contribution`s, if the caller has kept it.
 
-        A model with passes also reads this scale's codes of earlier passes; the others may have any value.
-        `cells_P` selects the cells of one pass, and the result is then [I, P, E].
+        A model with passes also reads this scale's codes from earlier passes; its other codes may have any
+        value. `cells_P` selects the cells of one pass, and the result is then [I, P, E].
         """
         label_1E = self._labels([(scale, len(schedule.grids))])
         if scale == 1:
@@ -164,28 +170,28 @@ class VisualEmbedding(nn.Module):
         return self._connect(cells_IMF if cells_P is None else cells_IMF[:, cells_P]) + label_1E
 
     def contribution(self, codes_IN: Tensor, schedule: ScaleSchedule, scale: int) -> Tensor:
-        """What the codes of a scale add to the sum of all scales: [I, C, H, W] on the last grid."""
+        """Return the features [I, C, H, W] on the last grid that one scale adds to the sum of all scales."""
         enlarged_ICHW = _resample(_on_grid(self.codebook(codes_IN), schedule, scale), schedule.grids[-1])
         return convolve(enlarged_ICHW, self._filters(), scale - 1, len(schedule.grids))
 
     def summed(self, codes_IN: Tensor, schedule: ScaleSchedule) -> Tensor:
-        """What all codes of images add up to on the last grid: [I, C, H, W]."""
+        """Return the sum of all scales' upsampled code embeddings on the last grid: [I, C, H, W]."""
         return _sum(self.codebook(codes_IN), self._filters(), schedule)
 
     def context(
         self, codes_IN: Tensor, schedule: ScaleSchedule, mode: ContextMode
     ) -> Iterator[tuple[int, Tensor]]:
-        """Inputs of images that are read, between `<boi>` and `<eoi>`: scales with their [I, H * W, E]."""
+        """Yield the scale and the input embeddings [I, H * W, E] of each block of context images."""
         for scale, cells_PC in self._blocks(self.codebook(codes_IN), self._filters(), schedule, mode).items():
             inputs_PE = self._connect(cells_PC) + self._labels([(scale, len(schedule.grids))])
             yield scale, inputs_PE.view(len(codes_IN), -1, inputs_PE.shape[-1])
 
     def eoi(self, codes_IN: Tensor) -> Tensor:
-        """`<eoi>` after images: [I, 1, E]."""
+        """Return the embedding of `<eoi>` for each image: [I, 1, E]."""
         return self._marker(1, codes_IN)
 
     def _connect(self, features: Tensor) -> Tensor:
-        """The features of `_cells` to inputs [..., E]."""
+        """Map the features from `_cells` to input embeddings [..., E] with the connector and extra inputs."""
         own, extra, passes = torch.split(
             features.to(self.codebook.weight.dtype), self._feature_widths(), dim=-1
         )
@@ -202,7 +208,7 @@ class VisualEmbedding(nn.Module):
     def _cells(
         self, features_ICHW: Tensor, source_IMF: Tensor | None = None, own_ICHW: Tensor | None = None
     ) -> Tensor:
-        """The cells of a grid, row by row, [I, H * W, C], followed by the features of any other inputs.
+        """Flatten a grid's features to [I, H * W, C], and append the features of any extra inputs and passes.
 
         `own_ICHW` has the code rows of a scale that is predicted in passes.
         """
@@ -216,12 +222,12 @@ class VisualEmbedding(nn.Module):
         return torch.cat(parts, dim=2) if len(parts) > 1 else cells_IMC
 
     def _marker(self, which: int, codes_IN: Tensor) -> Tensor:
-        """`<boi>` (0) or `<eoi>` (1): [I, 1, E]."""
+        """Return the embedding of `<boi>` (`which` is 0) or `<eoi>` (1) for each image: [I, 1, E]."""
         embedded: Tensor = self.markers(codes_IN.new_full((len(codes_IN), 1), which))
         return embedded
 
     def _labels(self, labels: Sequence[tuple[int, int]]) -> Tensor:
-        """Embeddings of scales and of their images' numbers of scales: [L, E]."""
+        """Embed each pair of (scale, number of scales of its image) as one vector: [L, E]."""
         weight = self.scale.weight
         scales_L = torch.tensor([scale - 1 for scale, _ in labels], dtype=torch.int64)
         counts = [sinusoid(count, self.scale.embedding_dim) for _, count in labels]
@@ -232,7 +238,10 @@ class VisualEmbedding(nn.Module):
         return embedded
 
     def _filters(self) -> Tensor | None:
-        """All residual convolutions [K, F], through a call of their layer, which gathers sharded weights."""
+        """Return the table [K, F] of residual convolutions, or None if the model has none.
+
+        It is read by calling the layer, which gathers sharded weights.
+        """
         if self.filters is None:
             return None
         every_K = torch.arange(self.filters.num_embeddings, device=self.filters.weight.device)
@@ -243,21 +252,21 @@ class VisualEmbedding(nn.Module):
 def _sum(
     rows_INC: Tensor, filters_KF: Tensor | None, schedule: ScaleSchedule, last: int | None = None
 ) -> Tensor:
-    """What the code rows of all scales, or of 1 to `last`, add up to on the last grid: [I, C, H, W]."""
+    """Sum the code embeddings of all scales, or of scales 1 to `last`, on the last grid: [I, C, H, W]."""
     return torch.stack(_contributions(rows_INC, filters_KF, schedule, last or len(schedule.grids))).sum(0)
 
 
 def _contributions(
     rows_INC: Tensor, filters_KF: Tensor | None, schedule: ScaleSchedule, last: int
 ) -> list[Tensor]:
-    """What each of the scales 1 to `last` adds on the last grid: [I, C, H, W]."""
+    """Return the upsampled and convolved features [I, C, H, W] of each of the scales 1 to `last`."""
     grids = schedule.grids
     rows = [_resample(_on_grid(rows_INC, schedule, s), grids[-1]) for s in range(1, last + 1)]
     return [convolve(one, filters_KF, s, len(grids)) for s, one in enumerate(rows)]
 
 
 def _in_one_call(layer: Callable[[Tensor], Tensor], pieces: Sequence[Tensor]) -> tuple[Tensor, ...]:
-    """Apply a layer to all pieces in one call."""
+    """Apply a layer to several tensors in one call, by concatenating them and splitting the result."""
     return torch.split(layer(torch.cat(list(pieces))), [len(piece) for piece in pieces])
 
 
@@ -268,7 +277,7 @@ def _lay_out(
     labels_LE: Tensor,
     markers_2E: Tensor,
 ) -> list[Tensor]:
-    """The inputs of every group, in the order of positions: `<boi>`, the blocks, `<eoi>`."""
+    """Assemble the input embeddings of each image group in sequence order: `<boi>`, the blocks, `<eoi>`."""
     block, label = iter(shown), iter(labels_LE)
     inputs = []
     for group, count in zip(images, counts, strict=True):
@@ -281,23 +290,23 @@ def _lay_out(
 
 
 def _on_grid(rows_INC: Tensor, schedule: ScaleSchedule, scale: int) -> Tensor:
-    """Code rows of one scale on its own grid: [I, C, H, W]."""
+    """Select the code embeddings of one scale, and reshape them to its own grid: [I, C, H, W]."""
     start, grid = schedule.starts[scale - 1], schedule.grids[scale - 1]
     rows_IMC = rows_INC[:, start : start + grid[0] * grid[1]]
     return rows_IMC.transpose(1, 2).reshape(len(rows_INC), -1, *grid)
 
 
 def _cells(features_ICHW: Tensor) -> Tensor:
-    """The cells of a grid, row by row: [I, H * W, C]."""
+    """Flatten a feature map into its cells, row by row: [I, H * W, C]."""
     return features_ICHW.flatten(2).transpose(1, 2)
 
 
 def sinusoid(value: float, width: int) -> Tensor:
-    """Sines and cosines of a number at frequencies from 1 to 1/10,000: [width]."""
+    """Return the sinusoidal embedding [width] of a number, with frequencies from 1 to 1/10,000."""
     frequencies = 10_000.0 ** -(torch.arange((width + 1) // 2) * 2 / width)
     return torch.cat([(value * frequencies).sin(), (value * frequencies).cos()])[:width]
 
 
 def _resample(features_ICHW: Tensor, grid: tuple[int, int]) -> Tensor:
-    """Bicubic, in fp32, as the tokenizer resamples."""
+    """Resize a feature map to a grid bicubically in fp32, as the tokenizer does."""
     return interpolate(features_ICHW.float(), grid, mode="bicubic", align_corners=False)

@@ -1,4 +1,4 @@
-"""Generation requests, and documents in progress.
+"""Define a generation request, and `Writer`, the state of one document while it is being generated.
 
 Shapes: L codes of a scale, N codes so far, V codes, E hidden width, C x H x W features of an image.
 """
@@ -20,34 +20,39 @@ from nextscale.model.transformer.sampling import Branch
 
 @dataclass(frozen=True, kw_only=True)
 class Request:
-    """One document to continue.
+    """A request to generate one document: its context, its seed, and the text and images to produce.
 
-    Without `text_first`, writing starts with an image. With it, text is written until the model begins an
-    image. With `until_end`, writing continues after an image until the model ends the document; otherwise the
-    document ends with its first image, which begins where the text ends.
+    Without `text_first`, generation starts with an image. With it, text is generated until the model begins
+    an image. With `until_end`, generation continues after an image until the model ends the document.
+    Otherwise the document ends with its first image, which begins where the text ends.
     """
 
     seed: int
     context: Sequence[Part] = ()
     schedule: ScaleSchedule | None = None
-    """Schedule of the images to write; required if there are any."""
+    """The scale schedule of the images to generate. It is required unless `images` is 0."""
     images: int = 1
-    """Maximum number of images."""
+    """The maximum number of images to generate."""
     text_first: bool = False
     until_end: bool = False
     max_text: int = 512
-    """Maximum number of text ids in total; the text ends when they are used up."""
+    """The maximum total number of text tokens to generate. The text ends when they are used up."""
     prefix: Sequence[int] = ()
-    """The first codes of each image, which are given instead of drawn."""
+    """The first codes of each image, which are fixed instead of sampled."""
     scored_scales: int = 0
-    """Images come with the log-probabilities of the codes of so many scales: after guidance and temperature,
-    before `top_k` and `top_p`."""
+    """The number of coarsest scales for which generated images include their codes' log-probabilities.
+
+    These are taken after guidance and temperature, but before `top_k` and `top_p`.
+    """
     negative: Sequence[Part] = ()
-    """The context with a negative prompt in place of its own. Guidance leads away from it."""
+    """The context with a negative prompt in place of the real prompt. Guidance steers away from it."""
     revise: Callable[[Tensor, Tensor], Tensor] | None = None
-    """Maps an image's codes so far [N] and those drawn for the next scale [L] to the codes to use [L].
-    With passes, it is also called before each pass, while later codes are still arbitrary. So the result for
-    a cell must not depend on the codes drawn for other cells."""
+    """An optional callback that changes the sampled codes of each scale, for example for inpainting.
+
+    It maps an image's codes so far [N] and the codes sampled for the next scale [L] to the codes to use [L].
+    With passes, it is also called before each pass, while later codes are still arbitrary. The result for a
+    cell must therefore not depend on the codes sampled for other cells.
+    """
 
     def __post_init__(self) -> None:
         if self.images < 0 or self.max_text < 0 or (self.images and self.schedule is None):
@@ -57,16 +62,19 @@ class Request:
 
     @property
     def most_tokens(self) -> int:
-        """Maximum number of text ids to write."""
+        """The maximum number of text tokens that this request can generate, which is 0 for a plain image."""
         return self.max_text if self.text_first or self.until_end else 0
 
     @property
     def most_scales(self) -> int:
-        """Maximum number of scales to write, over all images."""
+        """The maximum number of scales that this request can generate, over all its images."""
         return self.images * len(self.schedule.grids) if self.schedule else 0
 
     def seen_by(self, branch: Branch) -> list[Part]:
-        """What a row reads of the context. A negative prompt replaces the text that it leaves out."""
+        """Return the parts of the context that a guidance branch is conditioned on.
+
+        For the branches `images` and `nothing`, a negative prompt takes the place of the omitted text.
+        """
         if branch == "everything":
             return list(self.context)
         if branch == "nothing":
@@ -74,10 +82,10 @@ class Request:
         return list(self.negative) or [part for part in self.context if isinstance(part, ImagePart)]
 
     def capacity(self, config: TransformerConfig) -> int:
-        """Maximum number of positions of the finished document.
+        """Return the maximum number of positions that the finished document can take in the cache.
 
         Raises:
-            ValueError: they exceed the model's context.
+            ValueError: the number exceeds the model's context length.
         """
         read = max(position_count(parts, config.context_mode) for parts in (self.context, self.negative))
         read += config.begin_id is not None
@@ -97,39 +105,39 @@ class Request:
 
 
 def has_images(parts: Sequence[Part]) -> bool:
-    """Whether some part is an image."""
+    """Return whether any of a document's parts is an image."""
     return any(isinstance(part, ImagePart) for part in parts)
 
 
 @dataclass
 class UnfinishedImage:
-    """An image in progress: its schedule, the next scale and the codes so far [N]."""
+    """The state of an image during generation: its schedule, its next scale and its codes so far [N]."""
 
     schedule: ScaleSchedule
     codes_N: Tensor
     scale: int = 1
     log_probabilities: list[Tensor] = field(default_factory=list)
-    """[L] for each scored scale."""
+    """The log-probabilities [L] of the sampled codes, one tensor for each scored scale so far."""
     sum_CHW: Tensor | None = None
-    """Of the scales so far, if the model reads it."""
+    """The sum of the features of all scales so far, kept only for a model with accumulated inputs."""
 
 
 @dataclass
 class Writer:
-    """A document in progress, and its next step."""
+    """The state of one document during generation: its finished parts, and its unfinished text or image."""
 
     request: Request
     rows: dict[Branch, int]
-    """The session's rows for this document."""
+    """The index of this document's row in the session's cache, for each guidance branch."""
     parts: list[Part] = field(default_factory=list)
     ids: list[int] = field(default_factory=list)
-    """Ids of the text in progress."""
+    """The token ids of the text that is currently being generated."""
     image: UnfinishedImage | None = None
     hidden_E: Tensor | None = None
-    """Last hidden state of the row that sees everything."""
+    """The last hidden state of the document's fully conditioned row."""
     finished: bool = False
     skipped_scales: int = 0
-    """Of its image, from the last."""
+    """The number of finest scales that are not generated for this document's image."""
 
     def __post_init__(self) -> None:
         self.generator = torch.Generator().manual_seed(self.request.seed)
@@ -138,42 +146,42 @@ class Writer:
 
     @property
     def kind(self) -> tuple[object, ...]:
-        """Writers of the same kind take their next step together."""
+        """The batching key of the next step: text, or a schedule and scale. Equal keys share a model call."""
         return ("text",) if self.image is None else (self.image.schedule, self.image.scale)
 
     @property
     def scales(self) -> int:
-        """Number of scales that each of its images gets."""
+        """The number of scales that are generated for each image, excluding skipped scales."""
         return len(self.request.schedule.grids) - self.skipped_scales if self.request.schedule else 0
 
     @property
     def tokens_done(self) -> int:
-        """Number of text ids so far."""
+        """The number of text tokens generated so far."""
         return sum(len(part.ids) for part in self.parts if isinstance(part, TextPart)) + len(self.ids)
 
     @property
     def text_left(self) -> int:
-        """Number of text ids that may still be written."""
+        """The number of text tokens that may still be generated."""
         return self.request.max_text - self.tokens_done
 
     @property
     def images_left(self) -> int:
-        """Number of images that may still be written."""
+        """The number of images that may still be generated."""
         return self.request.images - sum(isinstance(part, ImagePart) for part in self.parts)
 
     @property
     def scales_done(self) -> int:
-        """Number of scales so far, over all images."""
+        """The number of scales generated so far, over all images."""
         whole = self.scales * sum(isinstance(part, ImagePart) for part in self.parts)
         return whole + (self.image.scale - 1 if self.image else 0)
 
     @property
     def reads_images(self) -> bool:
-        """Whether any images come before the next part."""
+        """Whether the context or the generated parts so far contain an image."""
         return has_images(self.request.context) or has_images(self.parts)
 
     def read_so_far(self, config: TransformerConfig) -> list[Part]:
-        """Everything before the next part, as the model reads it."""
+        """Return the context and the finished generated parts, in the form that the model reads."""
         parts: list[Part] = list(self.request.context)
         for part in self.parts:
             if isinstance(part, TextPart):
@@ -183,40 +191,40 @@ class Writer:
         return parts
 
     def begin_image(self) -> None:
-        """End the text in progress and begin an image."""
+        """Store the text generated so far as a finished part, and start a new image."""
         assert self.request.schedule is not None
         self._keep_text()
         self.image = UnfinishedImage(self.request.schedule, torch.empty(0, dtype=torch.int64))
 
     @property
     def codes(self) -> Tensor:
-        """Codes so far [N] of the image in progress."""
+        """The codes [N] sampled so far for the image that is being generated."""
         assert self.image is not None
         return self.image.codes_N
 
     @property
     def written(self) -> Tensor:
-        """Codes [N] of the image written last."""
+        """The codes [N] of the most recently finished image."""
         image = next(part for part in reversed(self.parts) if isinstance(part, ImagePart))
         return torch.from_numpy(image.targets)
 
     @property
     def hidden(self) -> Tensor:
-        """The hidden state that determines the next text id: [E]."""
+        """The hidden state [E] from which the next text token is predicted."""
         assert self.hidden_E is not None
         return self.hidden_E
 
     def constrain_codes(self, codes_L: Tensor) -> Tensor:
-        """Return the drawn codes of the next scale, with those replaced that the request determines."""
+        """Apply the request's `revise` callback and fixed `prefix` to the sampled codes of the next scale."""
         if self.request.revise:
             codes_L = self.request.revise(self.codes, codes_L)
         given = self.request.prefix[len(self.codes) :][: len(codes_L)]
         return torch.cat([torch.tensor(given, dtype=torch.int64), codes_L[len(given) :]])
 
     def take_codes(self, codes_L: Tensor, logits_LV: Tensor | None, temperature: float) -> None:
-        """Add the codes of a scale; the last completes the image, and may end the document.
+        """Append a scale's sampled codes to the image. The last scale completes it, and may end the document.
 
-        Only scored scales need their logits. The codes of skipped scales are 0.
+        Logits are needed only for scored scales. The codes of skipped scales are set to 0.
         """
         assert self.image is not None
         codes_L = self.constrain_codes(codes_L)
@@ -237,7 +245,10 @@ class Writer:
             self.finished = not self.request.until_end
 
     def take_id(self, token: int, ends: Container[int | None], boi: int) -> bool:
-        """Add a text id, begin an image or end the text; return whether the id is part of the text."""
+        """Handle a sampled token: begin an image for `boi`, end the text for any of `ends`, or append it.
+
+        Returns whether the token was appended to the text.
+        """
         if token == boi:
             self.begin_image()
         elif token in ends:
@@ -248,7 +259,7 @@ class Writer:
         return False
 
     def end_text(self) -> None:
-        """End the text: begin the image if it is still due, otherwise end the document."""
+        """End the text, and then begin the image if one is still due, or otherwise finish the document."""
         if self.images_left and not self.request.until_end:
             self.begin_image()
         else:
