@@ -140,7 +140,9 @@ def cpu_compiler_problem() -> Problem | None:
     compiler = os.environ.get("CXX", "clang++" if sys.platform == "darwin" else "g++")
     if not shutil.which(compiler):
         what = f"torch.compile needs a C++ compiler, but {compiler!r} is no program"
-        return Problem(what=what, fix="Install g++ (apt install build-essential), name another in CXX")
+        return Problem(
+            what=what, fix="Install g++ (apt install build-essential), set CXX to another compiler"
+        )
     return header_problem("torch.compile")
 
 

@@ -184,7 +184,7 @@ class RayJobsLauncher:
             )
         elif json.loads(storage.read_bytes(uri))["settings"] != json.loads(told)["settings"]:
             report.log(
-                "this is already running with other settings; to change them, cancel it and launch it again"
+                "this job is already running with other settings; to change them, cancel and relaunch it"
             )
         return name
 

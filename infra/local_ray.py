@@ -122,7 +122,7 @@ def _start_patiently(start: Callable[[], object]) -> None:
             constructor.f_locals["self"].kill_all_processes(check_alive=False, wait=True)
             if attempt == _ATTEMPTS:
                 fix = "Run the command again when the machine is less busy; nothing is lost"
-                raise UserError(f"it did not start in {_ATTEMPTS} attempts", "Ray", fix) from error
+                raise UserError(f"did not start in {_ATTEMPTS} attempts", "Ray", fix) from error
             print("Ray did not start in time; trying again", file=sys.stderr, flush=True)
 
 

@@ -203,4 +203,4 @@ def explain(uri: str, error: BaseException) -> UserError:
 def _fix_of_unknown(scheme: str, text: str) -> str:
     if scheme == "s3" and "checksum" in text.lower():
         return f"Set {' and '.join(f'AWS_{name.upper()}' for name in _CHECKSUMS)} to when_required"
-    return "Run again when it works; nothing is lost"
+    return "Run the command again when the store works; nothing is lost"

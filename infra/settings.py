@@ -171,7 +171,9 @@ def _use_own_schema(config: Path, schema: str) -> None:
             connection.execute(sql.schema.CreateSchema(schema, if_not_exists=True))
     except ImportError as error:
         if error.name == "psycopg":  # SQLAlchemy picks this driver for a plain `postgresql` scheme.
-            raise UserError("names no driver", str(config), "Use the scheme postgresql+psycopg2") from error
+            raise UserError(
+                "the database scheme names no driver", str(config), "Use the scheme postgresql+psycopg2"
+            ) from error
         fix = "Install it: pip install 'nextscale[postgres]'"
         raise UserError("needs the extra `postgres`", str(config), fix) from error
     except sql.exc.SQLAlchemyError as error:

@@ -21,8 +21,8 @@ from nextscale.infra.preflight import require_version
 def main(arguments: list[str] | None = None) -> int:
     """Run the job named on the command line. Return the exit status: 0 on success, 2 after a `UserError`."""
     parser = argparse.ArgumentParser(prog="nextscale.jobs.main", description=__doc__)
-    parser.add_argument("--job", required=True, help="nextscale.jobs.module:function")
-    parser.add_argument("--spec", required=True, help="URI of the spec, JSON")
+    parser.add_argument("--job", required=True, help="the job to run, as nextscale.jobs.module:function")
+    parser.add_argument("--spec", required=True, help="the URI of the job's JobSpec as JSON")
     options = parser.parse_args(arguments)
     report = MessageReporter(sys.stdout)
     try:

@@ -158,10 +158,10 @@ def _build(settings: Any) -> Any:
     try:
         published = getattr(diffusers, kind).from_config(dict(settings))
     except (ValueError, TypeError, LookupError, RuntimeError, ArithmeticError) as error:
-        raise UnavailableError(f"its configuration is invalid ({error})", _FIX) from error
+        raise UnavailableError(f"the autoencoder's configuration is invalid ({error})", _FIX) from error
     sizes = published.config
     if (sizes.in_channels, sizes.out_channels) != (3, 3) or sizes.get("upsampling_scaling_factor", 2) != 2:
-        raise UnavailableError("it does not map RGB images to RGB images of the same size", _FIX)
+        raise UnavailableError("the autoencoder does not map RGB images to RGB images of the same size", _FIX)
     return published
 
 

@@ -70,7 +70,10 @@ class ImagePart:
 
     def __post_init__(self) -> None:
         if self.scales is not None and not (self.loss and 1 <= self.scales <= len(self.schedule.grids)):
-            raise ValueError(f"{self.scales} of {len(self.schedule.grids)} scales of an image")
+            raise ValueError(
+                f"scales is {self.scales}, but must be from 1 to {len(self.schedule.grids)}, "
+                "and can be set only for a predicted image"
+            )
         if not len(self.inputs) == len(self.targets) == self.schedule.tokens:
             raise ValueError(
                 f"{len(self.inputs)} input and {len(self.targets)} target codes for schedule "

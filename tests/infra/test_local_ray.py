@@ -98,4 +98,4 @@ finally:
 def test_a_local_ray_that_does_not_start_is_removed_and_tried_again(failures, printed) -> None:
     done = subprocess.run([sys.executable, "-c", FAILING_STARTS, failures], capture_output=True, text=True)
     assert done.stdout.split() == printed, done.stderr
-    assert ("UserError: Ray: it did not start in 3 attempts. Run" in done.stderr) == (failures == "3")
+    assert ("UserError: Ray: did not start in 3 attempts. Run" in done.stderr) == (failures == "3")
