@@ -52,7 +52,9 @@ def show_life(path: Path, note: str = "", keep_on_error: bool = False) -> Iterat
         path.parent.mkdir(parents=True, exist_ok=True)
         descriptor = _open_unless_taken(path)
     over, is_kept = threading.Event(), False
-    thread = threading.Thread(target=_beat, args=(descriptor, over), name=f"alive-{path.name}", daemon=True)
+    thread = threading.Thread(
+        target=_send_heartbeats, args=(descriptor, over), name=f"alive-{path.name}", daemon=True
+    )
     try:
         os.truncate(descriptor, 0)
         os.write(descriptor, f"{machine_id()}\n{note}".encode())
@@ -184,7 +186,7 @@ def _read_clock(folder: Path) -> float:
         return time.time()
 
 
-def _beat(descriptor: int, over: threading.Event) -> None:
+def _send_heartbeats(descriptor: int, over: threading.Event) -> None:
     while not over.wait(BEAT_SECONDS):
         with suppress(OSError):  # The network may be down for a moment.
             os.utime(descriptor)

@@ -18,11 +18,11 @@ LARGE = 16 << 20
 def checksum(file: Path) -> str:
     """Return the hex SHA-256 of a local file, from a cache if its size and timestamps are unchanged."""
     stat = file.stat()
-    return _known(str(file.absolute()), stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns)
+    return _cached_checksum(str(file.absolute()), stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns)
 
 
 @lru_cache(maxsize=1 << 12)
-def _known(path: str, size: int, *times: int) -> str:
+def _cached_checksum(path: str, size: int, *times: int) -> str:
     """Return a file's SHA-256. For a large file, read it from or write it to the user's cache folder.
 
     `size` and `times` are part of the cache key.

@@ -56,9 +56,9 @@ def guess_code_page(data: bytes) -> str | None:
     """Return the codec of a text that is not UTF-8, or None if it cannot be detected with confidence."""
     if is_western(data):
         return "cp1252"
-    if fitting := _other_latin(data):
+    if fitting := _find_other_latin_code_pages(data):
         text, *rivals = {data.decode(codec) for codec in fitting}
-        return fitting[0] if not rivals and len(_letters(text)) >= 3 else None
+        return fitting[0] if not rivals and len(_non_ascii_letters(text)) >= 3 else None
     for codec, (script, share) in _OWN_SCRIPTS.items():
         others = re.sub(r"[\x00-\x7f]", "", data.decode(codec, "replace"))
         if (
@@ -67,7 +67,9 @@ def guess_code_page(data: bytes) -> str | None:
             and len(re.findall(script, others)) >= share * len(others)
         ):
             return codec
-    return _by_statistics(data[:_SAMPLE_BYTES].rpartition(b"\n")[0] if len(data) > _SAMPLE_BYTES else data)
+    return _detect_by_statistics(
+        data[:_SAMPLE_BYTES].rpartition(b"\n")[0] if len(data) > _SAMPLE_BYTES else data
+    )
 
 
 def is_western(data: bytes) -> bool:
@@ -80,17 +82,19 @@ def is_western(data: bytes) -> bool:
         return False
     # Names and loanwords mix languages. Accept that, unless another code page decodes the bytes differently
     # and yields the letters of a single language.
-    return _is_one_language(text, "cp1252") or all(data.decode(codec) == text for codec in _other_latin(data))
+    return _is_one_language(text, "cp1252") or all(
+        data.decode(codec) == text for codec in _find_other_latin_code_pages(data)
+    )
 
 
-def _other_latin(data: bytes) -> list[str]:
+def _find_other_latin_code_pages(data: bytes) -> list[str]:
     """Return the Latin code pages other than cp1252 that decode the bytes to the letters of one language."""
     texts = {codec: data.decode(codec, "replace") for codec in _ALPHABETS if codec != "cp1252"}
     return [
         codec
         for codec, text in texts.items()
         if _is_one_language(text, codec)
-        and _letters(text)
+        and _non_ascii_letters(text)
         and 2 * len(re.findall("[A-Za-z]", text)) > len(re.findall(r"[^\x00-\x7f]", text))
         and not re.search(r"\ufffd|[^\W\d][^\w\x00-\x7f\xa0’–—…]+[^\W\d]", text)
         and not any(a.islower() and b.isupper() and not b.isascii() for a, b in pairwise(text))
@@ -98,15 +102,15 @@ def _other_latin(data: bytes) -> list[str]:
 
 
 def _is_one_language(text: str, codec: str) -> bool:
-    letters = _letters(text)
+    letters = _non_ascii_letters(text)
     return any(letters <= set(alphabet + alphabet.upper()) for alphabet in _ALPHABETS[codec])
 
 
-def _letters(text: str) -> set[str]:
+def _non_ascii_letters(text: str) -> set[str]:
     return {one for one in set(text) if one.isalpha() and not one.isascii()} - set("ªºµ")
 
 
-def _by_statistics(data: bytes) -> str | None:
+def _detect_by_statistics(data: bytes) -> str | None:
     # Drop the ASCII words, because paths, numbers and English text would dominate the statistics.
     words = b" ".join(word for word in re.split(rb'[\s,;"]+', data) if not word.isascii())
     if sum(byte > 0x7F for byte in words) < _MIN_EVIDENCE:

@@ -30,9 +30,9 @@ def clean_environment() -> None:
     given = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
     spared = ",".join(filter(None, [given, "localhost,127.0.0.1,::1"]))
     os.environ["no_proxy"] = os.environ["NO_PROXY"] = spared
-    _find_temporary_folders()
-    _name_user()
-    _find_home()
+    _ensure_temporary_folders()
+    _ensure_user_name()
+    _ensure_usable_home()
 
 
 def _leave_out_current_folder() -> None:
@@ -54,7 +54,7 @@ def _leave_out_current_folder() -> None:
         sys.path.sort(key=lambda folder: folder in ("", here))
 
 
-def _find_temporary_folders() -> None:
+def _ensure_temporary_folders() -> None:
     """Set TMPDIR, and RAY_TMPDIR if necessary, to folders that Ray can use.
 
     A TMPDIR that is too long, or contains spaces or non-ASCII characters, is replaced by a short symlink. Ray
@@ -85,7 +85,7 @@ def _find_temporary_folders() -> None:
             atexit.register(shutil.rmtree, place, ignore_errors=True)
 
 
-def _name_user() -> None:
+def _ensure_user_name() -> None:
     """Set USER if this UID has no user name, as in many containers. Libraries name their caches after it."""
     import getpass
 
@@ -95,7 +95,7 @@ def _name_user() -> None:
         os.environ["USER"] = f"user{os.getuid()}"
 
 
-def _find_home() -> None:
+def _ensure_usable_home() -> None:
     """Give libraries a place for their caches and tokens if the user's home directory is not writable.
 
     If there is no home directory, HOME is set to a private temporary folder. If it is only read-only, Ray
@@ -105,7 +105,7 @@ def _find_home() -> None:
     if os.access(home, os.W_OK):
         return
     if home == "/" or not os.path.isdir(home):
-        os.environ["HOME"] = _own_folder()
+        os.environ["HOME"] = _make_private_folder()
     elif not os.path.exists(os.path.join(home, ".ray", "auth_token")):
         # Ray would try to write a token file. Keep HOME, because it may hold credentials and models.
         import secrets
@@ -113,7 +113,7 @@ def _find_home() -> None:
         os.environ.setdefault("RAY_AUTH_TOKEN", secrets.token_hex())
 
 
-def _own_folder() -> str:
+def _make_private_folder() -> str:
     """Create and return a temporary folder that only this user can write to.
 
     The path is the same in every run, so that downloads cached there are reused.

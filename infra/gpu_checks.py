@@ -30,7 +30,9 @@ def mixed_gpus(machines: Sequence[Machine]) -> str | None:
             places[f"{gpu.name} ({gpu.gib:.0f} GiB)"].append(machine.address)
     if len(places) < 2:
         return None
-    kinds = "; ".join(f"{len(where)} x {kind} on {_some(where)}" for kind, where in places.items())
+    kinds = "; ".join(
+        f"{len(where)} x {kind} on {_summarise_addresses(where)}" for kind, where in places.items()
+    )
     return (
         f"the GPUs differ: {kinds}. Training must fit the smallest and waits for the slowest. "
         "Select one kind with CUDA_VISIBLE_DEVICES where Ray starts"
@@ -53,7 +55,7 @@ def transport_report(machines: Sequence[Machine]) -> list[str]:
         else:
             note = f" ({transport.detail})" + (f", but {transport.problem}" if transport.problem else "")
         advice = ". See docs/gpus.md#the-network" if transport.name == "TCP" or transport.problem else ""
-        lines.append(f"NCCL on {_some(where)}: {transport.name}{note}{advice}")
+        lines.append(f"NCCL on {_summarise_addresses(where)}: {transport.name}{note}{advice}")
     if len({transport.name for transport in places}) > 1:
         lines.append(
             "NCCL cannot connect nodes with different transports: fix them, or set NCCL_NET=Socket on all"
@@ -61,6 +63,6 @@ def transport_report(machines: Sequence[Machine]) -> list[str]:
     return lines
 
 
-def _some(addresses: Sequence[str]) -> str:
+def _summarise_addresses(addresses: Sequence[str]) -> str:
     first, *others = dict.fromkeys(addresses)
     return f"{first} and {len(others)} more" if others else first

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from pydantic import BaseModel
 
-LEAST_DRIVER = {12: 525, 13: 580}
+MIN_DRIVER = {12: 525, 13: 580}
 """The minimum NVIDIA driver version for each major version of CUDA, including all its minor versions."""
 
 _TIMEOUT_SECONDS = 60
@@ -37,27 +37,27 @@ def torch_cuda() -> str | None:
     return found.get("cuda")
 
 
-def why_no_gpu() -> Problem | None:
+def diagnose_missing_gpu() -> Problem | None:
     """Diagnose why torch has found no GPU on this machine.
 
     Returns None if `nvidia-smi` finds no GPU either, or if CUDA_VISIBLE_DEVICES hides all GPUs. Call this
     only after torch has found none: with NVIDIA's compatibility package, torch works even with a driver whose
     version number is too low.
     """
-    if not _smi() or os.environ.get("CUDA_VISIBLE_DEVICES") in ("", "-1"):
+    if not _find_nvidia_smi() or os.environ.get("CUDA_VISIBLE_DEVICES") in ("", "-1"):
         return None
-    is_listed, names = _ask_driver("name")
+    is_listed, names = _query_nvidia_smi("name")
     if not is_listed:
         fix = "Reboot if the driver was updated, else reinstall it; start a container with --gpus all"
         return Problem(what=f"nvidia-smi fails ({names})", fix=fix)
     if not names:
         return None
     # Query one field at a time, because an old driver refuses a whole query with an unknown field.
-    driver, capability = (_version(field) for field in ("driver_version", "compute_cap"))
+    driver, capability = (_query_version(field) for field in ("driver_version", "compute_cap"))
     cuda, fix = torch_cuda(), install_advice(capability, driver)
     if cuda is None:
         return Problem(what=f"torch was built without CUDA, so it cannot use the {names}", fix=fix)
-    if driver and driver[0] < (least := LEAST_DRIVER.get(int(cuda.partition(".")[0]), 0)):
+    if driver and driver[0] < (least := MIN_DRIVER.get(int(cuda.partition(".")[0]), 0)):
         what = f"NVIDIA driver {driver[0]} is too old for torch's CUDA {cuda}, which needs {least} or later"
         return Problem(what=what, fix=fix)
     fix = "Check CUDA_VISIBLE_DEVICES; `python -c 'import torch; torch.cuda.init()'` prints CUDA's reason"
@@ -71,30 +71,30 @@ def install_advice(capability: tuple[int, int] | None, driver: tuple[int, int] |
     """
     if capability and capability < (5, 0):
         return "No build of this torch supports it: exclude it with CUDA_VISIBLE_DEVICES"
-    has = driver[0] if driver else LEAST_DRIVER[13]
-    newer = {major: f"Update the driver to {least} or later" for major, least in LEAST_DRIVER.items()}
+    has = driver[0] if driver else MIN_DRIVER[13]
+    newer = {major: f"Update the driver to {least} or later" for major, least in MIN_DRIVER.items()}
     old_build, new_build = "`make setup TORCH=cu126`", "`make setup TORCH=pypi`"
     if capability and capability < (7, 5):
-        return f"Run {old_build}" if has >= LEAST_DRIVER[12] else f"{newer[12]}, and run {old_build}"
-    if has >= LEAST_DRIVER[13]:
+        return f"Run {old_build}" if has >= MIN_DRIVER[12] else f"{newer[12]}, and run {old_build}"
+    if has >= MIN_DRIVER[13]:
         return f"Run {new_build}"
-    if has >= LEAST_DRIVER[12] and not (capability and capability >= (10, 0)):
-        return f"Run {old_build}, or update the driver to {LEAST_DRIVER[13]} or later for the default build"
+    if has >= MIN_DRIVER[12] and not (capability and capability >= (10, 0)):
+        return f"Run {old_build}, or update the driver to {MIN_DRIVER[13]} or later for the default build"
     is_default = (torch_cuda() or "").startswith("13.")
     return newer[13] if is_default else f"{newer[13]}, and run {new_build}"
 
 
-def _smi() -> str:
+def _find_nvidia_smi() -> str:
     return shutil.which("nvidia-smi") or shutil.which(_WSL_SMI) or ""
 
 
-def _ask_driver(field: str) -> tuple[bool, str]:
+def _query_nvidia_smi(field: str) -> tuple[bool, str]:
     """Query one field of the first GPU with `nvidia-smi`.
 
     Returns:
         Whether the command succeeded, and its first line of output: the value or the error message.
     """
-    command = [_smi(), f"--query-gpu={field}", "--format=csv,noheader"]
+    command = [_find_nvidia_smi(), f"--query-gpu={field}", "--format=csv,noheader"]
     try:
         done = subprocess.run(command, capture_output=True, errors="replace", timeout=_TIMEOUT_SECONDS)
     except (OSError, subprocess.TimeoutExpired):
@@ -102,8 +102,8 @@ def _ask_driver(field: str) -> tuple[bool, str]:
     return done.returncode == 0, (done.stdout + done.stderr).strip().partition("\n")[0]
 
 
-def _version(field: str) -> tuple[int, int] | None:
-    found = re.search(r"(\d+)\.(\d+)", _ask_driver(field)[1])
+def _query_version(field: str) -> tuple[int, int] | None:
+    found = re.search(r"(\d+)\.(\d+)", _query_nvidia_smi(field)[1])
     return (int(found[1]), int(found[2])) if found else None
 
 

@@ -25,7 +25,7 @@ MISSING = "MISSING"
 RECONNECTS = 5
 """The maximum number of retries of a failed request. The job itself keeps running after we give up."""
 
-FIRST_WAIT = 1.0
+FIRST_WAIT_SECONDS = 1.0
 """The wait in seconds before the first retry. Each later wait is twice as long as the previous one."""
 
 STOP_SECONDS = 120.0
@@ -61,10 +61,10 @@ def connect(address: str) -> JobSubmissionClient:
             fix = "Start Ray there with its dashboard, or correct ray_address in the recipe"
             raise UserError("no Ray job server answers", address, fix) from error
 
-    return patiently(attempt, address)
+    return retry_with_backoff(attempt, address)
 
 
-def patiently(request: Callable[[], T], address: str) -> T:
+def retry_with_backoff(request: Callable[[], T], address: str) -> T:
     """Call `request` and return its result, retrying with backoff while the server is down or overloaded.
 
     Raises:
@@ -75,20 +75,20 @@ def patiently(request: Callable[[], T], address: str) -> T:
         try:
             return request()
         except (RuntimeError, OSError) as error:
-            status = _status(error)
+            status = _parse_http_status(error)
             if isinstance(error, RuntimeError) and status < 500 and status not in (408, 429):
                 raise
             if failures == RECONNECTS:
                 what = f"the job server does not answer ({' '.join(str(error).split())[:200]})"
                 fix = "Its jobs keep running; run the same command again to follow them"
                 raise UserError(what, address, fix) from error
-        time.sleep(FIRST_WAIT * 2**failures)
+        time.sleep(FIRST_WAIT_SECONDS * 2**failures)
         failures += 1
 
 
 def state(client: JobSubmissionClient, name: str) -> str:
     """Return the state of a Ray job, or `MISSING` for an unknown job. Failed requests are retried."""
-    return patiently(partial(state_now, client, name), client.get_address())
+    return retry_with_backoff(partial(state_now, client, name), client.get_address())
 
 
 def state_now(client: JobSubmissionClient, name: str) -> str:
@@ -96,7 +96,7 @@ def state_now(client: JobSubmissionClient, name: str) -> str:
     try:
         return str(client.get_job_status(name).value)
     except RuntimeError as error:
-        if _status(error) == 404:
+        if _parse_http_status(error) == 404:
             return MISSING
         raise
 
@@ -108,7 +108,7 @@ def stop(client: JobSubmissionClient, name: str) -> None:
         UserError: the server cannot be reached, or the job does not end within `STOP_SECONDS`.
     """
     with suppress(RuntimeError):  # The cluster may no longer know the job.
-        patiently(partial(client.stop_job, name), client.get_address())
+        retry_with_backoff(partial(client.stop_job, name), client.get_address())
     deadline = time.monotonic() + STOP_SECONDS
     while state(client, name) not in FINAL | {MISSING}:
         if time.monotonic() > deadline:
@@ -116,7 +116,7 @@ def stop(client: JobSubmissionClient, name: str) -> None:
         time.sleep(0.2)
 
 
-def _status(error: Exception) -> int:
+def _parse_http_status(error: Exception) -> int:
     """Parse the HTTP status code from the message of an error of Ray's client. Return 0 if there is none."""
     found = _STATUS.match(str(error))
     return int(found[1]) if found else 0

@@ -62,7 +62,7 @@ class InProcessLauncher:
 
     def run(self, job: str, spec: JobSpec[Any], report: Reporter) -> Manifest:
         """Import the job's function, call it in this process, and return its manifest."""
-        with _interrupts_as_python_has_them():
+        with _raise_keyboard_interrupt_on_signals():
             return load_job(job)(spec, report)
 
     def require_ready(self, home: str, needs_gpus: bool) -> None:
@@ -77,7 +77,7 @@ class InProcessLauncher:
 
 
 @contextmanager
-def _interrupts_as_python_has_them() -> Iterator[None]:
+def _raise_keyboard_interrupt_on_signals() -> Iterator[None]:
     """Make Ctrl-C and SIGTERM raise KeyboardInterrupt during the block, which Ray propagates immediately.
 
     Dagster's signal handlers raise their own exception. Ray delays that exception until the result that it is
@@ -206,7 +206,7 @@ def _preflight(address: str, home: str) -> Cluster:
             time.sleep(0.3)
     finally:
         storage.tidy(probe)
-    said = server.patiently(
+    said = server.retry_with_backoff(
         lambda: client.get_job_logs(name).strip() or str(client.get_job_info(name).message), address
     )
     if MARK not in said:
@@ -228,7 +228,7 @@ def _submit(client: JobSubmissionClient, name: str, **options: Any) -> None:
             if server.state_now(client, name) == MISSING:
                 raise
 
-    server.patiently(attempt, client.get_address())
+    server.retry_with_backoff(attempt, client.get_address())
 
 
 def _follow(client: JobSubmissionClient, name: str, report: Reporter) -> deque[str]:
@@ -237,7 +237,7 @@ def _follow(client: JobSubmissionClient, name: str, report: Reporter) -> deque[s
     Returns:
         The last `LOG_TAIL` lines of the log that were not reports.
     """
-    follower = _Follower(report)
+    follower = _LogFollower(report)
 
     def attempt() -> str:
         is_closed = asyncio.run(follower.tail(client, name))
@@ -247,12 +247,12 @@ def _follow(client: JobSubmissionClient, name: str, report: Reporter) -> deque[s
             follower.finish(client.get_job_logs(name))
         return state
 
-    while server.patiently(attempt, client.get_address()) not in FINAL | {MISSING}:
-        time.sleep(server.FIRST_WAIT)
+    while server.retry_with_backoff(attempt, client.get_address()) not in FINAL | {MISSING}:
+        time.sleep(server.FIRST_WAIT_SECONDS)
     return follower.own_lines
 
 
-class _Follower:
+class _LogFollower:
     """A reader of a job's log that forwards each line only once, even if the log is read again."""
 
     def __init__(self, report: Reporter) -> None:

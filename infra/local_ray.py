@@ -61,7 +61,7 @@ def ensure_ray() -> None:
     os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR] = "0"
     try:
         with _keep_sigterm_handler(), _block_hangup_in_children():
-            _start_patiently(partial(start, address="local", include_dashboard=False))
+            _start_with_retries(partial(start, address="local", include_dashboard=False))
     finally:
         del os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR]  # Ray's processes have inherited it by now.
     _STARTED.add(ray.get_runtime_context().get_session_name())
@@ -104,7 +104,7 @@ def _block_hangup_in_children() -> Iterator[None]:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
-def _start_patiently(start: Callable[[], object]) -> None:
+def _start_with_retries(start: Callable[[], object]) -> None:
     """Call `start` to start a local Ray, and try again if the start times out.
 
     A Ray node gives up if its agent takes 15 s to import, as happens on a busy machine. Ray has no setting

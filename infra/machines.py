@@ -18,7 +18,7 @@ from pydantic import BaseModel, TypeAdapter
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.gpu_presence import may_have_gpu
-from nextscale.infra.gpu_setup import Problem, install_advice, triton_problems, why_no_gpu
+from nextscale.infra.gpu_setup import Problem, diagnose_missing_gpu, install_advice, triton_problems
 from nextscale.infra.nccl import Transport, nccl_transport
 
 T = TypeVar("T")
@@ -93,7 +93,7 @@ def gpu_problem(gpus: Sequence[Gpu]) -> Problem | None:
         if not gpu.has_kernels:
             what = "torch has no kernels for the {} (compute capability {}.{})"
             return Problem(what=what.format(gpu.name, *gpu.capability), fix=install_advice(gpu.capability))
-    return None if gpus else why_no_gpu()
+    return None if gpus else diagnose_missing_gpu()
 
 
 def this_machine() -> Machine:

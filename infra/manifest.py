@@ -48,7 +48,7 @@ unknown key.
 _KEY = b"nextscale"
 
 _SMALL_BYTES = 8_000
-_AT_ONCE = 100
+_MANIFESTS_PER_BATCH = 100
 
 
 class FileEntry(BaseModel):
@@ -200,7 +200,7 @@ _FILE_SCHEMA = pa.schema(
 def find_manifest(uri: str) -> Manifest | None:
     """Read the manifest of an output folder, or return None if the output is not finished."""
     data = storage.find_bytes(storage.join(uri, MANIFEST))
-    return None if data is None else _manifest(uri, data)
+    return None if data is None else _load_manifest(uri, data)
 
 
 def read_manifest(uri: str) -> Manifest:
@@ -210,26 +210,30 @@ def read_manifest(uri: str) -> Manifest:
         UserError: the manifest is missing or damaged, or a newer release wrote it.
     """
     # If the manifest is missing, `read_bytes` raises an error that says why.
-    return find_manifest(uri) or _manifest(uri, storage.read_bytes(storage.join(uri, MANIFEST)))
+    return find_manifest(uri) or _load_manifest(uri, storage.read_bytes(storage.join(uri, MANIFEST)))
 
 
-def _manifest(uri: str, data: bytes) -> Manifest:
+def _load_manifest(uri: str, data: bytes) -> Manifest:
     # Cache small manifests, because one command reads them many times. Return a copy, because callers may
     # change its metadata.
-    return _remembered(uri, data).model_copy(deep=True) if len(data) < _SMALL_BYTES else _parsed(uri, data)
+    return (
+        _parse_manifest_cached(uri, data).model_copy(deep=True)
+        if len(data) < _SMALL_BYTES
+        else _parse_manifest(uri, data)
+    )
 
 
 @lru_cache(maxsize=256)
-def _remembered(uri: str, data: bytes) -> Manifest:
-    return _parsed(uri, data)
+def _parse_manifest_cached(uri: str, data: bytes) -> Manifest:
+    return _parse_manifest(uri, data)
 
 
-def _parsed(uri: str, data: bytes) -> Manifest:
+def _parse_manifest(uri: str, data: bytes) -> Manifest:
     table, header = _read(uri, io.BytesIO(data))
     try:
         return Manifest(files=tuple(FileEntry(**row) for row in table.to_pylist()), **header)
     except (ValueError, TypeError) as error:
-        raise _damaged(uri, error) from error
+        raise _damaged_manifest_error(uri, error) from error
 
 
 def read_files(uri: str, columns: list[str]) -> pa.Table:
@@ -253,10 +257,10 @@ def _read(uri: str, stream: IO[bytes], columns: list[str] | None = None) -> tupl
         require_format(header.pop("schema_version"), SCHEMA_VERSION, "the manifest", path)
         return _table(parquet, columns), header
     except (ValueError, TypeError, LookupError) as error:
-        raise _damaged(uri, error) from error
+        raise _damaged_manifest_error(uri, error) from error
 
 
-def _damaged(uri: str, error: Exception) -> UserError:
+def _damaged_manifest_error(uri: str, error: Exception) -> UserError:
     path = storage.join(uri, MANIFEST)
     return UserError(f"the manifest is damaged ({error})", path, "Remove its folder and run again")
 
@@ -268,8 +272,10 @@ def input_hashes(inputs: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:
 
 def _read_manifests(folders: Sequence[str]) -> Iterator[Manifest]:
     """Yield the manifest of each folder in order, reading them in batches to limit memory use."""
-    for start in range(0, len(folders), _AT_ONCE):
-        yield from storage._concurrently(read_manifest, folders[start : start + _AT_ONCE], folders[start])
+    for start in range(0, len(folders), _MANIFESTS_PER_BATCH):
+        yield from storage._concurrently(
+            read_manifest, folders[start : start + _MANIFESTS_PER_BATCH], folders[start]
+        )
 
 
 def table_bytes(table: pa.Table, group_rows: int | None = None) -> bytes:

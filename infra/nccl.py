@@ -50,13 +50,13 @@ def nccl_transport(root: Path = Path("/")) -> Transport:
         return Transport(name="TCP", detail="its RDMA devices need a plug-in, as EFA does")
     if not any(os.access(file, os.R_OK | os.W_OK) for file in root.glob("dev/infiniband/uverbs*")):
         return Transport(name="TCP", detail="it has no permission to open /dev/infiniband/uverbs*")
-    if not _loads("libibverbs.so.1"):
+    if not _can_load("libibverbs.so.1"):
         return Transport(name="TCP", detail="libibverbs is not installed")
     if not usable:
         among = " among NCCL_IB_HCA" if os.environ.get("NCCL_IB_HCA") else ""
         return Transport(name="TCP", detail=f"no RDMA port{among} is active")
     locked = resource.getrlimit(resource.RLIMIT_MEMLOCK)[0]
-    is_short = 0 <= locked < _MIN_LOCKED_BYTES and not _may_lock_any(root)
+    is_short = 0 <= locked < _MIN_LOCKED_BYTES and not _can_lock_unlimited_memory(root)
     return Transport(
         name="InfiniBand" if "InfiniBand" in usable.values() else "RoCE",
         detail=", ".join(usable),
@@ -70,10 +70,10 @@ def _plugin() -> str | None:
     if named.lower() == "none":
         return None
     names = [name for one in named.split(",") if one for name in (one, f"libnccl-net-{one}.so")]
-    return next(filter(_loads, names or ["libnccl-net.so"]), None)
+    return next(filter(_can_load, names or ["libnccl-net.so"]), None)
 
 
-def _loads(library: str) -> bool:
+def _can_load(library: str) -> bool:
     try:
         ctypes.CDLL(library)
     except OSError:
@@ -111,7 +111,7 @@ def _is_chosen(port: str) -> bool:
     return not chosen or is_listed != excludes
 
 
-def _may_lock_any(root: Path) -> bool:
+def _can_lock_unlimited_memory(root: Path) -> bool:
     """Return whether this process has CAP_IPC_LOCK, which lifts the limit on locked memory."""
     lines = (root / "proc/self/status").read_text().splitlines()
     [mask] = (line.split()[1] for line in lines if line.startswith("CapEff:"))

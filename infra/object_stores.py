@@ -20,7 +20,7 @@ from nextscale.infra.errors import UserError, one_line
 _COMMIT = re.compile(r"[0-9a-f]{40}")
 
 # fmt: off
-_NO_ANSWER = frozenset({
+_NETWORK_ERRORS = frozenset({
     "EndpointConnectionError", "ConnectTimeoutError", "ConnectionError", "ConnectionClosedError",
     "ReadTimeoutError", "ResponseStreamingError", "FSTimeoutError", "ClientConnectorError", "ConnectError",
     "ServiceRequestError",
@@ -52,7 +52,7 @@ def connect(uri: str, s3_attempts: int) -> tuple[Any, str]:
     """
     scheme, _, path = uri.partition("://")
     if scheme == "hf":
-        return _hub(uri, path)
+        return _connect_to_hub(uri, path)
     if scheme == "s3":
         # Many S3-compatible stores reject botocore's optional checksums. Signatures cover the content anyway.
         checksums = {name: os.environ.get(f"AWS_{name.upper()}", "when_required") for name in _CHECKSUMS}
@@ -63,12 +63,12 @@ def connect(uri: str, s3_attempts: int) -> tuple[Any, str]:
         token = "anon" if os.environ.get("STORAGE_EMULATOR_HOST") else None
         # Use the core class, because the class that `gcsfs` exports also queries a second, experimental
         # service about each bucket.
-        fs = _imported("gcsfs.core", "gcs", uri).GCSFileSystem(token=token)
+        fs = _import_extra("gcsfs.core", "gcs", uri).GCSFileSystem(token=token)
     elif scheme == "az":
         # By default, adlfs 2025.8 is anonymous and ignores `az login`. Parse the variable as its later
         # versions do.
         anon = os.environ.get("AZURE_STORAGE_ANON", "").lower() not in ("", "0", "f", "false")
-        fs = _imported("adlfs", "azure", uri).AzureBlobFileSystem(anon=anon)
+        fs = _import_extra("adlfs", "azure", uri).AzureBlobFileSystem(anon=anon)
     else:
         fix = "Use a local path, s3://bucket/key, gs://bucket/key, az://container/key or hf://datasets/owner/name"
         raise UserError(f"storage {scheme!r} is not supported", uri, fix)
@@ -77,7 +77,7 @@ def connect(uri: str, s3_attempts: int) -> tuple[Any, str]:
     return fs, path
 
 
-def _imported(module: str, extra: str, uri: str) -> ModuleType:
+def _import_extra(module: str, extra: str, uri: str) -> ModuleType:
     try:
         return importlib.import_module(module)
     except ImportError as error:
@@ -85,7 +85,7 @@ def _imported(module: str, extra: str, uri: str) -> ModuleType:
         raise UserError(f"this store needs the extra `{extra}`", uri, fix) from error
 
 
-def _hub(uri: str, path: str) -> tuple[Any, str]:
+def _connect_to_hub(uri: str, path: str) -> tuple[Any, str]:
     """Return the file system and path for an `hf://` dataset URI, with the revision pinned to a commit.
 
     A commit never changes, so its listings can stay cached.
@@ -187,7 +187,7 @@ def explain(uri: str, error: BaseException) -> UserError:
         return UserError("the object is archived", uri, "Restore it, then run again")
     if isinstance(error, PermissionError) or says(*_DENIED):
         return UserError("access denied", uri, _CREDENTIALS[scheme])
-    if name in _NO_ANSWER:
+    if name in _NETWORK_ERRORS:
         who, what = (
             ("S3 endpoint", "AWS_ENDPOINT_URL and the network")
             if scheme == "s3"
@@ -197,10 +197,10 @@ def explain(uri: str, error: BaseException) -> UserError:
     if isinstance(error, FileNotFoundError):
         return UserError("no such file", uri, "Check the key")
     said = one_line(error) or name
-    return UserError(f"the store failed ({said})", uri, _fix_of_unknown(scheme, text))
+    return UserError(f"the store failed ({said})", uri, _advise_on_unknown_error(scheme, text))
 
 
-def _fix_of_unknown(scheme: str, text: str) -> str:
+def _advise_on_unknown_error(scheme: str, text: str) -> str:
     if scheme == "s3" and "checksum" in text.lower():
         return f"Set {' and '.join(f'AWS_{name.upper()}' for name in _CHECKSUMS)} to when_required"
     return "Run the command again when the store works; nothing is lost"

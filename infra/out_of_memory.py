@@ -13,7 +13,7 @@ from nextscale.infra.errors import UserError
 
 CHECK_VARIABLE = "NEXTSCALE_MEMORY_CHECK"
 
-_SAYINGS = re.compile(
+_OUT_OF_MEMORY_MESSAGES = re.compile(
     r"(CUDA|HIP|MPS backend)( error:| failure 2:| driver error:)? out of memory"
     r"|_STATUS_ALLOC_FAILED|ALLOCATION_FAILED"  # cuBLAS, cuDNN
     r"|DefaultCPUAllocator|Cannot allocate memory|std::bad_alloc"  # torch on a CPU
@@ -37,7 +37,7 @@ def is_out_of_memory(error: BaseException | None) -> bool:
             isinstance(error, MemoryError)
             or type(error).__name__ == "OutOfMemoryError"
             or (isinstance(error, OSError) and error.errno == errno.ENOMEM)
-            or _SAYINGS.search(str(error))
+            or _OUT_OF_MEMORY_MESSAGES.search(str(error))
         ):
             return True
         error = error.__cause__

@@ -38,7 +38,7 @@ Heartbeats of liveness files expire after two minutes, and S3 refuses requests w
 
 MIN_FREE_BYTES = 1 << 30
 
-_SAME = "Install the same commit, with requirements.lock, on every machine"
+_SAME_VERSION_FIX = "Install the same commit, with requirements.lock, on every machine"
 
 
 class Node(BaseModel):
@@ -83,7 +83,7 @@ def require_version() -> None:
 def _compare(found: str, wanted: str, where: str) -> None:
     pairs = zip(found.split(", "), wanted.split(", "), strict=False)
     if differences := [f"{one} instead of {other}" for one, other in pairs if one != other]:
-        raise UserError(f"has {' and '.join(differences)}", f"node {where}", _SAME)
+        raise UserError(f"has {' and '.join(differences)}", f"node {where}", _SAME_VERSION_FIX)
 
 
 def require_healthy(node: Node, asked: float, answered: float) -> None:

@@ -189,11 +189,11 @@ def _check_limits(text: str | bytes, loader: Any) -> None:
             total.values += extent.values or 1
             total.characters += extent.characters
         total.depth = len(groups) - 1 + group.depth
-        if problem := _excess(total):
+        if problem := _describe_exceeded_limit(total):
             raise LimitError(problem=problem, problem_mark=mark)
 
 
-def _excess(total: _Extent) -> str | None:
+def _describe_exceeded_limit(total: _Extent) -> str | None:
     if total.depth > MAX_DEPTH:
         return f"nested deeper than {MAX_DEPTH} levels"
     if total.values > MAX_VALUES:

@@ -44,7 +44,7 @@ _LOG = logging.getLogger(__name__)
 TEMPORARY_PREFIX = ".publishing-"
 """The name prefix of temporary files that are still being written. Listings skip them as hidden files."""
 
-_OWN = (TEMPORARY_PREFIX, ".validate_storage_marker")
+_OWN_HIDDEN_FILES = (TEMPORARY_PREFIX, ".validate_storage_marker")
 """The names of hidden files that nextscale and Ray Train create. Listings skip them without a warning."""
 
 # fmt: off
@@ -248,7 +248,7 @@ def list_everything(uri: str) -> tuple[list[FileInfo], dict[str, str]]:
                 left_out[place] = "a key that is not a valid path"
             elif not is_leftover(name):
                 files.append(FileInfo(f"{top}/{name}", size, mark))
-            elif not any(own in name for own in _OWN):
+            elif not any(own in name for own in _OWN_HIDDEN_FILES):
                 left_out[place] = _HIDDEN
         files.sort(key=lambda file: file.uri)
         return files, {f"{top}/{place.removeprefix(base)}": why for place, why in sorted(left_out.items())}
@@ -441,13 +441,13 @@ def _explain_local(uri: str, error: Exception) -> Exception:
     if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
         return UserError("the disk is full", uri, "Free space or choose another home, then run again")
     if isinstance(error, PermissionError):
-        return UserError("access denied", _refused(uri, error), "Check the file's owner and permissions")
+        return UserError("access denied", _denied_path(uri, error), "Check the file's owner and permissions")
     if isinstance(error, OSError) and error.errno == errno.EROFS:
         return UserError("the disk is read-only", uri, "Choose another place")
     return error
 
 
-def _refused(uri: str, error: PermissionError) -> str:
+def _denied_path(uri: str, error: PermissionError) -> str:
     """Return the path below `uri` to which a `PermissionError` refers, or else `uri` itself."""
     place = str(error.filename)
     return place if place.startswith(f"{absolute(uri)}/") else uri

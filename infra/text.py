@@ -72,23 +72,23 @@ def line_decoder(head: bytes) -> Callable[[bytes], str | None]:
     that were joined or edited on two systems mix encodings.
     """
     lines = [line for line in head.splitlines() if not line.isascii()]
-    legacy = [line for line in lines if _decoded(line, "utf-8") is None]
+    legacy = [line for line in lines if _try_decode(line, "utf-8") is None]
     mostly_western = 2 * sum(map(is_western, legacy)) >= len(legacy)
     code_page = guess_code_page(b"\n".join(legacy)) if legacy else None
     # A short line in another code page can be valid UTF-8 by chance.
     first = code_page if code_page and code_page != "cp1252" and len(legacy) > 0.9 * len(lines) else "utf-8"
 
     def decode(line: bytes) -> str | None:
-        if (text := _decoded(line, first)) is not None:
+        if (text := _try_decode(line, first)) is not None:
             return text
         if code_page not in (None, "cp1252"):
-            return _decoded(line, "utf-8") or _decoded(line, code_page)
+            return _try_decode(line, "utf-8") or _try_decode(line, code_page)
         return line.decode("cp1252") if mostly_western and is_western(line) else None
 
     return decode
 
 
-def _decoded(data: bytes, codec: str) -> str | None:
+def _try_decode(data: bytes, codec: str) -> str | None:
     try:
         return data.decode(codec)
     except UnicodeDecodeError:

@@ -31,7 +31,7 @@ def walk(
     while tops:
         links: list[str] = []
         for top in tops:
-            for folder, folders, names in os.walk(top, onerror=_unless_gone):
+            for folder, folders, names in os.walk(top, onerror=_raise_unless_missing):
                 status = _status(folder)
                 if status is None or (status.st_dev, status.st_ino) in seen:
                     left_out |= {folder: "a link to a folder that is listed already"} if status else {}
@@ -63,10 +63,10 @@ def _status(path: str) -> os.stat_result | None:
     try:
         return os.stat(path)
     except OSError as error:
-        _unless_gone(error)
+        _raise_unless_missing(error)
         return None
 
 
-def _unless_gone(error: OSError) -> None:
+def _raise_unless_missing(error: OSError) -> None:
     if error.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
         raise error

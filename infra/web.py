@@ -47,7 +47,7 @@ class Guard:
         """Pass an HTTP or websocket request on to `app` if it is allowed, and otherwise answer it here."""
         answer = None if scope["type"] == "lifespan" else self._answer(HTTPConnection(scope))
         if answer is None:
-            await self.app(scope, _limited(receive), send)
+            await self.app(scope, _limit_body_size(receive), send)
         elif scope["type"] == "websocket":
             await send({"type": "websocket.close"})
         else:
@@ -57,15 +57,15 @@ class Guard:
         """Return the error or redirect that answers a request, or None if the request may go on to `app`."""
         is_secret = self._is_secret_link(request)
         if _from_another_site(request) and not is_secret:
-            return _refusal(request, "Cross-site requests are refused.", 403)
+            return _build_error_response(request, "Cross-site requests are refused.", 403)
         length = request.headers.get("content-length", "")
         if length.isdecimal() and int(length) > MAX_BODY_BYTES:
-            return _refusal(request, _TOO_LARGE, 413)
+            return _build_error_response(request, _TOO_LARGE, 413)
         if self.token is not None:
             return None if is_secret else _require_token(request, self.token)
         if not _is_local(request):
             fix = "From another machine, use an SSH tunnel, or start the server with --share."
-            return _refusal(request, f"This server answers only to localhost. {fix}", 403)
+            return _build_error_response(request, f"This server answers only to localhost. {fix}", 403)
         return None
 
     def _is_secret_link(self, request: HTTPConnection) -> bool:
@@ -84,7 +84,7 @@ def _is_local(request: HTTPConnection) -> bool:
     return host in names or host.rpartition(":")[0] in names
 
 
-def _refusal(request: HTTPConnection, why: str, status: int) -> Response:
+def _build_error_response(request: HTTPConnection, why: str, status: int) -> Response:
     """Build an error response: JSON in OpenAI's format for API clients, and plain text for everyone else."""
     if request.headers.get("accept") == "application/json" or request.scope["path"].startswith(_API):
         return JSONResponse({"error": {"message": why, "type": "invalid_request_error"}}, status)
@@ -122,10 +122,10 @@ def _require_token(request: HTTPConnection, token: str) -> Response | None:
     if is_right(bearer) or is_right(request.cookies.get(cookie, "")):
         return None
     text = "This server needs the token that it printed when it started: in the link, or as the API key."
-    return _refusal(request, text, 401)
+    return _build_error_response(request, text, 401)
 
 
-def _limited(receive: Receive) -> Receive:
+def _limit_body_size(receive: Receive) -> Receive:
     """Wrap an ASGI `receive` function so that it raises HTTP 413 once the body exceeds `MAX_BODY_BYTES`.
 
     This is needed because a chunked body does not state its length in advance.

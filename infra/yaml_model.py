@@ -75,7 +75,10 @@ def _validated(
             return model.model_validate(data, context=context)
         except ValidationError as error:
             errors = error.errors()
-            if not (_leave_out_other_kind(errors, data, typed) or _keep_text(errors, node, data, typed)):
+            if not (
+                _drop_keys_of_replaced_kind(errors, data, typed)
+                or _restore_typed_text(errors, node, data, typed)
+            ):
                 raise _explain(errors, model, path, node, data, typed) from error
 
 
@@ -90,13 +93,13 @@ def _parse(text: str, path: str) -> tuple[yaml.Node | None, dict[str, Any]]:
         _refuse_bad_keys(node, path)
         data = safe_yaml.construct(node)
     except yaml.MarkedYAMLError as error:
-        raise _not_valid(error, text, path) from error
+        raise _invalid_yaml_error(error, text, path) from error
     if not isinstance(data, dict):
         raise UserError("expected a mapping of settings", path, "Write `key: value` lines")
     return node, data
 
 
-def _not_valid(error: yaml.MarkedYAMLError, text: str, path: str) -> UserError:
+def _invalid_yaml_error(error: yaml.MarkedYAMLError, text: str, path: str) -> UserError:
     number = error.problem_mark.line if error.problem_mark else 0
     place = f"{path}:{number + 1}"
     if isinstance(error, safe_yaml.LimitError):
@@ -185,7 +188,9 @@ def _set(data: dict[str, Any], key: str, value: Any) -> None:
     target[last] = value
 
 
-def _leave_out_other_kind(errors: list[ErrorDetails], data: dict[str, Any], typed: dict[str, str]) -> bool:
+def _drop_keys_of_replaced_kind(
+    errors: list[ErrorDetails], data: dict[str, Any], typed: dict[str, str]
+) -> bool:
     """Delete the file's keys that became invalid because an override changed their section's `kind`.
 
     An example is `--set source.kind=other`. Returns whether any key was deleted from `data`.
@@ -194,7 +199,7 @@ def _leave_out_other_kind(errors: list[ErrorDetails], data: dict[str, Any], type
     for error in errors:
         if error["type"] != "extra_forbidden":
             continue
-        *group, last = _without_tags(list(error["loc"]), data)
+        *group, last = _strip_tags(list(error["loc"]), data)
         tag = error["loc"][-2:-1]
         is_changed = any((text,) == tag and key.split(".")[:-1] == group for key, text in typed.items())
         if is_changed and ".".join(map(str, [*group, last])) not in typed:
@@ -203,7 +208,7 @@ def _leave_out_other_kind(errors: list[ErrorDetails], data: dict[str, Any], type
     return found
 
 
-def _keep_text(
+def _restore_typed_text(
     errors: list[ErrorDetails], node: yaml.Node | None, data: dict[str, Any], typed: dict[str, str]
 ) -> bool:
     """Restore the original text in `data` wherever the model expects a string but YAML parsed another type.
@@ -214,8 +219,8 @@ def _keep_text(
     for error in errors:
         if error["type"] != "string_type":
             continue
-        *parents, last = _without_tags(list(error["loc"]), data)
-        if text := _text(node, typed, [*parents, last]):
+        *parents, last = _strip_tags(list(error["loc"]), data)
+        if text := _find_typed_text(node, typed, [*parents, last]):
             _get(data, parents)[last] = text
             found = True
     return found
@@ -227,7 +232,7 @@ def _get(data: Any, location: list[Key]) -> Any:
     return data
 
 
-def _text(node: yaml.Node | None, typed: dict[str, str], location: list[Key]) -> str | None:
+def _find_typed_text(node: yaml.Node | None, typed: dict[str, str], location: list[Key]) -> str | None:
     """Return the text that the user wrote for a location, in an override or in the file.
 
     Returns None if the location is missing, or holds a mapping or a list in the YAML.
@@ -259,7 +264,7 @@ def _explain(
     # union, the deepest error belongs to the member that the user meant.
     error = min(errors, key=lambda e: (e["type"] != "extra_forbidden", -len(e["loc"])))
     location = list(error["loc"])
-    plain = _without_tags(location, data)
+    plain = _strip_tags(location, data)
     context = error.get("ctx", {})
     if error["type"] == "union_tag_invalid":
         plain.append(str(context["discriminator"]).strip("'"))
@@ -274,7 +279,7 @@ def _explain(
     place = f"{path}:{_line(node, plain)}" if override is None and below is None else "--set"
     if error["type"] == "extra_forbidden":
         known = _known_keys(model, location[:-1])
-        close = _elsewhere(model, dotted)
+        close = _find_key_in_other_sections(model, dotted)
         if below or (override and (close or len(plain) == 1)):
             close, dotted = _find_meant_keys(model, data, below or dotted) or close, below or dotted
         close = close or difflib.get_close_matches(str(location[-1]), known, n=1)
@@ -289,12 +294,12 @@ def _explain(
     if error["type"] in ("missing", "union_tag_not_found"):
         tag = str(context.get("discriminator", "")).strip("'")
         return UserError(f"{'.'.join(filter(None, [dotted, tag]))!r} is missing", place, "Add it")
-    same = [e["msg"] for e in errors if _without_tags(list(e["loc"]), data) == plain]
+    same = [e["msg"] for e in errors if _strip_tags(list(e["loc"]), data) == plain]
     message = " or ".join(dict.fromkeys(same)).removeprefix("Value error, ")
     return UserError(f"{dotted}: {message}" if dotted else message, place)
 
 
-def _without_tags(location: list[Key], data: Any) -> list[Key]:
+def _strip_tags(location: list[Key], data: Any) -> list[Key]:
     """Return a pydantic error location without the parts that pydantic adds: union tags and `[key]`.
 
     Those parts do not exist in the data. The last part of the location is kept, because it may be a missing
@@ -354,13 +359,13 @@ def _known_keys(model: type[BaseModel], location: list[Key]) -> list[str]:
     return [name for m in models for name in m.model_fields]
 
 
-def _elsewhere(model: type[BaseModel], dotted: str) -> list[str]:
+def _find_key_in_other_sections(model: type[BaseModel], dotted: str) -> list[str]:
     """Return the dotted keys in other sections that have the same last part as a misplaced key.
 
     Only the candidates that share the longest prefix with `dotted` are returned.
     """
     here = tuple(dotted.split("."))
-    places = list(dict.fromkeys(_places(model, here[-1])))
+    places = list(dict.fromkeys(_find_key_paths(model, here[-1])))
     if any(
         fnmatch(dotted, ".".join(place).replace("<name>", "*")) for place in places if len(place) == len(here)
     ):
@@ -373,7 +378,7 @@ def _elsewhere(model: type[BaseModel], dotted: str) -> list[str]:
 def _find_meant_keys(model: type[BaseModel], data: dict[str, Any], dotted: str) -> list[str]:
     """Return the valid dotted keys that an unknown key may mean, if it is misspelt or lacks parent keys."""
     typed, keys = dotted.split("."), list(dict.fromkeys(_list_keys(model, data)))
-    if any(_places(model, typed[-1])):  # The last part is spelt correctly.
+    if any(_find_key_paths(model, typed[-1])):  # The last part is spelt correctly.
         keys = [key for key in keys if key[-1] == typed[-1]]
 
     def has_typed_parts(key: tuple[str, ...], similarity: float) -> bool:
@@ -430,17 +435,17 @@ def _list_keys(annotation: Any, value: Any, groups: tuple[str, ...] = ()) -> Ite
             yield from _list_keys(option, value, groups)
 
 
-def _places(annotation: Any, name: str, groups: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
+def _find_key_paths(annotation: Any, name: str, groups: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
     """Yield the path of every field called `name` in a model and in its nested models."""
     if isinstance(annotation, type) and issubclass(annotation, BaseModel):
         for key, field in annotation.model_fields.items():
             if key == name:
                 yield (*groups, key)
-            yield from _places(field.annotation, name, (*groups, key))
+            yield from _find_key_paths(field.annotation, name, (*groups, key))
         return
     inner = (*groups, "<name>") if get_origin(annotation) is dict else groups
     for argument in get_args(annotation):
-        yield from _places(argument, name, inner)
+        yield from _find_key_paths(argument, name, inner)
 
 
 def _has_tag(model: type[BaseModel], tag: Key) -> bool:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-_SAME_DAY = "{% macro strftime_now(format) %}26 Jul 2024{% endmacro %}"
+_FIXED_DATE_MACRO = "{% macro strftime_now(format) %}26 Jul 2024{% endmacro %}"
 """A Jinja macro that fixes the date in chat templates, so that a document always gives the same tokens."""
 
 _TURNS = (("user", "question1"), ("assistant", "answer1"), ("user", "question2"), ("assistant", "answer2"))
@@ -29,27 +29,27 @@ def processor_template(folder: Path) -> str | None:
     return None
 
 
-def around_turns(tokenizer: Any) -> tuple[str, str, str] | None:
+def extract_turn_separators(tokenizer: Any) -> tuple[str, str, str] | None:
     """Return the chat template's text before the first question, before an answer, and after an answer.
 
     The second text is taken from the last answer, which is the one that the model is to write. Only there
     does Qwen3's template close the thinking block. The third text reaches up to the next question. Returns
     None if there is no template, or if it cannot render such a dialogue.
     """
-    pieces = _around(tokenizer, _TURNS)
+    pieces = _split_rendered_template(tokenizer, _TURNS)
     return (pieces[0], pieces[3], pieces[2]) if pieces else None
 
 
-def around_system(tokenizer: Any) -> tuple[str, str] | None:
+def extract_system_separators(tokenizer: Any) -> tuple[str, str] | None:
     """Return the chat template's text before a system prompt, and between that and the first question.
 
     Returns None if the template refuses a system prompt, omits it, or puts it elsewhere.
     """
-    pieces = _around(tokenizer, (("system", "prompt0"), *_TURNS))
+    pieces = _split_rendered_template(tokenizer, (("system", "prompt0"), *_TURNS))
     return (pieces[0], pieces[1]) if pieces else None
 
 
-def _around(tokenizer: Any, turns: Sequence[tuple[str, str]]) -> list[str] | None:
+def _split_rendered_template(tokenizer: Any, turns: Sequence[tuple[str, str]]) -> list[str] | None:
     """Render turns with the chat template, and return the text before, between and after them.
 
     Returns None unless the template writes each turn exactly once, in order.
@@ -62,7 +62,7 @@ def _around(tokenizer: Any, turns: Sequence[tuple[str, str]]) -> list[str] | Non
     in_parts = [{"role": role, "content": [{"type": "text", "text": text}]} for role, text in turns]
     for messages in (plain, in_parts):
         try:
-            template = _SAME_DAY + tokenizer.get_chat_template()
+            template = _FIXED_DATE_MACRO + tokenizer.get_chat_template()
             written: str = tokenizer.apply_chat_template(messages, chat_template=template, tokenize=False)
         except Exception:  # A template is a program, and may reject these messages in any way.
             continue

@@ -138,7 +138,7 @@ def policy_loss(
         reference_BPV: the log-probabilities of the reference model, for the KL penalty.
         mask_BP: which codes are scored. None scores all.
     """
-    new_BP = _of_drawn(new_BPV, drawn_BP)
+    new_BP = _gather_sampled(new_BPV, drawn_BP)
     scored_BP = torch.ones_like(new_BP) if mask_BP is None else mask_BP.to(new_BP.dtype)
     log_ratio_BP = (new_BP - old_BP) * scored_BP
     # The axis T runs over codes or over scales. All kinds of ratio give the same gradient while the ratios
@@ -147,7 +147,7 @@ def policy_loss(
         log_ratio_BT, counts_BT = log_ratio_BP, scored_BP
         weights_T = torch.cat([weight.expand(size) for weight, size in zip(weights_K, lengths, strict=True)])
     else:
-        log_ratio_BT, counts_BT = _by_scale(log_ratio_BP, lengths), _by_scale(scored_BP, lengths)
+        log_ratio_BT, counts_BT = _sum_by_scale(log_ratio_BP, lengths), _sum_by_scale(scored_BP, lengths)
         weights_T = weights_K
     if objective.ratio == "scale":
         weights_BT = weights_T * (counts_BT > 0)
@@ -165,7 +165,7 @@ def policy_loss(
         # Weight by the importance ratio. Otherwise the gradient would be that of the opposite divergence, and
         # biased when the samples come from an older policy.
         ratio_BP = (new_BP - old_BP).clamp(max=_MAX_EXPONENT).exp()
-        kl_BP = ratio_BP * k3_kl(new_BP, _of_drawn(reference_BPV, drawn_BP))
+        kl_BP = ratio_BP * k3_kl(new_BP, _gather_sampled(reference_BPV, drawn_BP))
     kl_sum = (kl_BP * scored_BP).sum()
     return PolicyLoss(
         loss_sum=objective.kl_weight * kl_sum - gain,
@@ -191,10 +191,10 @@ def k3_kl(new_BP: Tensor, reference_BP: Tensor) -> Tensor:
     return log_ratio_BP.expm1() - log_ratio_BP
 
 
-def _of_drawn(values_BPV: Tensor, drawn_BP: Tensor) -> Tensor:
+def _gather_sampled(values_BPV: Tensor, drawn_BP: Tensor) -> Tensor:
     return values_BPV.gather(-1, drawn_BP[..., None])[..., 0]
 
 
-def _by_scale(values_BP: Tensor, lengths: Sequence[int]) -> Tensor:
+def _sum_by_scale(values_BP: Tensor, lengths: Sequence[int]) -> Tensor:
     """Sum per-code values over the codes of each scale: [B, K]."""
     return torch.stack([scale_BL.sum(1) for scale_BL in torch.split(values_BP, list(lengths), dim=1)], dim=1)

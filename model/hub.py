@@ -34,7 +34,7 @@ _NAME = re.compile(rf"({_PART}(?:/{_PART})?)((?:/{_PART})*)(?:@(\w[\w./-]*))?(?:
 _SETTINGS = ("*.json", "*.txt", "*.model", "*.jinja")
 _WEIGHTS = ("model*.safetensors", "*/model*.safetensors", "adapter*.safetensors")
 _BOT = "SFconvertbot"
-_NOT_OURS = ("onnx/*", "openvino/*", "coreml/*", "original/*", "runs/*", "checkpoint-*/*")
+_IGNORED_FILES = ("onnx/*", "openvino/*", "coreml/*", "original/*", "runs/*", "checkpoint-*/*")
 
 
 class UnavailableError(ValueError):
@@ -74,13 +74,15 @@ def local_folder(name: str | Path, weights: bool = True) -> Path:
         folder = _snapshot(name, commit, _SETTINGS, "*.json")
         if weights:
             _snapshot(name, commit, _WEIGHTS, "**/model*.safetensors")
-            if not any(folder.glob("**/*.safetensors")) and (converted := _conversion(name, commit)):
+            if not any(folder.glob("**/*.safetensors")) and (
+                converted := _find_safetensors_conversion(name, commit)
+            ):
                 return local_folder(converted)
             fix = f"Run `{_command(name)} --force-download`, or name a revision with safetensors after @"
     elif not (folder := Path(name).expanduser()).is_dir():
         raise UnavailableError(f"{name}: no such folder", "Give a folder, or a name on Hugging Face")
     if weights:
-        _require_whole(folder, name.partition(PIN)[0], fix)
+        _require_complete_weights(folder, name.partition(PIN)[0], fix)
     return folder
 
 
@@ -93,7 +95,7 @@ def local_file(name: str | Path) -> Path:
     name, path = str(name), Path(name).expanduser()
     if is_hub_name(name) and (file := split_name(name)[1]):
         commit = commit_of(name)
-        if not (path := _cached(name, commit)).is_file():
+        if not (path := _cache_path(name, commit)).is_file():
             _download(name, commit, [glob.escape(file)])
     if not path.is_file():
         raise UnavailableError(
@@ -130,17 +132,17 @@ def commit_of(name: str) -> str:
     repository, _, revision = split_name(name)
     commit = None
     try:
-        with _explained(name):
+        with _explain_hub_errors(name):
             commit = huggingface_hub.resolve_revision(repository, revision=revision).resolved
-            if commit == revision or _has_weights(_cached(repository, commit)):
+            if commit == revision or _has_weights(_cache_path(repository, commit)):
                 return commit
             return commit if _is_served(repository, commit) else _find_served_commit(repository, revision)
     except UnavailableError as error:
-        snapshots = [] if revision else list(_cached(repository, "main").parent.glob("*"))
+        snapshots = [] if revision else list(_cache_path(repository, "main").parent.glob("*"))
         cached = [one for one in snapshots if _has_weights(one)]
         if not cached and commit and isinstance(error, UnreachableError):
             # A text tokenizer, for example, is complete without safetensors.
-            cached = [one for one in [_cached(repository, commit)] if one.is_dir()] or snapshots
+            cached = [one for one in [_cache_path(repository, commit)] if one.is_dir()] or snapshots
         if not cached:
             raise
         return max(cached, key=lambda one: one.stat().st_mtime_ns).name
@@ -152,10 +154,10 @@ def find_replacement_commit(name: str, commit: str) -> str | None:
     Returns None if the earlier commit can be used, if there is no other, or if the hub does not answer.
     """
     repository, _, revision = split_name(name)
-    if commit == revision or _has_weights(_cached(repository, commit)):
+    if commit == revision or _has_weights(_cache_path(repository, commit)):
         return None
     with suppress(UnavailableError):
-        with _explained(name):
+        with _explain_hub_errors(name):
             if _is_served(repository, commit):
                 return None
         if (current := commit_of(name)) != commit:
@@ -187,7 +189,7 @@ def _is_served(repository: str, commit: str) -> bool:
     """
     from huggingface_hub import errors
 
-    if _listing(repository, commit).exists() and any(_cached(repository, commit).glob("*")):
+    if _listing(repository, commit).exists() and any(_cache_path(repository, commit).glob("*")):
         return True  # The hub has served this commit before.
     try:
         _request_file_commit(repository, commit)
@@ -219,10 +221,10 @@ def _request_file_commit(repository: str, revision: str) -> str:
 
 def _listing(repository: str, commit: str) -> Path:
     """Return the file in which the cache stores the list of a commit's files."""
-    return _cached(repository, commit).parent.with_name("trees") / f"{commit}.json"
+    return _cache_path(repository, commit).parent.with_name("trees") / f"{commit}.json"
 
 
-def _cached(name: str, commit: str) -> Path:
+def _cache_path(name: str, commit: str) -> Path:
     from huggingface_hub import constants
 
     repository, path, _ = split_name(name)
@@ -235,7 +237,7 @@ def _snapshot(name: str, commit: str, patterns: Sequence[str], enough: str) -> P
     Other programs cache only the files that they read. So if the download fails, the folder is still accepted
     as long as a file in it matches the pattern `enough`.
     """
-    folder, below = _cached(name, commit), split_name(name)[1]
+    folder, below = _cache_path(name, commit), split_name(name)[1]
     try:
         _download(name, commit, [os.path.join(below, one) for one in patterns])
     except UnavailableError:
@@ -246,7 +248,7 @@ def _snapshot(name: str, commit: str, patterns: Sequence[str], enough: str) -> P
     return folder
 
 
-def _conversion(name: str, commit: str) -> str | None:
+def _find_safetensors_conversion(name: str, commit: str) -> str | None:
     """Return the hub name of the safetensors version that the hub's bot made of a model, or None.
 
     The bot converts older models in a pull request. transformers uses these conversions too.
@@ -255,13 +257,13 @@ def _conversion(name: str, commit: str) -> str | None:
     if path:
         return None
     try:
-        with _explained(name):
+        with _explain_hub_errors(name):
             proposed = huggingface_hub.get_repo_discussions(repository, author=_BOT, discussion_status="open")
             branches = [one.git_reference for one in proposed if one.is_pull_request and one.author == _BOT]
             history = partial(huggingface_hub.list_repo_commits, repository)
             branches = [one for one in branches if history(revision=one)[1].commit_id == commit]
     except UnavailableError:
-        references = _cached(repository, commit).parent.with_name("refs")
+        references = _cache_path(repository, commit).parent.with_name("refs")
         branches = [one.relative_to(references).as_posix() for one in references.glob("refs/pr/*")]
     return f"{repository}@{branches[0]}" if branches and "@refs/pr/" not in name else None
 
@@ -271,7 +273,7 @@ def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
     from huggingface_hub import errors
 
     repository, path, _ = split_name(name)
-    others = [one for one in _NOT_OURS if not path]
+    others = [one for one in _IGNORED_FILES if not path]
     get = partial(
         huggingface_hub.snapshot_download,
         repository,
@@ -281,7 +283,7 @@ def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
     )
     # Without the repository's file list, huggingface_hub takes a partial download for a complete one.
     listing = _listing(repository, commit)
-    with _explained(name):
+    with _explain_hub_errors(name):
         with suppress(errors.LocalEntryNotFoundError):
             if listing.exists() and get(local_files_only=True):
                 return
@@ -292,7 +294,7 @@ def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
 
 
 @contextmanager
-def _explained(name: str) -> Iterator[None]:
+def _explain_hub_errors(name: str) -> Iterator[None]:
     """Convert huggingface_hub's errors in the block to one-line `UnavailableError`s, and mute its logs."""
     from huggingface_hub import constants, errors
     from huggingface_hub.utils import logging
@@ -354,7 +356,7 @@ def _command(name: str) -> str:
     return f"hf download {repository}" + (f" --revision {revision}" if revision else "")
 
 
-def _require_whole(folder: Path, name: str, fix: str) -> None:
+def _require_complete_weights(folder: Path, name: str, fix: str) -> None:
     """Raise `UnavailableError` if a model's safetensors are missing or truncated. Only headers are read."""
     files = {*folder.glob("*.safetensors"), *folder.glob("*/model*.safetensors")}
     if not files:

@@ -157,20 +157,20 @@ class KnownShapes(TorchDispatchMode):
         # Experts use this operation, and torch derives its shape only in bf16.
         if operation is _ATEN._grouped_mm.default:
             return operation(args[0].bfloat16(), args[1].bfloat16(), *args[2:], **kwargs).to(args[0].dtype)
-        key = (operation, _described(args), _described(list(kwargs.items())))
+        key = (operation, _make_cache_key(args), _make_cache_key(list(kwargs.items())))
         if key not in _RESULTS:
             _RESULTS[key] = operation(*args, **kwargs)
-        return _new(_RESULTS[key])
+        return _make_empty_like(_RESULTS[key])
 
 
-def _described(value: Any) -> Hashable:
+def _make_cache_key(value: Any) -> Hashable:
     if isinstance(value, Tensor):
         return value.shape, value.stride(), value.dtype
-    return tuple(map(_described, value)) if isinstance(value, list | tuple) else (type(value), value)
+    return tuple(map(_make_cache_key, value)) if isinstance(value, list | tuple) else (type(value), value)
 
 
-def _new(value: Any) -> Any:
+def _make_empty_like(value: Any) -> Any:
     """Return new empty tensors with the layout of a cached result, as autograd needs distinct tensors."""
     if isinstance(value, Tensor):
         return torch.empty_strided(value.shape, value.stride(), dtype=value.dtype, device=value.device)
-    return type(value)(map(_new, value)) if isinstance(value, list | tuple) else value
+    return type(value)(map(_make_empty_like, value)) if isinstance(value, list | tuple) else value

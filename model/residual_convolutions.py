@@ -14,7 +14,7 @@ from torch import Tensor
 from torch.nn import functional
 
 _SIDE = 3
-_SHARE = 0.5
+_CONVOLUTION_WEIGHT = 0.5
 """The weight of the convolution's output in the result. The unconvolved codes get the remaining weight."""
 
 
@@ -40,7 +40,7 @@ def convolve(codes_BChw: Tensor, filters_LF: Tensor | None, scale: int, scales: 
     row_F = filters_LF[_nearest(scale / max(1, scales - 1), len(filters_LF))].to(codes_BChw.dtype)
     weight_CC33 = row_F[:-channels].view(channels, channels, _SIDE, _SIDE)
     convolved_BChw = functional.conv2d(codes_BChw, weight_CC33, row_F[-channels:], padding=_SIDE // 2)
-    return (1 - _SHARE) * codes_BChw + _SHARE * convolved_BChw
+    return (1 - _CONVOLUTION_WEIGHT) * codes_BChw + _CONVOLUTION_WEIGHT * convolved_BChw
 
 
 def _nearest(place: float, count: int) -> int:

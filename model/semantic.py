@@ -33,7 +33,7 @@ INITIAL_SCALE = math.log(10.0)
 INITIAL_BIAS = -10.0
 """The initial bias of the image-text logits. Like the initial scale, it is SigLIP's (arXiv 2303.15343)."""
 
-_LEAST_VARIANCE = 0.1
+_WHITENING_EPSILON = 0.1
 """The constant added to variances in whitening, so that weak directions, mostly noise, stay small."""
 
 
@@ -149,7 +149,7 @@ def _whiten(embedding: nn.Linear, values_BNK: Tensor) -> None:
     values_MK = values_BNK.flatten(0, 1).double()
     mean_K = values_MK.mean(dim=0)
     variances_K, directions_KK = torch.linalg.eigh((values_MK - mean_K).T.cov())
-    shrink_K = (variances_K.clamp_min(0) + _LEAST_VARIANCE).rsqrt()
+    shrink_K = (variances_K.clamp_min(0) + _WHITENING_EPSILON).rsqrt()
     weight_DK = embedding.weight.double() @ (directions_KK * shrink_K) @ directions_KK.T
     embedding.weight.copy_(weight_DK)
     embedding.bias.copy_(-weight_DK @ mean_K)

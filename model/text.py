@@ -9,7 +9,11 @@ from typing import Any, Protocol
 
 from tokenizers import Tokenizer
 
-from nextscale.model.chat_template import around_system, around_turns, processor_template
+from nextscale.model.chat_template import (
+    extract_system_separators,
+    extract_turn_separators,
+    processor_template,
+)
 from nextscale.model.git_lfs import naming_pointers
 from nextscale.model.hub import local_folder
 
@@ -201,9 +205,9 @@ class _PretrainedTokenizer:
 
     def _markers(self) -> Markers | None:
         """Derive the dialogue markers from the chat template, or return None if it has no usable template."""
-        if (pieces := around_turns(self._tokenizer)) is None:
+        if (pieces := extract_turn_separators(self._tokenizer)) is None:
             return None
-        of_system = around_system(self._tokenizer)
+        of_system = extract_system_separators(self._tokenizer)
         self._declare_special("".join((*pieces, *(of_system or ()))))
         (begin, question_space), (answer, answer_space), (between, _) = map(self._marker, pieces)
         # An answer ends with the first special token after it. Spaces before that are not worth learning.

@@ -19,11 +19,11 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.plugins.settings import Plugin, map_plugins
 from nextscale.infra.plugins.source import Source, is_file
-from nextscale.infra.plugins.source_slice import parsed
+from nextscale.infra.plugins.source_slice import parse_module
 
 T = TypeVar("T")
 
-MOST_DATA_BYTES = 10_000_000
+MAX_DATA_BYTES = 10_000_000
 """The maximum total size in bytes of the data (non-Python) files in a plug-in's archive."""
 
 
@@ -35,17 +35,17 @@ def shipped(home: str, settings: T) -> T:
     Raises:
         UserError: the files of a plug-in are missing, or were edited after the recipe was read.
     """
-    return map_plugins(settings, partial(_shipped, home))
+    return map_plugins(settings, partial(_archive_plugin, home))
 
 
-def _shipped(home: str, plugin: Plugin) -> Plugin:
+def _archive_plugin(home: str, plugin: Plugin) -> Plugin:
     if plugin.code is None:
         return plugin  # The plug-in is installed only on the workers.
     name = hashlib.sha256(plugin.target.encode()).hexdigest()[:8]
     uri = storage.join(home, "recipes/plugins", f"{plugin.code.checksum}-{name}.zip")
     source = plugin.source()
     if source and source.checksum == plugin.code.checksum:
-        if storage.find_bytes(uri) != (data := _zipped(source)):
+        if storage.find_bytes(uri) != (data := _zip_source(source)):
             storage.publish_bytes(uri, data)
     elif source is None or not storage.exists(uri):
         where = os.path.join(plugin.code.folder or "", plugin.target)
@@ -55,7 +55,7 @@ def _shipped(home: str, plugin: Plugin) -> Plugin:
     return plugin.model_copy(update={"code": plugin.code.model_copy(update={"archive": uri})})
 
 
-def root_here(plugin: Plugin, spare: Path) -> Path | None:
+def prepare_import_root(plugin: Plugin, spare: Path) -> Path | None:
     """Return the local folder to import a plug-in from, or None if the plug-in is an installed package.
 
     The original folder is used if this machine has the same source code, since the plug-in may read large
@@ -77,8 +77,8 @@ def root_here(plugin: Plugin, spare: Path) -> Path | None:
     raise UserError(f"the plug-in {what}", plugin.target, "Check the file, and run the command again")
 
 
-def _zipped(source: Source) -> bytes:
-    files, room = dict(source.files), MOST_DATA_BYTES
+def _zip_source(source: Source) -> bytes:
+    files, room = dict(source.files), MAX_DATA_BYTES
     for path in sorted(set(_data_files(source)), key=lambda one: (one.stat().st_size, one)):
         if (room := room - path.stat().st_size) >= 0 and os.access(path, os.R_OK):
             files.setdefault(path.relative_to(source.root).as_posix(), path.read_bytes())
@@ -96,7 +96,7 @@ def _data_files(source: Source) -> Iterator[Path]:
     Only files in or below the folder of the module count. Hidden files are skipped.
     """
     for name, data in source.files.items():
-        tree = parsed(data.decode(errors="replace").removeprefix("\ufeff"))
+        tree = parse_module(data.decode(errors="replace").removeprefix("\ufeff"))
         nodes = ast.walk(tree) if tree else ()
         texts = {one.value for one in nodes if isinstance(one, ast.Constant) and isinstance(one.value, str)}
         below = [text for text in texts if all(part and part[0] != "." for part in text.split("/"))]

@@ -44,7 +44,7 @@ class Problem:
     """
 
 
-class _Loaded:
+class _LoadedPlugin:
     """The plug-in inside the child process. Each public method handles the host's request of that name."""
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ class _Loaded:
 
     def find(self, root: str | None, place: str, name: str) -> Frames:
         """Import the object `name` from the file or module `place`, and return where it is defined."""
-        _without_bytecode(root, place.partition(".")[0])
+        _disable_bytecode_cache(root, place.partition(".")[0])
         if root:
             sys.path.insert(0, root)
         is_file = place.endswith(".py")
@@ -100,7 +100,7 @@ class _Loaded:
         count = len(arguments[0])  # Count now, because the plug-in may modify the list.
         values = self._function(method)(*arguments, **keywords)
         try:
-            return [_checked(check, value) for value in as_list(values, count)]
+            return [_check_value(check, value) for value in as_list(values, count)]
         except BadValueError as error:
             return Problem(f"returned {error}", is_misshapen=True)
 
@@ -109,7 +109,7 @@ class _Loaded:
         values = self._function(method)(*arguments, **keywords)
         if isinstance(values, str | bytes | Mapping) or not isinstance(values, Iterable):
             raise BadValueError(f"{shown(values)}, not a list or a generator")
-        self._stream = (_checked(check, value, values) for value in values)
+        self._stream = (_check_value(check, value, values) for value in values)
 
     def advance(self) -> list[Any]:
         """Return the next value of the plug-in's stream in a one-item list, or an empty list at the end."""
@@ -120,7 +120,7 @@ class _Loaded:
         return partial(function, **self._options) if self._options else function
 
 
-def _without_bytecode(root: str | None, package: str) -> None:
+def _disable_bytecode_cache(root: str | None, package: str) -> None:
     """Make Python compile the plug-in's files from source on import, ignoring cached bytecode.
 
     Python's cache misses an edit that keeps the file's size and happens within the same second.
@@ -173,7 +173,7 @@ def _require_accepted(function: Any, options: dict[str, Any]) -> None:
         inspect.signature(function).bind_partial(**options)
 
 
-def _checked(check: Callable[[Any], Any], value: Any, generator: Any = None) -> Any:
+def _check_value(check: Callable[[Any], Any], value: Any, generator: Any = None) -> Any:
     try:
         return check(value)
     except BadValueError as error:
@@ -182,7 +182,7 @@ def _checked(check: Callable[[Any], Any], value: Any, generator: Any = None) -> 
         return Problem(f"returned {error}")
 
 
-def _problem(error: BaseException) -> Problem:
+def _describe_exception(error: BaseException) -> Problem:
     frames = [(frame.filename, frame.lineno or 1) for frame in traceback.extract_tb(error.__traceback__)]
     if isinstance(error, BadValueError):
         what = f"returned {error}"
@@ -209,7 +209,7 @@ def _seed(seed: int) -> None:
         torch.manual_seed(seed)
 
 
-def _leave_traces(descriptor: int) -> None:
+def _enable_stack_dumps(descriptor: int) -> None:
     """Arrange to write the stack trace to a file descriptor on a crash, on `os._exit`, and on SIGUSR1."""
     faulthandler.enable(descriptor, all_threads=False)
     faulthandler.register(signal.SIGUSR1, descriptor, all_threads=False)
@@ -230,9 +230,9 @@ def serve(channel: int, traces: int) -> None:
         channel: the file descriptor of the connection to the host.
         traces: the file descriptor of the file that receives stack traces.
     """
-    _leave_traces(traces)
+    _enable_stack_dumps(traces)
     os.set_inheritable(channel, False)
-    host, loaded = Connection(channel), _Loaded()
+    host, loaded = Connection(channel), _LoadedPlugin()
     host.send(None)
     while True:
         try:
@@ -245,5 +245,5 @@ def serve(channel: int, traces: int) -> None:
             _seed(0 if request in ("find", "bind", "build") else zlib.crc32(message))
             answer = pickle.dumps(getattr(loaded, request)(*arguments))
         except BaseException as error:
-            answer = pickle.dumps(_problem(error))
+            answer = pickle.dumps(_describe_exception(error))
         host.send_bytes(answer)

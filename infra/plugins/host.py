@@ -21,7 +21,7 @@ from typing import Any, Self, TypeVar
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.out_of_memory import OutOfMemoryError, oom_kills
-from nextscale.infra.plugins.archive import root_here
+from nextscale.infra.plugins.archive import prepare_import_root
 from nextscale.infra.plugins.child import Frames, Problem
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.infra.plugins.source import split_target
@@ -29,16 +29,16 @@ from nextscale.infra.processes import Child
 
 V = TypeVar("V")
 
-LEAST_LOADING_SECONDS = 30.0
+MIN_LOADING_SECONDS = 30.0
 """The minimum timeout in seconds for loading a plug-in.
 
 A short `timeout` is meant for calls, but importing torch on a busy machine takes longer.
 """
 
-HANGS_IN_VAIN = 5
+MAX_TIMEOUTS = 5
 """The number of calls on single inputs that may time out before the job fails, if no call has succeeded."""
 
-DEATHS_IN_VAIN = 32
+MAX_CRASHES = 32
 """The number of calls on single inputs that may crash the plug-in before the job fails.
 
 This limit and the one on timeouts apply only until the plug-in's first successful call. Until then, repeated
@@ -168,7 +168,7 @@ class Host:
 
         def ask(start: int, end: int) -> list[V | PluginError]:
             named = {name: list(column[start:end]) for name, column in (keywords or {}).items()}
-            return self._values(method, [list(column[start:end]) for column in columns], named, check)
+            return self._call_batch(method, [list(column[start:end]) for column in columns], named, check)
 
         count = len(columns[0])
         values: list[V | PluginError] = []
@@ -176,7 +176,7 @@ class Host:
         while (start := len(values)) < count:
             end = min(start + size, count)
             try:
-                values += self._together_or_alone(ask, start, end)
+                values += self._call_batch_or_each(ask, start, end)
             except OutOfMemoryError:
                 if end - start == 1:
                     raise
@@ -187,7 +187,7 @@ class Host:
         return values
 
     @staticmethod
-    def _together_or_alone(ask: Callable[[int, int], list[Any]], start: int, end: int) -> list[Any]:
+    def _call_batch_or_each(ask: Callable[[int, int], list[Any]], start: int, end: int) -> list[Any]:
         whole = ask(start, end)
         if len(whole) == end - start:
             return whole
@@ -197,7 +197,7 @@ class Host:
             raise failure
         return alone
 
-    def _values(self, method: str | None, columns: list[Any], named: Any, check: Any) -> list[Any]:
+    def _call_batch(self, method: str | None, columns: list[Any], named: Any, check: Any) -> list[Any]:
         """Call the plug-in once, and return one result per input, or a single error if the call fails."""
         self._load()
         try:
@@ -209,7 +209,7 @@ class Host:
             if self._in_vain is not None and len(columns[0]) == 1:
                 self._in_vain.append(error.cause)
                 hangs, deaths = map(self._in_vain.count, ("hung", "died"))
-                if hangs >= HANGS_IN_VAIN or deaths >= DEATHS_IN_VAIN:
+                if hangs >= MAX_TIMEOUTS or deaths >= MAX_CRASHES:
                     raise
             return [error]
         self._in_vain = None
@@ -219,9 +219,9 @@ class Host:
         if self._process is not None:
             return
         # Look up the folder on every load, because the plug-in may have been edited since the last one.
-        self._root = root_here(self._plugin, self._spare)
+        self._root = prepare_import_root(self._plugin, self._spare)
         plugin, root = self._plugin, str(self._root) if self._root else None
-        seconds = max(plugin.timeout, LEAST_LOADING_SECONDS)
+        seconds = max(plugin.timeout, MIN_LOADING_SECONDS)
         self._process = _Process(self._root)
         try:
             self._definition = self._ask("find", root, *split_target(plugin.target), seconds=seconds)
@@ -265,7 +265,9 @@ class Host:
         If the stack trace has no such line, the error points at the definition of the target.
         """
         place, _ = split_target(self._plugin.target)
-        own = ((self._own_name(file), line) for file, line in (*problem.frames, *self._definition))
+        own = (
+            (self._relative_plugin_path(file), line) for file, line in (*problem.frames, *self._definition)
+        )
         name, line = next(((name, line) for name, line in own if name), (place, 0))
         at, folder = f"{name}:{line}" if line else name, self._plugin.code and self._plugin.code.folder
         what = _ADDRESS.sub("", " ".join(problem.what.split())).encode(errors="replace").decode()
@@ -278,20 +280,24 @@ class Host:
         error.detail, error.cause, error.refusal = f"{at}: {what}", cause, problem.refusal
         return error
 
-    def _own_name(self, file: str) -> str | None:
+    def _relative_plugin_path(self, file: str) -> str | None:
         """Return a file's path relative to the plug-in's root, or None if the file is not the plug-in's own.
 
         Files of a virtual environment inside the root do not count as the plug-in's own.
         """
         if self._root:
             name = file.removeprefix(f"{self._root}/")
-            return name if name != file and "site-packages/" not in name and _is_not_ours(file) else None
+            return (
+                name
+                if name != file and "site-packages/" not in name and _is_outside_this_package(file)
+                else None
+            )
         top = self._plugin.target.partition(":")[0].partition(".")[0]
         found = re.search(rf".*/({top}(/.*)?\.py)$", file)
         return found[1] if found else None
 
 
-def _is_not_ours(file: str) -> bool:
+def _is_outside_this_package(file: str) -> bool:
     return os.path.dirname(file) != os.path.dirname(__file__)
 
 

@@ -90,7 +90,7 @@ class Plugin(Section):
         if source := find_source(target, folders, values.get("version") is not None):
             return values | {"target": source.target, "code": _code_of(source)}
         if code is None and "path" in context and (is_file(target) or values.get("version") is None):
-            raise ValueError(_missing(target, is_written))
+            raise ValueError(_describe_missing_target(target, is_written))
         return values | {"code": code}
 
     @property
@@ -178,7 +178,7 @@ def _code_of(source: Source) -> Code:
     return Code(checksum=source.checksum, folder=None if source.is_installed else str(source.root))
 
 
-def _missing(target: str, is_written: bool) -> str:
+def _describe_missing_target(target: str, is_written: bool) -> str:
     place = split_target(target)[0]
     if is_file(target):
         return f"there is no file {place} {'next to the recipe or ' * is_written}in the current folder"

@@ -16,9 +16,9 @@ from importlib.util import decode_source, find_spec
 from pathlib import Path
 
 from nextscale.infra.manifest import digest
-from nextscale.infra.plugins.source_slice import parsed, used_by, wanted_by
+from nextscale.infra.plugins.source_slice import list_referenced_names, parse_module, slice_module
 
-MOST_FILES = 200
+MAX_FILES = 200
 """The maximum number of files in a plug-in. Reading more on every command would take too long."""
 
 
@@ -60,7 +60,7 @@ def find_source(target: str, folders: Sequence[str | None], has_version: bool = 
     """Read a target's source files from the first of `folders` that contains it, or return None.
 
     None in `folders` stands for the installed packages. With `has_version`, a target that imports more than
-    `MOST_FILES` files also gives None.
+    `MAX_FILES` files also gives None.
 
     Raises:
         ValueError: the target is malformed, or has too many files and no version.
@@ -99,31 +99,35 @@ def _read(target: str, root: Path, entry: list[str], package: str | None, has_ve
     package are followed.
     """
     try:
-        files = _closure(root, entry, package, {})
-        if len(files) > MOST_FILES:
+        files = _collect_imported_files(root, entry, package, {})
+        if len(files) > MAX_FILES:
             if has_version:
                 return None
-            raise ValueError(f"{target} imports more than {MOST_FILES} files. Declare a `version` for it")
-        used = _used(root, entry, package, _text(files[entry[-1]]), split_target(target)[1].partition(".")[0])
+            raise ValueError(f"{target} imports more than {MAX_FILES} files. Declare a `version` for it")
+        used = _collect_used_source(
+            root, entry, package, _decode_source(files[entry[-1]]), split_target(target)[1].partition(".")[0]
+        )
     except OSError:
         return None
-    checksum = digest({path: _text(data) for path, data in used.items()})[:16]
+    checksum = digest({path: _decode_source(data) for path, data in used.items()})[:16]
     return Source(target, root, package is not None, files, checksum)
 
 
-def _used(root: Path, entry: list[str], package: str | None, text: str, name: str) -> dict[str, bytes]:
+def _collect_used_source(
+    root: Path, entry: list[str], package: str | None, text: str, name: str
+) -> dict[str, bytes]:
     """Return the source files that the object `name` needs, with its own module cut down to the used parts.
 
     Files that import the target's module back may use more of its definitions, so those are kept too.
     """
     own, names = entry[-1], frozenset({name})
     while True:
-        used = _closure(root, entry, package, {own: used_by(text, names).encode()})
+        used = _collect_imported_files(root, entry, package, {own: slice_module(text, names).encode()})
         more = names.union(
             *(
-                wanted_by(_text(data))
+                list_referenced_names(_decode_source(data))
                 for path, data in used.items()
-                if any(own in _files_of(root, module) for module in _imported(_text(data), path))
+                if any(own in _files_of(root, module) for module in _list_imports(_decode_source(data), path))
             )
         )
         if more == names:
@@ -131,25 +135,27 @@ def _used(root: Path, entry: list[str], package: str | None, text: str, name: st
         names = more
 
 
-def _closure(root: Path, entry: list[str], package: str | None, given: dict[str, bytes]) -> dict[str, bytes]:
+def _collect_imported_files(
+    root: Path, entry: list[str], package: str | None, given: dict[str, bytes]
+) -> dict[str, bytes]:
     """Return the contents of the files in `entry` and of all files below `root` that they import, by path.
 
     Imports are followed recursively. The contents in `given` replace those on disk.
     """
     found: dict[str, bytes] = {}
     waiting = list(entry)
-    while waiting and len(found) <= MOST_FILES:
+    while waiting and len(found) <= MAX_FILES:
         if (path := waiting.pop()) in found:
             continue
         found[path] = given[path] if path in given else (root / path).read_bytes()
-        for module in _imported(_text(found[path]), path):
+        for module in _list_imports(_decode_source(found[path]), path):
             top = module.partition(".")[0]
             if package in (None, top) and top not in sys.builtin_module_names:
                 waiting += _files_of(root, module)
     return dict(sorted(found.items()))
 
 
-def _text(data: bytes) -> str:
+def _decode_source(data: bytes) -> str:
     """Decode Python source code, normalising its line endings so that hashes match on every system."""
     try:
         return decode_source(data)
@@ -157,13 +163,13 @@ def _text(data: bytes) -> str:
         return data.decode(errors="replace")
 
 
-@lru_cache(maxsize=2 * MOST_FILES)
-def _imported(text: str, path: str) -> tuple[str, ...]:
+@lru_cache(maxsize=2 * MAX_FILES)
+def _list_imports(text: str, path: str) -> tuple[str, ...]:
     """Return the absolute names of everything that a file imports, including imports inside functions.
 
     Some of the names may be objects rather than modules.
     """
-    tree = parsed(text)
+    tree = parse_module(text)
     return tuple(name for node in (ast.walk(tree) if tree else ()) for name in _names(node, path))
 
 

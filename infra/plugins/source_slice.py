@@ -23,7 +23,7 @@ An attribute that is called does not count, so that `modules()` of a torch model
 `sys.modules`.
 """
 
-_OF_A_MODULE = frozenset({"getattr", "getmembers", "vars", "__dict__"})
+_MODULE_INTROSPECTION = frozenset({"getattr", "getmembers", "vars", "__dict__"})
 """The names through which an importing file can reach a module's definitions without naming them."""
 
 _PLAIN_DECORATORS = frozenset({"cache", "lru_cache", "dataclass", "no_grad", "inference_mode"})
@@ -32,7 +32,7 @@ _PLAIN_DECORATORS = frozenset({"cache", "lru_cache", "dataclass", "no_grad", "in
 _PLAIN_BASES = frozenset({"object", "Module", "NamedTuple", "Exception"})
 
 
-def parsed(text: str) -> ast.Module | None:
+def parse_module(text: str) -> ast.Module | None:
     """Parse Python source code, or return None if it is invalid. Loading the plug-in reports the error."""
     with warnings.catch_warnings(action="ignore"):
         try:
@@ -42,32 +42,34 @@ def parsed(text: str) -> ast.Module | None:
 
 
 @lru_cache(maxsize=64)
-def used_by(text: str, names: frozenset[str]) -> str:
+def slice_module(text: str, names: frozenset[str]) -> str:
     """Return a module's source code without the definitions that `names` do not depend on.
 
     The comments above a removed definition are removed too.
     """
-    tree = parsed(text)
-    if tree is None or names & _OF_A_MODULE:
+    tree = parse_module(text)
+    if tree is None or names & _MODULE_INTROSPECTION:
         return text
     statements = tree.body
-    named = {word for statement in statements for word in _words(statement)} | names
+    named = {word for statement in statements for word in _referenced_names(statement)} | names
     kept = {one for one in statements if not _only_defines(one, named)}
     while True:
-        needed = {word for statement in kept for word in _words(statement)} | names
-        more = {one for one in statements if one not in kept and _bound(one) & needed}
+        needed = {word for statement in kept for word in _referenced_names(statement)} | names
+        more = {one for one in statements if one not in kept and _defined_names(one) & needed}
         if not more:
             break
         kept |= more
-    if any(map(_looks_up_names, kept)) or any("__getattr__" in _bound(one) for one in statements):
+    if any(map(_looks_up_names, kept)) or any("__getattr__" in _defined_names(one) for one in statements):
         return text
     return _text_of(text, statements, kept)
 
 
-def wanted_by(text: str) -> frozenset[str]:
+def list_referenced_names(text: str) -> frozenset[str]:
     """Return all names that the given source code might use from a module that it imports."""
-    tree = parsed(text) or ast.Module([], [])
-    return frozenset(_words(tree) | {one.name for one in ast.walk(tree) if isinstance(one, ast.alias)})
+    tree = parse_module(text) or ast.Module([], [])
+    return frozenset(
+        _referenced_names(tree) | {one.name for one in ast.walk(tree) if isinstance(one, ast.alias)}
+    )
 
 
 def _looks_up_names(statement: ast.stmt) -> bool:
@@ -97,7 +99,7 @@ def _only_defines(statement: ast.stmt, named: set[str]) -> bool:
     """
     if isinstance(statement, ast.Import | ast.ImportFrom):
         # An import of an unused name exists for its side effect, or is an `import *`.
-        return _bound(statement) <= named
+        return _defined_names(statement) <= named
     if isinstance(statement, ast.Assign | ast.AnnAssign):
         return _is_member(statement) and not any(isinstance(one, ast.Call) for one in ast.walk(statement))
     if isinstance(statement, ast.ClassDef) and (
@@ -121,7 +123,7 @@ def _is_member(statement: ast.stmt) -> bool:
     return isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.Pass)
 
 
-def _bound(statement: ast.stmt) -> set[str]:
+def _defined_names(statement: ast.stmt) -> set[str]:
     if isinstance(statement, ast.Import | ast.ImportFrom):
         return {alias.asname or alias.name.partition(".")[0] for alias in statement.names}
     if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
@@ -129,7 +131,7 @@ def _bound(statement: ast.stmt) -> set[str]:
     return {one.id for one in ast.walk(statement) if isinstance(one, ast.Name) and _is_stored(one)}
 
 
-def _words(statement: ast.AST) -> set[str]:
+def _referenced_names(statement: ast.AST) -> set[str]:
     """Return all names that a statement may refer to: variables, attribute names and string literals."""
     found = set()
     for node in ast.walk(statement):

@@ -24,7 +24,7 @@ _NAMED: set[Path] = set()
 
 def trust(settings: Any) -> None:
     """Mark every plug-in in the settings as trusted by this user, for this and later processes."""
-    for mark in (mark for _, plugin in plugins_in(settings) for mark in _marks(plugin)):
+    for mark in (mark for _, plugin in plugins_in(settings) for mark in _marker_paths(plugin)):
         _NAMED.add(mark)
         with suppress(OSError):
             mark.parent.mkdir(parents=True, exist_ok=True)
@@ -36,7 +36,7 @@ def is_trusted(plugin: Plugin) -> bool:
 
     A trusted plug-in must be in the same folder as before, or have the same files.
     """
-    return plugin._is_builtin or any(mark in _NAMED or os.path.exists(mark) for mark in _marks(plugin))
+    return plugin._is_builtin or any(mark in _NAMED or os.path.exists(mark) for mark in _marker_paths(plugin))
 
 
 def require_trusted(settings: Any, recipe: str) -> None:
@@ -55,7 +55,7 @@ def require_trusted(settings: Any, recipe: str) -> None:
     trust(settings)
 
 
-def _marks(plugin: Plugin) -> list[Path]:
+def _marker_paths(plugin: Plugin) -> list[Path]:
     if plugin._is_builtin:
         return []
     state = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state")

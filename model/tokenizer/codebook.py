@@ -86,7 +86,7 @@ def fit_codebook(
         counts_V = torch.bincount(rows_M, minlength=len(every_row_V))
         used_M = counts_V.nonzero()[:, 0]
         quantizer.set_rows(used_M, _means(vectors_MC, rows_M, len(every_row_V))[used_M])
-        _move(quantizer, counts_V == 0, vectors_MC, generator)
+        _replace_dead_codes(quantizer, counts_V == 0, vectors_MC, generator)
 
 
 def _fit_damped(
@@ -117,7 +117,7 @@ def _fit_damped(
         times_V = (shares_LV.sum(dim=0) / shares_LV.amax(dim=0).clamp_min(1e-9)).clamp_min(1)
         means_VC = _means(vectors_MC, torch.cat(by_scale), codes)
         quantizer.set_rows(every_row_V, rows_VC + (means_VC - rows_VC) / times_V[:, None])
-        _move(quantizer, shares_LV.sum(dim=0) == 0, vectors_MC, generator)
+        _replace_dead_codes(quantizer, shares_LV.sum(dim=0) == 0, vectors_MC, generator)
 
 
 @torch.no_grad()
@@ -170,7 +170,7 @@ def revive_dead_codes(
     tokenizer.check(images_BCHW, schedule)
     dead_V = tokenizer.code_use == 0
     vectors_MC = _vectors(tokenizer.quantizer(tokenizer.features(images_BCHW), schedule.grids))
-    _move(tokenizer.quantizer, dead_V, vectors_MC, generator)
+    _replace_dead_codes(tokenizer.quantizer, dead_V, vectors_MC, generator)
     tokenizer.code_use.zero_()
     return int(dead_V.sum())
 
@@ -218,7 +218,9 @@ def sample(vectors_MC: Tensor, count: int, generator: torch.Generator) -> Tensor
     return vectors_MC[drawn.to(vectors_MC.device)] + 0.01 * noise.to(vectors_MC)
 
 
-def _move(quantizer: SharedQuantizer, dead_V: Tensor, vectors_MC: Tensor, generator: torch.Generator) -> None:
+def _replace_dead_codes(
+    quantizer: SharedQuantizer, dead_V: Tensor, vectors_MC: Tensor, generator: torch.Generator
+) -> None:
     """Replace the unused codes in the mask `dead_V` with vectors sampled from the data."""
     rows_M = dead_V.nonzero()[:, 0]
     quantizer.set_rows(rows_M, sample(vectors_MC, len(rows_M), generator))

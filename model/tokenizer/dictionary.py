@@ -21,7 +21,7 @@ from nextscale.model.tokenizer.tokenizer import ImageTokenizer
 SCALES = 2
 """The number of scales of a dictionary tokenizer: the 1x1 grid of every schedule, and the full grid."""
 
-_MOST_VALUES = 2**28
+_MAX_FEATURE_VALUES = 2**28
 """The maximum number of feature values that are held in memory. Images beyond this limit are ignored."""
 _ROUNDS, _BLOCK = 128, 256
 
@@ -52,7 +52,7 @@ def fit_dictionary(tokenizer: ImageTokenizer, batches: Iterable[Tensor], generat
     values = 0
     for images_BCHW in chain([first_BCHW], rest):
         cells.append(encoder.linear(images_BCHW).permute(0, 2, 3, 1).flatten(0, 2))
-        if (values := values + cells[-1].numel()) >= _MOST_VALUES:
+        if (values := values + cells[-1].numel()) >= _MAX_FEATURE_VALUES:
             break
     cells_MP, codes_VP = torch.cat(cells), tokenizer.quantizer.pixel_VP
     del cells

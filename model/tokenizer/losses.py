@@ -133,7 +133,7 @@ class TokenizerLoss(nn.Module):
         """Decode quantised features, and return the raw output and the version that the losses use."""
         decoded_BCHW = self.tokenizer.reconstruct(quantized.features, schedule).float()
         clamp = self._weights.clamp or self._weights.margin
-        return decoded_BCHW, _without_overshoot(decoded_BCHW, images_BCHW) if clamp else decoded_BCHW
+        return decoded_BCHW, _clamp_saturated(decoded_BCHW, images_BCHW) if clamp else decoded_BCHW
 
     def _code_losses(self, images_BCHW: Tensor, quantized: Quantized) -> dict[str, Tensor]:
         """Return the codebook, commitment and semantic losses, and add the batch's codes to `code_use`."""
@@ -159,7 +159,7 @@ def kept_grids(schedule: ScaleSchedule, dropout: float, generator: torch.Generat
     return [grid for grid, keep in zip(schedule.grids, kept, strict=True) if keep]
 
 
-def _without_overshoot(reconstructions_BCHW: Tensor, images_BCHW: Tensor) -> Tensor:
+def _clamp_saturated(reconstructions_BCHW: Tensor, images_BCHW: Tensor) -> Tensor:
     """Clamp reconstructions to [-1, 1] only where the true pixel is at that same limit.
 
     Elsewhere, clamping would cut off a gradient that is needed.

@@ -181,16 +181,16 @@ def nearest_codes(
         block = slice(start, start + size)
         extended_mK = torch.cat([vectors_MC[block], ones_M1[block]], dim=1)
         block_mV = torch.mm(extended_mK, columns_KV, out=scores_mV[: len(extended_mK)])
-        if _is_in_memory(block_mV):
+        if _is_numpy_compatible(block_mV):
             nearest_M[block] = torch.from_numpy(block_mV.numpy().argmax(axis=1))
         else:
             torch.argmax(block_mV, dim=1, out=nearest_M[block])
         if ranks_M is not None:
-            chosen_M[block] = _of_rank(block_mV, nearest_M[block], ranks_M[block])
+            chosen_M[block] = _select_by_rank(block_mV, nearest_M[block], ranks_M[block])
     return nearest_M, chosen_M
 
 
-def _of_rank(scores_mV: Tensor, nearest_m: Tensor, ranks_m: Tensor) -> Tensor:
+def _select_by_rank(scores_mV: Tensor, nearest_m: Tensor, ranks_m: Tensor) -> Tensor:
     """Return the index of the code with the given rank for each vector. Rank 0 reuses `nearest_m`."""
     places_j = ranks_m.nonzero()[:, 0]
     if not len(places_j):
@@ -198,29 +198,33 @@ def _of_rank(scores_mV: Tensor, nearest_m: Tensor, ranks_m: Tensor) -> Tensor:
     wanted_j = ranks_m[places_j]
     most = int(wanted_j.max()) + 1
     places_j, wanted_j = (x_j.to(scores_mV.device, non_blocking=True) for x_j in (places_j, wanted_j))
-    select = _by_partition if _is_in_memory(scores_mV) and most < scores_mV.shape[1] else _by_topk
+    select = (
+        _select_by_partition
+        if _is_numpy_compatible(scores_mV) and most < scores_mV.shape[1]
+        else _select_by_topk
+    )
     return nearest_m.scatter(0, places_j, select(scores_mV[places_j], wanted_j, most))
 
 
-def _by_topk(scores_jV: Tensor, ranks_j: Tensor, most: int) -> Tensor:
+def _select_by_topk(scores_jV: Tensor, ranks_j: Tensor, most: int) -> Tensor:
     return scores_jV.topk(most, dim=1).indices.gather(1, ranks_j[:, None])[:, 0]
 
 
-def _by_partition(scores_jV: Tensor, ranks_j: Tensor, most: int) -> Tensor:
+def _select_by_partition(scores_jV: Tensor, ranks_j: Tensor, most: int) -> Tensor:
     """Return the index of the code with the given rank in each row of scores, using NumPy's fast partition.
 
-    Rows with ties fall back to `_by_topk`, so that both functions give the same result.
+    Rows with ties fall back to `_select_by_topk`, so that both functions give the same result.
     """
     values_jV, rows_j, places_j = scores_jV.numpy(), np.arange(len(ranks_j)), most - ranks_j.numpy()
     rising_jk = np.sort(np.partition(values_jV, -most - 1, axis=1)[:, -most - 1 :], axis=1)
     below_j, own_j, above_j = (rising_jk[rows_j, places_j + step] for step in (-1, 0, 1))
     codes_j = torch.from_numpy((values_jV == own_j[:, None]).argmax(axis=1))
     if (tied_j := torch.from_numpy(~((below_j < own_j) & (own_j < above_j)))).any():
-        codes_j[tied_j] = _by_topk(scores_jV[tied_j], ranks_j[tied_j], most)
+        codes_j[tied_j] = _select_by_topk(scores_jV[tied_j], ranks_j[tied_j], most)
     return codes_j
 
 
-def _is_in_memory(scores_mV: Tensor) -> bool:
+def _is_numpy_compatible(scores_mV: Tensor) -> bool:
     """Return whether scores are a plain fp32 CPU tensor, which NumPy searches much faster than torch."""
     return type(scores_mV) is Tensor and scores_mV.is_cpu and scores_mV.dtype == torch.float32
 

@@ -8,7 +8,7 @@ from typing import Any
 from nextscale.model.encoder_config import EncoderConfig
 from nextscale.model.tokenizer.config import TokenizerConfig
 
-_USUAL = {
+_FAMILY_DEFAULTS = {
     "siglip": ("gelu_pytorch_tanh", 1e-6),
     "siglip2": ("gelu_pytorch_tanh", 1e-6),
     "clip": ("quick_gelu", 1e-5),
@@ -43,7 +43,7 @@ def sized_for(preset: TokenizerConfig, encoder: EncoderConfig) -> TokenizerConfi
 
 
 def _sizes(encoder: EncoderConfig, stride: int) -> dict[str, Any]:
-    vision, (usual_activation, usual_eps) = encoder.vision, _USUAL[encoder.family]
+    vision, (usual_activation, usual_eps) = encoder.vision, _FAMILY_DEFAULTS[encoder.family]
     width, patch = vision.hidden_size, vision.patch_size
     activation = "swiglu" if getattr(vision, "use_swiglu_ffn", False) else vision.hidden_act
     return {

@@ -84,7 +84,7 @@ _SEMANTICS_AND_CODES = {
     "quantizer.pixel_VP": "quantize.embedding_vqgan.weight",
 }
 
-_MADE: dict[str, Make] = {
+_WEIGHT_BUILDERS: dict[str, Make] = {
     "pixel_(en|de)coder.levels.#.attentions.#.qkv.@": lambda *parts: torch.cat(parts),
     "pixel_(en|de)coder.middle.1.qkv.@": lambda *parts: torch.cat(parts),
     # CLIP packs query, key and value in this order.
@@ -121,7 +121,7 @@ def source_of(name: str, config: TokenizerConfig) -> tuple[list[str], Make]:
     semantic_encoder = _CLIP if config.vision == "clip" else _SIGLIP
     for ours, theirs in (_PIXEL_BRANCH | semantic_encoder | _SEMANTICS_AND_CODES).items():
         if found := match_name(ours, name):
-            return found.expand(theirs).split(), _MADE.get(ours, lambda tensor: tensor)
+            return found.expand(theirs).split(), _WEIGHT_BUILDERS.get(ours, lambda tensor: tensor)
     raise AssertionError(f"no rule for {name}")
 
 

@@ -116,10 +116,12 @@ class ImageTokenizer(nn.Module):
         """Run the encoders on images, and return unquantised [semantic | pixel] features [B, C, h, w]."""
         grid = (images_BCHW.shape[-2] // self.config.stride, images_BCHW.shape[-1] // self.config.stride)
         stride = self.config.cnn_stride
-        pixel_BPhw = _through(self.pixel_encoder, resize(images_BCHW, grid[0] * stride, grid[1] * stride))
+        pixel_BPhw = _run_network(self.pixel_encoder, resize(images_BCHW, grid[0] * stride, grid[1] * stride))
         if self.semantic_encoder is None or self.semantic_projection is None:
             return pixel_BPhw
-        semantic_BNS = _through(self.semantic_projection, _through(self.semantic_encoder, images_BCHW))
+        semantic_BNS = _run_network(
+            self.semantic_projection, _run_network(self.semantic_encoder, images_BCHW)
+        )
         semantic_BShw = semantic_BNS.transpose(1, 2).reshape(len(pixel_BPhw), -1, *grid)
         return torch.cat([semantic_BShw, pixel_BPhw], dim=1)
 
@@ -162,7 +164,7 @@ class ImageTokenizer(nn.Module):
 
     def reconstruct(self, features_BChw: Tensor, schedule: ScaleSchedule) -> Tensor:
         """Decode quantised features to images [B, 3, H, W], without clamping them to [-1, 1]."""
-        images_BCHW = _through(self.pixel_decoder, features_BChw[:, self.config.semantic_width :])
+        images_BCHW = _run_network(self.pixel_decoder, features_BChw[:, self.config.semantic_width :])
         return resize(images_BCHW, schedule.height, schedule.width)
 
     @torch.no_grad()
@@ -173,7 +175,7 @@ class ImageTokenizer(nn.Module):
         if self.semantic_decoder is None:
             raise ValueError("this tokenizer has no semantic branch")
         features_BChw = self._quantized_features(indices_BN, schedule, scales)
-        return _through(self.semantic_decoder, features_BChw[:, : self.config.semantic_width])
+        return _run_network(self.semantic_decoder, features_BChw[:, : self.config.semantic_width])
 
     @torch.no_grad()
     def code_features(self, indices_BN: Tensor, schedule: ScaleSchedule, scales: int | None = None) -> Tensor:
@@ -239,9 +241,9 @@ class ImageTokenizer(nn.Module):
         path = Path(folder)
         path.mkdir(parents=True, exist_ok=True)
         self.config.save(path)
-        save_model(self._stored(), str(path / WEIGHTS_FILE))
+        save_model(self._module_to_store(), str(path / WEIGHTS_FILE))
 
-    def _stored(self) -> nn.Module:
+    def _module_to_store(self) -> nn.Module:
         """Return the module to save or load: the tokenizer, or its quantiser if the CNNs are on the hub."""
         return nn.ModuleDict({"quantizer": self.quantizer}) if self.config.autoencoder_weights else self
 
@@ -261,7 +263,7 @@ class ImageTokenizer(nn.Module):
         path = Path(folder)
         with unallocated():
             tokenizer = cls(TokenizerConfig.load(path))
-        load_weights(tokenizer._stored(), path, device, dtype, exact=[tokenizer.quantizer])
+        load_weights(tokenizer._module_to_store(), path, device, dtype, exact=[tokenizer.quantizer])
         if name := tokenizer.config.autoencoder_weights:
             load_networks(tokenizer, name, device, dtype)
             allocate(tokenizer, device)
@@ -273,7 +275,7 @@ class ImageTokenizer(nn.Module):
         return tokenizer.eval()
 
 
-def _through(network: nn.Module, inputs: Tensor) -> Tensor:
+def _run_network(network: nn.Module, inputs: Tensor) -> Tensor:
     """Run a network. If its weights are in half precision, cast the input to match and the result to fp32."""
     dtype = next(network.parameters()).dtype
     converts = dtype.itemsize == 2 and dtype != inputs.dtype

@@ -70,7 +70,7 @@ class VisionTower(nn.Module):
             size = (rows * self.patch, columns * self.patch)
             images_BCHW = functional.interpolate(whole_BCHW, size, mode="bicubic", antialias=True)
         if self._mean and self._std:
-            images_BCHW = _normalized(images_BCHW, self._mean, self._std)
+            images_BCHW = _normalise_images(images_BCHW, self._mean, self._std)
         embedded_BND = self._embed(images_BCHW, rows, columns)
         hidden_BND = self.core.encoder(embedded_BND, attention_mask=None).last_hidden_state
         states_BND: Tensor = getattr(self.core, self._final_norm)(hidden_BND)
@@ -161,7 +161,7 @@ class _Dinov2Tower(VisionTower):
         return embedded_BND
 
 
-def _normalized(images_BCHW: Tensor, mean: Sequence[float], std: Sequence[float]) -> Tensor:
+def _normalise_images(images_BCHW: Tensor, mean: Sequence[float], std: Sequence[float]) -> Tensor:
     """Map images from [-1, 1] to [0, 1], and normalise each channel with `mean` and `std`.
 
     Plain Python numbers are used, so that nothing has to be copied to a GPU.

@@ -23,8 +23,8 @@ def decoder_fields(name: str | Path) -> dict[str, Any]:
     whole = _read(name)
     text = whole.get_text_config()
     if text.model_type not in _DECODERS:
-        raise _unsupported(name, f"has a {text.model_type} language model")
-    _require_computed(name, whole, text)
+        raise _unsupported_error(name, f"has a {text.model_type} language model")
+    _require_supported_options(name, whole, text)
     try:
         return {
             "hidden": text.hidden_size,
@@ -57,14 +57,14 @@ def _read(name: str | Path) -> Any:
     except Exception as error:  # transformers passes on exceptions of the libraries it uses
         why = " ".join(str(error).split())
         raise ValueError(f"{str(name)!r} has an invalid {CONFIG_FILE}: {why}") from error
-    raise _unsupported(name, f"is of type {kind}" if kind else "has no model_type")
+    raise _unsupported_error(name, f"is of type {kind}" if kind else "has no model_type")
 
 
-def _unsupported(name: str | Path, what: str) -> ValueError:
+def _unsupported_error(name: str | Path, what: str) -> ValueError:
     return ValueError(f"{str(name)!r} {what}; supported are {', '.join(_MODELS)}")
 
 
-def _require_computed(name: str | Path, whole: Any, text: Any) -> None:
+def _require_supported_options(name: str | Path, whole: Any, text: Any) -> None:
     """Raise ValueError if a checkpoint's config uses an option that our decoder does not implement."""
     if any(getattr(config, "quantization_config", None) for config in (whole, text)):
         raise ValueError(f"{str(name)!r} is quantised, but only float32, bfloat16 and float16 are supported")

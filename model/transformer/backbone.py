@@ -113,19 +113,19 @@ def start_images(model: NextScaleTransformer, codebook_VC: Tensor) -> None:
     offset as long as text rows typically are from their mean, so that codes are as distinct as words.
     """
     visual = model.visual
-    size = float(_length(model.model.embed_tokens.weight)) * model.config.hidden**-0.5
+    size = float(_rms_row_norm(model.model.embed_tokens.weight)) * model.config.hidden**-0.5
     head_RE = model.lm_head.weight
-    spread = (_length(head_RE).square() - head_RE.mean(0).square().sum()).clamp_min(0).sqrt()
+    spread = (_rms_row_norm(head_RE).square() - head_RE.mean(0).square().sum()).clamp_min(0).sqrt()
     model.set_codebook(codebook_VC, row_length=float(spread))
     for embedding in (visual.markers, visual.scale):
         nn.init.normal_(embedding.weight, std=size)
     if visual.extra:
         visual.extra.reset_parameters(is_trained=True)
     connected_VE = visual.connect(gelu(visual.widen(visual.codebook.weight)))
-    visual.connect.weight.mul_(size * model.config.hidden**0.5 / _length(connected_VE))
+    visual.connect.weight.mul_(size * model.config.hidden**0.5 / _rms_row_norm(connected_VE))
 
 
-def _length(rows_RE: Tensor) -> Tensor:
+def _rms_row_norm(rows_RE: Tensor) -> Tensor:
     """Return the root mean square of the Euclidean norms of a matrix's rows."""
     length: Tensor = rows_RE.norm(dim=1).square().mean().sqrt()
     return length

@@ -18,22 +18,22 @@ LOGITS_AT_ONCE = {"cpu": 1 << 20, "cuda": 1 << 25}
 On a CPU, they fit into its cache. On a GPU, they are enough to hide the latency of kernel launches.
 """
 
-LEAST_POSITIONS = 4
+MIN_POSITIONS = 4
 """The minimum number of positions in a chunk. For fewer, BLAS uses a kernel that rounds differently."""
 
 
 def row_chunks(rows: int, positions: int) -> list[slice]:
     """Split `rows` sequences with `positions` new positions each into slices, one per forward pass."""
-    return _even(rows, POSITIONS_AT_ONCE // positions, -(-LEAST_POSITIONS // positions))
+    return _split_evenly(rows, POSITIONS_AT_ONCE // positions, -(-MIN_POSITIONS // positions))
 
 
 def position_chunks(positions: int, logits: int, device: torch.device) -> list[slice]:
     """Split a scale's positions, with `logits` logits each, into slices that are sampled together."""
     at_once = LOGITS_AT_ONCE.get(device.type, LOGITS_AT_ONCE["cuda"])
-    return _even(positions, at_once // logits, LEAST_POSITIONS)
+    return _split_evenly(positions, at_once // logits, MIN_POSITIONS)
 
 
-def _even(count: int, most: int, least: int) -> list[slice]:
+def _split_evenly(count: int, most: int, least: int) -> list[slice]:
     """Split `count` items into nearly equal slices of at most `most`, but never of fewer than `least`."""
     chunks = max(1, min(-(-count // max(1, most)), count // least))
     return [slice(*ends) for ends in pairwise(count * number // chunks for number in range(chunks + 1))]

@@ -73,17 +73,17 @@ class Rotation(torch.autograd.Function):
     def forward(ctx: Any, x: Tensor, cos: Tensor, sin: Tensor) -> Tensor:
         """Rotate `x` by the angles of its positions."""
         ctx.save_for_backward(cos, sin)
-        return _rotated(x, cos, sin, 1)
+        return _rotate(x, cos, sin, 1)
 
     @staticmethod
     @once_differentiable
     def backward(ctx: Any, upstream: Tensor) -> tuple[Tensor, None, None]:
         """Rotate the gradient by the opposite angles."""
         cos, sin = ctx.saved_tensors
-        return _rotated(upstream, cos, sin, -1), None, None
+        return _rotate(upstream, cos, sin, -1), None, None
 
 
-def _rotated(x: Tensor, cos: Tensor, sin: Tensor, direction: int) -> Tensor:
+def _rotate(x: Tensor, cos: Tensor, sin: Tensor, direction: int) -> Tensor:
     half, result = x.shape[-1] // 2, x * cos
     result[..., :half].addcmul_(x[..., half:], sin[..., :half], value=-direction)
     result[..., half:].addcmul_(x[..., :half], sin[..., half:], value=direction)

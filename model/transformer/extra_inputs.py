@@ -22,7 +22,7 @@ from nextscale.model.transformer.layout import PackedBatch
 
 _WAVES = 16
 """The number of frequencies per axis in the `position` input, enough to separate 16 cells linearly."""
-_AROUND = 9
+_WINDOW_CELLS = 9
 """The number of cells in a 3 x 3 neighbourhood."""
 
 
@@ -32,7 +32,11 @@ class ExtraInputs(nn.ModuleDict):
     def __init__(self, config: TransformerConfig) -> None:
         super().__init__()
         codes, hidden = config.codebook_width, config.hidden
-        widths = {"position": 4 * _WAVES, "neighbours": _AROUND * codes, "source": (_AROUND + 1) * codes}
+        widths = {
+            "position": 4 * _WAVES,
+            "neighbours": _WINDOW_CELLS * codes,
+            "source": (_WINDOW_CELLS + 1) * codes,
+        }
         self._of_cells = [name for name in config.extra_inputs if name in widths]
         self.widths = [widths[name] for name in self._of_cells]
         for name in config.extra_inputs:
@@ -95,10 +99,10 @@ def source_features(source_ICHW: Tensor, so_far_ICHW: Tensor) -> Tensor:
     return torch.cat([(pooled_ICHW - so_far_ICHW).flatten(2).mT, _contrasts(pooled_ICHW)], dim=2)
 
 
-def source_features_of_some(sources: Sequence[Tensor | None], so_far_ICHW: Tensor) -> Tensor:
+def optional_source_features(sources: Sequence[Tensor | None], so_far_ICHW: Tensor) -> Tensor:
     """Compute `source_features` for images whose sources [C, H, W] differ in size. None gives zeros."""
     images, codes, height, width = so_far_ICHW.shape
-    found_IMF = so_far_ICHW.new_zeros(images, height * width, (_AROUND + 1) * codes)
+    found_IMF = so_far_ICHW.new_zeros(images, height * width, (_WINDOW_CELLS + 1) * codes)
     for number, source_CHW in enumerate(sources):
         if source_CHW is not None:
             found_IMF[number] = source_features(source_CHW[None], so_far_ICHW[number, None])[0]
@@ -108,7 +112,7 @@ def source_features_of_some(sources: Sequence[Tensor | None], so_far_ICHW: Tenso
 def _contrasts(features_ICHW: Tensor) -> Tensor:
     """Return the difference between each cell and all cells of its 3 x 3 window: [I, M, 9 C]."""
     windows_IFM = unfold(pad(features_ICHW, (1, 1, 1, 1), mode="replicate"), 3)
-    return (windows_IFM - features_ICHW.flatten(2).repeat_interleave(_AROUND, dim=1)).mT
+    return (windows_IFM - features_ICHW.flatten(2).repeat_interleave(_WINDOW_CELLS, dim=1)).mT
 
 
 def _waves(height: int, width: int, device: torch.device) -> Tensor:

@@ -251,7 +251,7 @@ def _write_token(session: Session, writers: Sequence[Writer], text: TextSampling
     if not ready:
         return
     logits_BW = session.model.text_logits(torch.stack([writer.hidden for writer in ready]))
-    finite = _finite(logits_BW)
+    finite = _all_finite(logits_BW)
     for writer, logits_W in zip(ready, logits_BW, strict=True):
         if not writer.images_left:
             logits_W[-1].fill_(-torch.inf)
@@ -261,7 +261,9 @@ def _write_token(session: Session, writers: Sequence[Writer], text: TextSampling
     drawn_B1 = draw(logits_BW[:, None], text.temperature, text.top_k, text.top_p, generators)
     continuing = [
         writer
-        for writer, token in zip(ready, _receive(drawn_B1, finite, "for text")[:, 0].tolist(), strict=True)
+        for writer, token in zip(
+            ready, _copy_ids_to_cpu(drawn_B1, finite, "for text")[:, 0].tolist(), strict=True
+        )
         if writer.take_id(token, (config.end_id, text.end_id), boi=config.text_vocabulary)
     ]
     if continuing:
@@ -337,7 +339,7 @@ def _draw_passes(
                 states = _guided_states(coarse, writers, schedule, scale, sampling, own)
         uniforms_BP = uniforms_BL[:, cells].to(session.device, non_blocking=True)
         drawn = draw_scale(session.model, states, uniforms_BP, temperature, sampling, is_scored)
-        codes_BL[:, cells] = _receive(drawn.codes_BL, drawn.finite, f"at scale {scale}")
+        codes_BL[:, cells] = _copy_ids_to_cpu(drawn.codes_BL, drawn.finite, f"at scale {scale}")
         logits += [] if drawn.logits_BLV is None else [drawn.logits_BLV]
     if len(logits) <= 1:
         return codes_BL, logits[0] if logits else None
@@ -380,7 +382,7 @@ def _read_again(
     generators = [writer.generator for writer in writers]
     drawn_B1 = draw(logits_B12, text.temperature, text.top_k, text.top_p, generators)
     for writer, goes_on in zip(
-        writers, _receive(drawn_B1, _finite(logits_B12), "after an image"), strict=True
+        writers, _copy_ids_to_cpu(drawn_B1, _all_finite(logits_B12), "after an image"), strict=True
     ):
         writer.finished = not goes_on
     rows = {
@@ -443,12 +445,12 @@ def _add_last_scale(session: Session, images: Sequence[UnfinishedImage]) -> None
         image.sum_CHW = added_CHW if image.sum_CHW is None else image.sum_CHW + added_CHW
 
 
-def _finite(logits: Tensor) -> Tensor:
+def _all_finite(logits: Tensor) -> Tensor:
     """Return a scalar tensor that says whether all logits are finite, checking only their extremes."""
     return torch.stack(logits.aminmax()).isfinite().all()
 
 
-def _receive(drawn_BL: Tensor, finite: Tensor, where: str) -> Tensor:
+def _copy_ids_to_cpu(drawn_BL: Tensor, finite: Tensor, where: str) -> Tensor:
     """Copy sampled ids to the CPU, and raise FloatingPointError if their logits were not finite.
 
     This is the only time in a step that the CPU waits for a GPU, which is then idle until it gets new work.

@@ -73,10 +73,10 @@ def draw_scale(
         length, size * (documents if guides_first else len(hidden_RLE)), hidden_RLE.device
     ):
         if guides_first:
-            mixed_BCE = _guided(hidden_RLE[:, chunk], runs, documents)
+            mixed_BCE = _apply_guidance(hidden_RLE[:, chunk], runs, documents)
             mixed_BCV = model.code_logits(mixed_BCE.to(hidden_RLE.dtype)).float()
         else:
-            mixed_BCV = _guided(model.code_logits(hidden_RLE[:, chunk].contiguous()), runs, documents)
+            mixed_BCV = _apply_guidance(model.code_logits(hidden_RLE[:, chunk].contiguous()), runs, documents)
         codes.append(_pick(mixed_BCV, uniforms_BL[:, chunk], temperature, sampling.top_k, sampling.top_p))
         extremes += mixed_BCV.aminmax()
         if keeps_logits:
@@ -85,7 +85,7 @@ def draw_scale(
     return Drawn(torch.cat(codes, dim=1), finite, torch.cat(kept, dim=1) if kept else None)
 
 
-def _guided(x_RCX: Tensor, runs: Sequence[_Run], documents: int) -> Tensor:
+def _apply_guidance(x_RCX: Tensor, runs: Sequence[_Run], documents: int) -> Tensor:
     """Apply guidance by summing each document's rows with their weights, in fp32: [B, C, X]."""
     mixed_BCX = x_RCX.new_zeros(documents, *x_RCX.shape[1:], dtype=torch.float32)
     for rows, owners, weight in runs:

@@ -36,7 +36,11 @@ class KeyValueCache:
         """Allocate the cache with the device and dtype of the tensor `like`."""
         self._has_windows = like.is_cuda
         # Windows need zeros, because a mask does not hide a NaN in the padding.
-        new, room = (like.new_zeros, _padded(capacity)) if self._has_windows else (like.new_empty, capacity)
+        new, room = (
+            (like.new_zeros, _round_up_to_window(capacity))
+            if self._has_windows
+            else (like.new_empty, capacity)
+        )
         shape = (config.layers, rows, room, config.kv_heads, config.head_width)
         self._keys_LRSGD, self._values_LRSGD = new(shape), new(shape)
         self.lengths = [0] * rows
@@ -56,10 +60,10 @@ class KeyValueCache:
         for row in rows:
             self.lengths[row] += count
         if self._has_windows and count <= WINDOW:
-            return self._in_window(rows, before, count)
-        return self._in_slices(rows, before, count)
+            return self._build_windowed_attention(rows, before, count)
+        return self._build_sliced_attention(rows, before, count)
 
-    def _in_slices(self, rows: Sequence[int], before: Sequence[int], count: int) -> Attend:
+    def _build_sliced_attention(self, rows: Sequence[int], before: Sequence[int], count: int) -> Attend:
         runs = list(_runs(rows, before))
 
         def attend(layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
@@ -71,12 +75,12 @@ class KeyValueCache:
                 values_BSGD = self._values_LRSGD[layer, run, : length + count]
                 keys_BSGD[:, length:], values_BSGD[:, length:] = k_BQGD[own], v_BQGD[own]
                 mixed.append(dot_product_attention(q_BQHD[own], keys_BSGD, values_BSGD, None))
-            return _joined(mixed)
+            return _join_runs(mixed)
 
         return attend
 
-    def _in_window(self, rows: Sequence[int], before: Sequence[int], count: int) -> Attend:
-        runs, window = list(_runs(rows, [0] * len(rows))), _padded(max(before) + count)
+    def _build_windowed_attention(self, rows: Sequence[int], before: Sequence[int], count: int) -> Attend:
+        runs, window = list(_runs(rows, [0] * len(rows))), _round_up_to_window(max(before) + count)
         device = self._keys_LRSGD.device
         rows_B1, before_B1 = torch.tensor([list(rows), before])[..., None].to(device, non_blocking=True)
         places_BQ = before_B1 + torch.arange(count, device=device)
@@ -92,7 +96,7 @@ class KeyValueCache:
             for own, run in runs:
                 keys_BSGD, values_BSGD = keys_RSGD[run, :window], values_RSGD[run, :window]
                 mixed.append(dot_product_attention(q_BQHD[own], keys_BSGD, values_BSGD, mask_B11S[own]))
-            return _joined(mixed)
+            return _join_runs(mixed)
 
         return attend
 
@@ -107,10 +111,10 @@ def _runs(rows: Sequence[int], lengths: Sequence[int]) -> Iterator[tuple[slice, 
         yield slice(places[0], places[-1] + 1), slice(rows[places[0]], rows[places[-1]] + 1)
 
 
-def _joined(mixed: list[Tensor]) -> Tensor:
+def _join_runs(mixed: list[Tensor]) -> Tensor:
     """Concatenate the attention outputs [B, Q, H, D] of all runs into [T, H, D]."""
     return (mixed[0] if len(mixed) == 1 else torch.cat(mixed)).flatten(0, 1)
 
 
-def _padded(length: int) -> int:
+def _round_up_to_window(length: int) -> int:
     return -(-length // WINDOW) * WINDOW

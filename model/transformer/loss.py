@@ -90,26 +90,30 @@ def weighted_loss(
     def loss(hidden_PE: Tensor, *heads_VE: Tensor) -> Any:
         *others_VE, last_VE = heads_VE
         used_VE = [*others_VE, last_VE if rows == slice(None) else last_VE[rows]]
-        parts_VE = [part_VE for head_VE in used_VE for part_VE in _aligned(head_VE)]
+        parts_VE = [part_VE for head_VE in used_VE for part_VE in _split_aligned(head_VE)]
         return _WeightedCrossEntropy.apply(hidden_PE, targets_P, weights_P, learning, *parts_VE)
 
-    loss_sum, losses_P = _with_weights(heads, hidden_PE, loss)
+    loss_sum, losses_P = _call_with_gathered_weights(heads, hidden_PE, loss)
     return LossReport(loss_sum, weights_P.sum(), losses_P)
 
 
-def _with_weights(heads: Sequence[OutputHead], hidden_PE: Tensor, use: Callable[..., Any]) -> Any:
+def _call_with_gathered_weights(
+    heads: Sequence[OutputHead], hidden_PE: Tensor, use: Callable[..., Any]
+) -> Any:
     """Call `use(hidden, *weights)` inside nested calls of all heads, so that sharded weights are gathered."""
     if not heads:
         return use(hidden_PE)
     first, *others = heads
 
     def inside(hidden_PE: Tensor, weight_VE: Tensor) -> Any:
-        return _with_weights(others, hidden_PE, lambda hidden, *weights: use(hidden, weight_VE, *weights))
+        return _call_with_gathered_weights(
+            others, hidden_PE, lambda hidden, *weights: use(hidden, weight_VE, *weights)
+        )
 
     return first(hidden_PE, inside)
 
 
-def _aligned(head_VE: Tensor) -> Sequence[Tensor]:
+def _split_aligned(head_VE: Tensor) -> Sequence[Tensor]:
     """Split a head's weight on a GPU into a multiple of 8 rows and the remainder, to multiply separately.
 
     The visual head has two more rows than there are codes. In one product, those two would slow down all

@@ -87,7 +87,7 @@ class NextScaleTransformer(nn.Module):
         routings: list[Tensor] = []
         supervised_P = (batch.targets_T != IGNORED).nonzero().squeeze(1)
         with in_loss():
-            hidden_PE = self._as_generated(batch, supervised_P, routings.append)
+            hidden_PE = self._hidden_as_in_generation(batch, supervised_P, routings.append)
         report = self._cross_entropy(hidden_PE, supervised_P, batch)
         if not routings:
             return report
@@ -122,7 +122,9 @@ class NextScaleTransformer(nn.Module):
         losses_P[~is_code_P], losses_P[is_code_P] = text.losses_P, codes.losses_P
         return LossReport(text.loss_sum + codes.loss_sum, text.weight_sum + codes.weight_sum, losses_P)
 
-    def _as_generated(self, batch: PackedBatch, places_P: Tensor, note: Callable[[Tensor], None]) -> Tensor:
+    def _hidden_as_in_generation(
+        self, batch: PackedBatch, places_P: Tensor, note: Callable[[Tensor], None]
+    ) -> Tensor:
         """Return the hidden states [P, E] at the positions `places_P`, computed as generation would.
 
         The adapter of the first scales also processes everything before them, but no other position sees its
@@ -252,7 +254,7 @@ class NextScaleTransformer(nn.Module):
             if name.endswith(".mlp"):
                 new = upcycled(dense, config, generator)
                 weights |= {f"{name}.{part}": weight for part, weight in new.items()}
-        return self._rebuilt(config, weights)
+        return self._rebuild(config, weights)
 
     def with_extra_inputs(self, names: Collection[ExtraInput], seed: int) -> Self:
         """Return a model with these additional extra inputs, which add zero at first. Weights are shared."""
@@ -263,7 +265,7 @@ class NextScaleTransformer(nn.Module):
             torch.manual_seed(seed)
             extra = ExtraInputs(config)
             extra.reset_parameters(is_trained=True)
-        return self._rebuilt(config, extra.state_dict(prefix="visual.extra.") | self.state_dict())
+        return self._rebuild(config, extra.state_dict(prefix="visual.extra.") | self.state_dict())
 
     def with_passes(self, passes: Passes, seed: int) -> Self:
         """Return this model with another number of passes. Weights are shared.
@@ -282,7 +284,7 @@ class NextScaleTransformer(nn.Module):
                 network = PassInputs(config)
                 network.reset_parameters(is_trained=True)
             weights |= network.state_dict(prefix="visual.passes.")
-        return self._rebuilt(config, weights)
+        return self._rebuild(config, weights)
 
     def with_kv_heads(self, kv_heads: int) -> Self:
         """Return an equivalent model with `kv_heads` key and value heads, duplicated from its own.
@@ -298,7 +300,7 @@ class NextScaleTransformer(nn.Module):
         for name in [name for name in weights if ".k_proj." in name or ".v_proj." in name]:
             by_head = torch.unflatten(weights[name], 0, (own, -1))
             weights[name] = by_head.repeat_interleave(kv_heads // own, dim=0).flatten(0, 1)
-        return self._rebuilt(replace(self.config, kv_heads=kv_heads), weights)
+        return self._rebuild(replace(self.config, kv_heads=kv_heads), weights)
 
     def with_pixel_codes(self, codebook_VC: Tensor) -> Self:
         """Return a model that reads only the pixel half of each code, given the pixel branch's codebook.
@@ -317,7 +319,7 @@ class NextScaleTransformer(nn.Module):
             if not name.startswith(("visual.extra.", "visual.passes."))
         }
         config = replace(self.config, codebook_width=width, extra_inputs=(), passes=1)
-        return self._rebuilt(config, kept | changed)
+        return self._rebuild(config, kept | changed)
 
     def with_config(self, config: TransformerConfig) -> Self:
         """Return a model with the same, shared weights, rebuilt with another configuration.
@@ -328,12 +330,12 @@ class NextScaleTransformer(nn.Module):
             ValueError: the new configuration needs different weights.
         """
         try:
-            return self if config == self.config else self._rebuilt(config, self.state_dict())
+            return self if config == self.config else self._rebuild(config, self.state_dict())
         except RuntimeError as error:
             changed = (name for name, value in vars(config).items() if value != getattr(self.config, name))
             raise ValueError(f"changing {', '.join(changed)} needs other weights") from error
 
-    def _rebuilt(self, config: TransformerConfig, weights: dict[str, Tensor]) -> Self:
+    def _rebuild(self, config: TransformerConfig, weights: dict[str, Tensor]) -> Self:
         with torch.device("meta"):
             model = type(self)(config)
         model.load_state_dict(weights, assign=True)

@@ -123,7 +123,7 @@ class SamplingOptions:
         """Return the sampling temperature at a scale, given its progress from 0 (first) to 1 (last scale)."""
         if self.temperature == 0:  # A request for greedy decoding overrides the model's `final_temperature`.
             return 0.0
-        return _between(self.temperature, self.final_temperature, progress)
+        return _interpolate(self.temperature, self.final_temperature, progress)
 
     def branch_weights(self, scale: int, scales: int, reads_images: bool) -> dict[Branch, float]:
         """Return the weight of each guidance branch in the logits of a scale, omitting zero weights.
@@ -134,7 +134,7 @@ class SamplingOptions:
         """
         if scale > scales - self.unguided_scales:
             return {"everything": 1.0}
-        guidance = _between(self.guidance, self.final_guidance, scale_progress(scale, scales))
+        guidance = _interpolate(self.guidance, self.final_guidance, scale_progress(scale, scales))
         images = guidance if self.image_guidance is None or not reads_images else self.image_guidance
         guidance, images = min(guidance, _MAX_GUIDANCE), min(images, _MAX_GUIDANCE)
         weights: dict[Branch, float] = {
@@ -159,5 +159,5 @@ def scale_progress(scale: int, scales: int) -> float:
     return (scale - 1) / max(1, scales - 1)
 
 
-def _between(first: float, last: float | None, progress: float) -> float:
+def _interpolate(first: float, last: float | None, progress: float) -> float:
     return first + ((first if last is None else last) - first) * progress

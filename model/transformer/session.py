@@ -24,7 +24,7 @@ from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.passes import Indices, list_pass_cells
 from nextscale.model.transformer.positions import Positions, grid_positions, rotations, text_positions
 
-_SHARED_FROM = 64
+_MIN_SHARED_POSITIONS = 64
 """The minimum length of a context that is computed only once for all the rows that share it."""
 
 
@@ -60,7 +60,9 @@ class Session:
                 int(one) for part in whole if not isinstance(part, ImagePart) for one in part.ids
             ]
             longest = max(longest, length := position_count(parts, config.context_mode))
-            sharing.setdefault(tuple(map(id, parts)) if length >= _SHARED_FROM else row, []).append(row)
+            sharing.setdefault(tuple(map(id, parts)) if length >= _MIN_SHARED_POSITIONS else row, []).append(
+                row
+            )
         groups, context_of = list(sharing.values()), dict(zip(rows, contexts, strict=True))
         last: dict[int, Tensor] = {}
         for chunk in row_chunks(len(groups), longest):

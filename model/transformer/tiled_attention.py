@@ -22,7 +22,7 @@ LONGEST_TILED = 1024
 
 Tiles store their attention probabilities, which for longer documents outweigh all other activations.
 """
-_MOST_MASKED = 4096
+_MAX_MASKED_PAIRS = 4096
 """The maximum number of masked (query, key) pairs in a tile. They cost about as much as another tile."""
 _SOFTMAX_BACKWARD = torch.ops.aten._softmax_backward_data.out
 
@@ -48,7 +48,7 @@ def tiles(batch: PackedBatch) -> Iterator[Tile]:
         cuts, masked = [start], 0
         for first, end in pairwise(bounds):
             masked += (first - cuts[-1]) * (end - first)
-            if masked > _MOST_MASKED:
+            if masked > _MAX_MASKED_PAIRS:
                 cuts.append(first)
                 masked = 0
         for first, end in pairwise([*cuts, stop]):
@@ -90,7 +90,7 @@ class TiledAttention(torch.autograd.Function):
             mixed.append(torch.bmm(scores_GQs, v_GTD[:, tile.keys]))
         ctx.save_for_backward(q_THD, k_TGD, v_TGD, *probabilities)
         ctx.tiles = tiled
-        return _joined(mixed, q_THD)
+        return _join_tiles(mixed, q_THD)
 
     @staticmethod
     @once_differentiable
@@ -108,7 +108,7 @@ class TiledAttention(torch.autograd.Function):
             _SOFTMAX_BACKWARD(scores_GQs, weights_GQs, 2, weights_GQs.dtype, grad_input=scores_GQs)
             dk_GTD[:, tile.keys].baddbmm_(scores_GQs.mT, q_GQD, alpha=width**-0.5)
             dq.append(torch.baddbmm(nothing, scores_GQs, k_GTD[:, tile.keys], beta=0, alpha=width**-0.5))
-        return _joined(dq, q_THD), dk_TGD, dv_TGD, None
+        return _join_tiles(dq, q_THD), dk_TGD, dv_TGD, None
 
 
 def _split(x_THD: Tensor, groups: int, tiled: list[Tile]) -> tuple[Tensor, ...]:
@@ -118,7 +118,7 @@ def _split(x_THD: Tensor, groups: int, tiled: list[Tile]) -> tuple[Tensor, ...]:
     return torch.split(rows, [shared * (tile.queries.stop - tile.queries.start) for tile in tiled], dim=1)
 
 
-def _joined(pieces: list[Tensor], like_THD: Tensor) -> Tensor:
+def _join_tiles(pieces: list[Tensor], like_THD: Tensor) -> Tensor:
     """Reassemble the per-tile tensors of `_split` into [T, H, D], with zeros at padding positions."""
     groups, _, width = pieces[0].shape
     shared, x_THD = like_THD.shape[1] // groups, like_THD.new_empty(like_THD.shape)

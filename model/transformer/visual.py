@@ -19,7 +19,7 @@ from torch.nn.functional import gelu, interpolate, pad
 from nextscale.model.residual_convolutions import convolve, filter_width
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
-from nextscale.model.transformer.extra_inputs import ExtraInputs, source_features, source_features_of_some
+from nextscale.model.transformer.extra_inputs import ExtraInputs, optional_source_features, source_features
 from nextscale.model.transformer.layout import ImageGroup
 from nextscale.model.transformer.passes import PassInputs
 
@@ -77,7 +77,7 @@ class VisualEmbedding(nn.Module):
         none = torch.empty(0, dtype=torch.int64, device=self.markers.weight.device)
         codes = [group.inputs_IN.flatten() for group in images]
         source_codes = [group.source[1].flatten() if group.source else none for group in images]
-        *rows, no_rows = _in_one_call(self.codebook, [*codes, *source_codes, none])
+        *rows, no_rows = _apply_in_one_call(self.codebook, [*codes, *source_codes, none])
         filters_KF = self._filters()
         if filters_KF is not None:  # The filters must get a gradient even if no scales are summed.
             no_rows = no_rows + filters_KF[:0, :1]
@@ -95,7 +95,7 @@ class VisualEmbedding(nn.Module):
         ]
         no_cells = pad(no_rows, (0, sum(self._feature_widths()[1:])))
         cells = [cells_PC for found in blocks for cells_PC in found.values()]
-        *shown, nothing = _in_one_call(self._connect, [*cells, no_cells])
+        *shown, nothing = _apply_in_one_call(self._connect, [*cells, no_cells])
         labels_LE = self._labels(
             [(s, len(g.schedule.grids)) for g, found in zip(images, blocks, strict=True) for s in (1, *found)]
         )
@@ -159,7 +159,7 @@ class VisualEmbedding(nn.Module):
             if sum_ICHW is None:
                 sum_ICHW = _sum(self.codebook(codes_IN), self._filters(), schedule, scale - 1)
             features_ICHW = interpolate(sum_ICHW, grid, mode="area")
-        source_IMF = source_features_of_some(sources, features_ICHW) if has_source else None
+        source_IMF = optional_source_features(sources, features_ICHW) if has_source else None
         if not self.accumulated:
             features_ICHW = _resample(_on_grid(self.codebook(codes_IN), schedule, scale - 1), grid)
         own_ICHW = None
@@ -265,7 +265,7 @@ def _contributions(
     return [convolve(one, filters_KF, s, len(grids)) for s, one in enumerate(rows)]
 
 
-def _in_one_call(layer: Callable[[Tensor], Tensor], pieces: Sequence[Tensor]) -> tuple[Tensor, ...]:
+def _apply_in_one_call(layer: Callable[[Tensor], Tensor], pieces: Sequence[Tensor]) -> tuple[Tensor, ...]:
     """Apply a layer to several tensors in one call, by concatenating them and splitting the result."""
     return torch.split(layer(torch.cat(list(pieces))), [len(piece) for piece in pieces])
 

@@ -57,7 +57,7 @@ class Cluster:
 
 @pytest.fixture
 def cluster(monkeypatch):
-    monkeypatch.setattr(job_server, "FIRST_WAIT", 0.001)
+    monkeypatch.setattr(job_server, "FIRST_WAIT_SECONDS", 0.001)
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
     found, loop = Cluster(), asyncio.new_event_loop()
 

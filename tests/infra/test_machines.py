@@ -35,7 +35,7 @@ def root(tmp_path, monkeypatch):
         (tmp_path / name).write_text(text)
     for name in ("NET", "NET_PLUGIN", "IB_DISABLE", "IB_HCA"):
         monkeypatch.delenv(f"NCCL_{name}", raising=False)
-    monkeypatch.setattr(nccl, "_loads", {"libibverbs.so.1", "libnccl-net-ofi.so"}.__contains__)
+    monkeypatch.setattr(nccl, "_can_load", {"libibverbs.so.1", "libnccl-net-ofi.so"}.__contains__)
     monkeypatch.setattr(resource, "getrlimit", lambda _: (resource.RLIM_INFINITY,) * 2)
     return tmp_path
 
@@ -63,7 +63,7 @@ def test_each_thing_that_a_container_may_lack_is_named(root, monkeypatch):
     assert nccl_transport(root).problem == "it is allowed to lock only 64 KiB of memory"
     (root / "proc/self/status").write_text("CapEff:\t4000\n")
     assert not nccl_transport(root).problem
-    monkeypatch.setattr(nccl, "_loads", lambda _: False)
+    monkeypatch.setattr(nccl, "_can_load", lambda _: False)
     assert nccl_transport(root).detail == "libibverbs is not installed"
     (root / "dev/infiniband/uverbs0").unlink()
     assert "/dev/infiniband" in nccl_transport(root).detail

@@ -104,13 +104,13 @@ def test_the_cpu_waits_once_for_a_scale_or_a_text_id(
 ) -> None:
     """There are nine more waits at the start, for the tensors of the context."""
     assert waits_beyond_steps(request_) <= 9
-    receive = generation._receive
+    receive = generation._copy_ids_to_cpu
 
     def curious(drawn: Tensor, *others: Any) -> Tensor:
         drawn.max().item()
         return receive(drawn, *others)
 
-    monkeypatch.setattr(generation, "_receive", curious)
+    monkeypatch.setattr(generation, "_copy_ids_to_cpu", curious)
     assert waits_beyond_steps(request_) >= 9 + 2
 
 
