@@ -45,7 +45,10 @@ def is_out_of_memory(error: BaseException | None) -> bool:
 
 
 def refuse(problem: UserError) -> None:
-    """Raise an error about a predicted lack of memory, unless NEXTSCALE_MEMORY_CHECK is `off`."""
+    """Raise the error of a failed advance check, unless NEXTSCALE_MEMORY_CHECK is set to `off`.
+
+    Use this for problems that are only predicted, such as too little memory or a faulty GPU setup.
+    """
     if os.environ.get(CHECK_VARIABLE, "").lower() not in ("off", "0", "false"):
         fix = f"{problem.fix}. To try anyway, set {CHECK_VARIABLE}=off"
         raise UserError(problem.what, problem.where, fix)
