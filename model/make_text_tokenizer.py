@@ -1,7 +1,7 @@
-"""Make `builtin-text-tokenizer.json`: a byte-level BPE trained on plain English captions.
+"""Train `builtin-text-tokenizer.json`, a byte-level BPE tokenizer for plain English captions.
 
-Run `python -m model.make_text_tokenizer`; its output is deterministic. The captions are generated from the
-lists below and describe coloured shapes and everyday things.
+Run `python -m nextscale.model.make_text_tokenizer`; its output is deterministic. The captions are generated
+from the lists below and describe coloured shapes and everyday things.
 """
 
 from __future__ import annotations
