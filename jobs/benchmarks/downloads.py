@@ -1,4 +1,4 @@
-"""Says what to download if the files of a benchmark are not there."""
+"""Check that a benchmark's files are present, and tell the user what to download if they are not."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ _REPOSITORIES = {
     "omnicontext": "VectorSpaceLab/OmniGen2",
     "gedit": "stepfun-ai/Step1X-Edit",
 }
-"""On GitHub."""
+"""The official GitHub repository of each benchmark."""
 
 DATASETS = {"omnicontext": "OmniGen2/OmniContext", "gedit": "stepfun-ai/GEdit-Bench"}
-"""On Hugging Face."""
+"""The Hugging Face dataset of each benchmark that has one."""
 
 
 def require_downloaded(settings: PromptSettings | CanvasPromptSettings, with_dataset: bool = True) -> None:
-    """Check that the folders which a benchmark names are there, and not empty.
+    """Check that the repository and dataset folders of a benchmark exist and are not empty.
 
     Raises:
-        UserError: one is not; says how to get it.
+        UserError: a folder is missing or empty. The message says how to get it.
     """
     if isinstance(settings, CanvasPromptSettings):
         clones = {"gedit": settings.repository, "omnicontext": settings.subject_repository}
@@ -50,7 +50,7 @@ def require_downloaded(settings: PromptSettings | CanvasPromptSettings, with_dat
 
 
 def dataset_missing(kind: str, dataset: str, why: str = "") -> UserError:
-    """The error for images to edit that are neither here nor on the hub."""
+    """Build the error that says how to download a benchmark's missing dataset of input images."""
     fix = f"Download it as described at https://github.com/{_REPOSITORIES[kind]}"
     if kind in DATASETS:
         fix = f"Run `hf download {DATASETS[kind]} --repo-type dataset --local-dir DIR`, and use DIR"

@@ -1,6 +1,6 @@
-"""pictures/<stage>/<benchmark>: what a model draws for the prompts of a benchmark, on all GPUs.
+"""Generate a model's images for the prompts of a benchmark, on all GPUs: `pictures/<stage>/<benchmark>`.
 
-A prompt is a unit of work. Its seeds are the same for every stage, so that stages can be compared in pairs.
+Each prompt is a work unit. Its seeds are the same for every stage, which allows paired comparisons of stages.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from nextscale.model.scales import nearest
 
 
 def run(spec: JobSpec[DrawSettings], report: Reporter) -> Manifest:
-    """Draw what earlier runs have not, or what has been damaged since.
+    """Generate the benchmark images that earlier runs did not finish, or that have been damaged since.
 
     Raises:
         UserError: the model cannot be loaded or has diverged, or a prompt is too long for it.
@@ -56,10 +56,10 @@ def run(spec: JobSpec[DrawSettings], report: Reporter) -> Manifest:
 
 
 class Drawer:
-    """A loaded model that draws the pictures of one prompt at a time."""
+    """A worker with a loaded model, which generates the images of one benchmark prompt at a time."""
 
     def __init__(self, spec: JobSpec[DrawSettings], keeps_shape: bool, kind: _AnyKind = "scenes") -> None:
-        torch.set_num_threads(1)  # sums depend on their number
+        torch.set_num_threads(1)  # floating-point sums depend on the number of threads
         _, stage, name = spec.asset.split("/")
         models = only_input(spec, f"training/{stage}"), only_input(spec, "tokenizer/decoder")
         generator = Generator.load(
@@ -70,7 +70,7 @@ class Drawer:
         self._suite = load_suite(kind)
 
     def __call__(self, unit: Unit[Case]) -> Receipt:
-        """Draw and publish them."""
+        """Generate and store the images of one prompt, and return the unit's receipt."""
         case, spec, generator = unit.payload, self._spec, self._generator
         inputs = tuple(
             decode(storage.read_bytes(storage.join(self._prompts, path))) for path in case.pictures

@@ -1,6 +1,7 @@
-"""evaluation/<stage>/<benchmark> by lmms-eval, which asks our server while this job runs.
+"""Evaluate a stage with lmms-eval, which queries a local server that this job runs.
 
-A task is a unit of work. Within one, the model's answers are stored, so that it gives none twice.
+This is the job `evaluation/<stage>/<benchmark>` for benchmarks of kind `lmms_eval`. Each task is a work unit.
+The model's answers are also stored one by one, so that none is generated twice.
 """
 
 from __future__ import annotations
@@ -51,19 +52,19 @@ TABLE_13 = {
     "mmmu_val/mmmu_acc": "MMMU",
     "textvqa_val/exact_match": "TextVQA",
 }
-"""The paper's columns that are shares of right answers, by metric."""
+"""The column of the paper's Table 13 for each lmms-eval metric that is a fraction of correct answers."""
 
 _JUDGES = ("MODEL_VERSION", "IMGEDIT_MODEL_NAME", "VIESCORE_MODEL_NAME")
-"""Environment variables by which lmms-eval's tasks name their judges."""
+"""The environment variables that select the judge models of lmms-eval's tasks."""
 
 _CLIENT = "model=nextscale,api_key=unused,num_concurrent=2,max_retries=1,httpx_trust_env=False"
 
 _FAILED = "[LMMS_EVAL_REQUEST_FAILED"
-"""lmms-eval scores this text in place of an answer that it did not get."""
+"""The text that lmms-eval scores in place of an answer when its request has failed."""
 
 
 def run(spec: JobSpec[LmmsSettings], report: Reporter) -> Manifest:
-    """Run each task; publish lmms-eval's own reports, and their scores beside earlier ones.
+    """Run each lmms-eval task, and write its reports and a summary that compares with earlier stages.
 
     Raises:
         UserError: lmms-eval fails or has changed between tasks, or the server refused a question.
@@ -111,7 +112,7 @@ def run(spec: JobSpec[LmmsSettings], report: Reporter) -> Manifest:
 def read_scores(
     results: Mapping[str, Mapping[str, Any]], samples: Sequence[Mapping[str, Any]]
 ) -> dict[str, Score]:
-    """The scores in the `results` of one run of lmms-eval, with an interval if one can be had."""
+    """Extract the scores from the `results` of one lmms-eval run, with a 95% interval where possible."""
     if "mme" in results:
         return _mme(samples)
     scores = {}
@@ -130,17 +131,20 @@ def read_scores(
 
 
 def _percent(column: str, value: float, questions: int) -> Score:
-    """A share of right answers, with Jeffreys' interval."""
-    if column == "OCRBench":  # which is divided by 1,000 however many were asked
+    """Convert an lmms-eval accuracy to a percentage with Jeffreys' 95% interval."""
+    if column == "OCRBench":  # OCRBench divides by 1,000, however many questions were asked.
         value *= 1000 / questions
-    elif column == "MMB":  # which asks each question in up to four orders
+    elif column == "MMB":  # MMBench asks each question in up to four orders
         value, questions = value / 100, math.ceil(questions / 4)
     low, high = beta.ppf([0.025, 0.975], value * questions + 0.5, (1 - value) * questions + 0.5)
     return Score(value=100 * value, interval=(100 * min(low, value), 100 * max(high, value)))
 
 
 def _mme(samples: Sequence[Mapping[str, Any]]) -> dict[str, Score]:
-    """Sums over categories: a picture gets 50 for each of its two right answers, and 100 more for both."""
+    """Compute MME's perception and total scores, which are sums of the mean points in each category.
+
+    An image gets 50 points for each of its two questions that is answered correctly, and 100 more for both.
+    """
     scores, value, variance = {}, 0.0, 0.0
     for column, metric in (("MME-P", "mme_perception_score"), ("MME", "mme_cognition_score")):
         right: dict[str, Counter[str]] = defaultdict(Counter)
@@ -173,7 +177,8 @@ def _run_task(benchmark: LmmsEval, task: str, model: str, folder: Path, output: 
         command, cwd=folder.parent, env=own_environment(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT
     ).stdout
     log = storage.join(output.uri, output.publish(f"lmms-eval/{task}.log", said).path)
-    if not (reports := list(folder.rglob("*results.json"))):  # it may exit with 0 after an error
+    # Check for a report, because lmms-eval may exit with 0 after an error.
+    if not (reports := list(folder.rglob("*results.json"))):
         plain = re.sub(r"\x1b\[[\d;]*m", "", said.decode(errors="replace"))
         last = (re.findall(r"\w*Error: .*", plain) or plain.strip().split("\n")[-1:])[0][:300]
         raise UserError(f"lmms-eval wrote no report for {task}: {last}", log, "This file has its full output")
@@ -185,7 +190,7 @@ def _run_task(benchmark: LmmsEval, task: str, model: str, folder: Path, output: 
     ]
     if failed := [line[line.index(_FAILED) :][:300] for line in answers if _FAILED in line]:
         raise UserError(f"{len(failed):,} questions of {task} got no answer, the first: {failed[0]}", log)
-    # These two hold times and temporary paths, so they are no part of the manifest.
+    # These two files contain times and temporary paths, so they are not listed in the manifest.
     output.publish(f"lmms-eval/{task}.json", reports[0].read_bytes())
     output.publish(f"lmms-eval/{task}-samples.jsonl", "\n".join(answers).encode())
     scores = read_scores(json.loads(reports[0].read_bytes())["results"], [json.loads(one) for one in answers])
@@ -195,7 +200,10 @@ def _run_task(benchmark: LmmsEval, task: str, model: str, folder: Path, output: 
 
 @dataclass
 class _Answers:
-    """Answers each question alone, with the recipe's seed, so that the order of questions changes nothing."""
+    """The server backend that answers lmms-eval's questions with the model, and caches the answers.
+
+    Each question is answered alone and with the recipe's seed, so the order of the questions changes nothing.
+    """
 
     spec: JobSpec[LmmsSettings]
     folder: Path
@@ -226,7 +234,7 @@ class _Answers:
         uri, draws = storage.join(self.spec.output, "answers", name), self.spec.settings.benchmark.draws
         async with self.turn:
             if not storage.exists(uri):
-                # Without `messages`: a benchmark's prompts are read as they are.
+                # Drop `messages`, so that the benchmark's prompts reach the model unchanged.
                 own = replace(order, seed=self.spec.seed, mode="picture" if draws else "text", messages=())
                 accepted, coming = await own.place(self._model)
                 events = [event async for event in coming]
@@ -235,7 +243,7 @@ class _Answers:
                     uri, parts or [one.text.encode() for one in events if isinstance(one, Text)]
                 )
         answer = storage.read_bytes(uri)
-        if draws:  # its tasks expect the path of a file
+        if draws:  # lmms-eval's image tasks expect a file path
             storage.publish_bytes(picture := str(self.folder / f"{name}.png"), answer)
             answer = json.dumps({"text": "", "images": [picture]}).encode()
         for event in (
@@ -262,7 +270,7 @@ class _InThread:
 
 @contextmanager
 def _served(answers: _Answers) -> Iterator[str]:
-    """Serve on a free local port; yield lmms-eval's `model_args`."""
+    """Run the API on a free local port during the block, and yield the `model_args` for lmms-eval."""
     server = uvicorn.Server(uvicorn.Config(Guard(create_api(answers)), log_config=None, access_log=False))
     with socket.create_server(("127.0.0.1", 0)) as listener:
         address = f"http://127.0.0.1:{listener.getsockname()[1]}"

@@ -1,4 +1,4 @@
-"""Checks a prompt that a user's benchmark returns. This runs in the plug-in's process."""
+"""Validate the prompts that a user's benchmark plug-in returns. This code runs in the plug-in's process."""
 
 from __future__ import annotations
 
@@ -15,10 +15,12 @@ from nextscale.jobs.media.encoding import encoded
 
 
 def prompt_row(value: Any) -> tuple[dict[str, Any], list[bytes]]:
-    """Its keys as JSON values, and the files of its `images`; from a text, or a dict with a `prompt`.
+    """Convert a plug-in's prompt to a JSON record, and the bytes of its input `images`.
+
+    The value is either a string or a dict with the key `prompt`.
 
     Raises:
-        BadValueError: it is neither.
+        BadValueError: the value is neither, or the dict has an invalid entry.
     """
     row = dict(value) if isinstance(value, Mapping) else {"prompt": value}
     if not isinstance(row.get("prompt"), str) or not text(row["prompt"]).strip():

@@ -1,4 +1,7 @@
-"""prompts/<benchmark>: official prompts, rubrics and pictures, checked and rewritten once for all stages."""
+"""Read a benchmark's official prompts, rubrics and input images: the job `prompts/<benchmark>`.
+
+The prompts are checked, and optionally rewritten, only once for all stages.
+"""
 
 from __future__ import annotations
 
@@ -36,34 +39,34 @@ from nextscale.jobs.media.images import DecodeError, decode_reduced
 FILE = "data/prompts.json"
 
 _MOST_OWN = 100_000
-"""Prompts of a plug-in, whose generator might never end."""
+"""The maximum number of prompts that are read from a plug-in, whose generator might never end."""
 
 
 class Prompts(Section):
-    """The cases of a benchmark, and where they are from."""
+    """The cases of a benchmark with their provenance, as stored in the output of `prompts/<benchmark>`."""
 
     kind: _AnyKind
     cases: list[Case]
     rewriter: str | None
-    """Its version."""
+    """The version of the language model that rewrote the prompts, or None if they were not rewritten."""
     unofficial: list[str]
-    """How they differ from those behind the paper's table."""
+    """A note for each way in which these prompts differ from those behind the paper's table."""
     protocol: str | None = Field(default=None, exclude_if=is_none)
-    """GEdit's, unless it is the original one."""
+    """The version of GEdit's protocol, or None for the original one."""
 
 
 def read_prompts(folder: str) -> Prompts:
-    """Those of a finished output."""
+    """Load the benchmark cases from the folder of a finished `prompts/<benchmark>` output."""
     return Prompts.model_validate_json(storage.read_bytes(storage.join(folder, FILE)))
 
 
 def run(
     spec: JobSpec[PromptSettings | CanvasPromptSettings | PluginPromptSettings], report: Reporter
 ) -> Manifest:
-    """Publish the cases.
+    """Read, check and optionally rewrite a benchmark's prompts, and write them with their input images.
 
     Raises:
-        UserError: a file is missing, damaged or of another version, or a prompt could not be rewritten.
+        UserError: a file is missing, damaged or from another version, or a prompt could not be rewritten.
     """
     settings, output = spec.settings, Output(spec.output)
     every, cases, taken, files = list[Case](), list[Case](), Counter[str](), dict[str, FileEntry]()
@@ -97,7 +100,7 @@ def run(
 
 
 def checksum(cases: Sequence[Case]) -> str:
-    """Of prompts, and of all that scorers are told about them."""
+    """Return a short hash of the cases' prompts and scorer questions, which identifies their version."""
     return digest(
         [(one.id, one.group, one.prompt, [(q.system, q.text) for q in one.questions]) for one in cases]
     )[:12]
@@ -131,7 +134,11 @@ def _require_samples(cases: Sequence[Case], left_out: Counter[str], asset: str) 
 
 
 def _read_own(settings: PluginPromptSettings) -> Iterator[tuple[Case, Sequence[bytes]]]:
-    """The plug-in is loaded even if the recipe has the prompts, so that it fails before any training."""
+    """Yield the cases of a user's plug-in benchmark, each with its input images.
+
+    The plug-in is loaded even if the recipe lists the prompts, so that a broken one fails before any
+    training.
+    """
     target, number = settings.plugin.target, -1
     with Host(settings.plugin) as host:
         rows: Iterator[tuple[dict[str, Any], list[bytes]]] = map(prompt_row, settings.prompts or ())
@@ -158,6 +165,7 @@ def _publish_picture(output: Output, case: Case, data: bytes, where: str) -> Fil
 
 
 def _check_version(cases: Sequence[Case], settings: PromptSettings) -> list[str]:
+    """Return how the cases differ from the official prompts, or raise if `official` requires those."""
     suite, where = load_suite(settings.kind), str(settings.repository)
     if not cases:
         raise UserError("there are no prompts", settings.dataset or where, "Check the path")

@@ -1,10 +1,11 @@
-"""evaluation/<stage>/<benchmark>: ask the scorer about every picture, and aggregate as published.
+"""Score every image of a benchmark, and aggregate the scores as the benchmark's authors do.
 
-Intervals come from the Bayesian bootstrap (Rubin 1981) over prompts, since the pictures of one prompt are
-right or wrong together. Half a prompt at each bound keeps them from collapsing if all are; for a share, that
-gives Jeffreys' interval.
+This is the job `evaluation/<stage>/<benchmark>`. The intervals come from the Bayesian bootstrap (Rubin 1981).
+It resamples prompts rather than images, because the images of one prompt tend to be right or wrong together.
+A prior of half a prompt at each bound of the score keeps an interval from collapsing when all prompts agree.
+For a fraction, this gives Jeffreys' interval.
 
-Shapes: N prompts, R resamplings, the first of which is the data as they are.
+Shapes: N prompts, R resamplings, of which the first is the original data.
 """
 
 from __future__ import annotations
@@ -47,11 +48,11 @@ from nextscale.jobs.curate.show import show
 from nextscale.jobs.media.images import decode
 
 DRAWN = "data/drawn.json"
-"""In the output with the pictures: how they were drawn."""
+"""The path of the file with the generation settings, within the output that holds the images."""
 
 RESAMPLINGS = 4000
 DETECTABLE = 2.8
-"""Standard errors: a difference this large is found four times in five, at a level of 5%."""
+"""The difference, in standard errors, that a test detects with 80% power at a significance level of 5%."""
 
 SCHEMA = pa.schema(
     [
@@ -64,22 +65,24 @@ SCHEMA = pa.schema(
         ("judge", pa.string()),
     ]
 )
-"""A row for each picture, prompt by prompt."""
+"""The schema of the score table, which has a row for each image, ordered by prompt."""
 
 Row = dict[str, Any]
 Floats = npt.NDArray[np.float64]
 
 
 def picture_path(case: int, sample: int) -> str:
-    """Where a picture is in its output."""
+    """Return the path of a generated image within its output, from its prompt's and sample's numbers."""
     return f"data/{case:05d}/{sample}.png"
 
 
 def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
-    """Score the pictures; publish every answer, the scores beside earlier ones, and the worst pictures.
+    """Score a benchmark's images, and write all answers, the summary and a sheet of the worst images.
+
+    The summary compares the scores with those of earlier stages.
 
     Raises:
-        UserError: pictures are missing, or the scorer fails or has changed.
+        UserError: images are missing, or the scorer fails or has changed.
     """
     _, stage, name = spec.asset.split("/")
     given, drawn = only_input(spec, f"prompts/{name}"), only_input(spec, f"pictures/{stage}/{name}")
@@ -129,24 +132,27 @@ def _suite(prompts: Prompts, settings: ScoreSettings) -> Suite:
 
 
 def aggregate(suite: Suite, cases: Sequence[Case], pictures: Sequence[Answers]) -> Means:
-    """The columns [R] of a suite; NaN for one without answers.
+    """Compute each score column of a benchmark, as its value followed by its bootstrap resamplings [R].
+
+    A column without any answers is NaN.
 
     Args:
-        pictures: the answers about each, prompt by prompt; all prompts have equally many.
+        pictures: the answers about each image, ordered by prompt. All prompts have the same number of images.
     """
     samples = len(pictures) // len(cases)
     tallies: dict[str, Any] = defaultdict(lambda: np.zeros((len(cases), 2)))
     for number, case in enumerate(cases):
         for name, value in suite.tally(case, pictures[number * samples : (number + 1) * samples]):
             tallies[name][number] += value, 1
-    # Fixed seeds: two stages get the same weights, so their difference is that of pairs.
+    # The seed is fixed, so two stages get the same weights, and their difference is a paired comparison.
     weights_RN = np.random.default_rng(0).exponential(size=(1 + RESAMPLINGS, len(cases)))
     weights_RN[0] = 1
     means, prompts = {}, {}
     for name, tally_N2 in tallies.items():
-        sums_R, counts_R = np.einsum("rn,nk->kr", weights_RN, tally_N2)  # `@` rounds by the number of threads
+        # Use einsum, because the rounding of `@` depends on the number of threads.
+        sums_R, counts_R = np.einsum("rn,nk->kr", weights_RN, tally_N2)
         means[name] = sums_R / counts_R
-        # NaN spreads to the columns, and so marks the prompts that each of them rests on.
+        # NaN propagates to the columns, and so marks the prompts that each column depends on.
         prompts[name] = np.where(tally_N2[:, 1], np.nan, 0)
     groups = list(dict.fromkeys(case.group for case in cases))
     marked = suite.columns(defaultdict(lambda: np.full(len(cases), np.nan), prompts), groups)
@@ -158,7 +164,10 @@ def aggregate(suite: Suite, cases: Sequence[Case], pictures: Sequence[Answers]) 
 
 
 def _with_prior(values_R: Floats, weights_R: Floats, bounds: tuple[float, float]) -> Floats:
-    """Add half a prompt at each bound to a column. In each group, they would add up and bias the mean."""
+    """Add a prior of half a prompt at each bound to a column's resamplings.
+
+    The prior is added per column, because priors per group would add up and bias the mean.
+    """
     prior_R2 = np.random.default_rng(1).gamma(0.5, size=(1 + RESAMPLINGS, 2))
     prior_R2[0] = 0
     pull_R = (prior_R2 * (bounds - values_R[:, None])).sum(1) / (weights_R + prior_R2.sum(1))
@@ -168,7 +177,7 @@ def _with_prior(values_R: Floats, weights_R: Floats, bounds: tuple[float, float]
 def compare(
     suite: Suite, cases: Sequence[Case], before: Sequence[Answers], after: Sequence[Answers]
 ) -> dict[str, Score]:
-    """How each column has changed, over the pictures that have all their answers both times."""
+    """Return the paired change in each score column, over the images that were fully scored both times."""
     both = [all(old) and all(new) for old, new in zip(before, after, strict=True)]
     old, new = (
         aggregate(
@@ -183,11 +192,13 @@ def compare(
 
 
 def pictures_needed(error: float, pictures: int, bounds: tuple[float, float]) -> dict[str, int]:
-    """How many pictures of as many more prompts two independent scores need, to show a difference.
+    """Estimate how many images are needed to detect a difference between two independent scores.
+
+    The result maps each difference to a number of images. It assumes that the prompts increase in proportion.
 
     Args:
-        error: the standard error of a score over so many `pictures`.
-        bounds: the differences are 1%, 2% and 5% of this range.
+        error: the standard error of a score that was measured on `pictures` images.
+        bounds: the range of the score. The differences are 1%, 2% and 5% of this range.
     """
     differences = (
         [] if math.isnan(error) else [share * (bounds[1] - bounds[0]) for share in (0.01, 0.02, 0.05)]
@@ -196,7 +207,7 @@ def pictures_needed(error: float, pictures: int, bounds: tuple[float, float]) ->
 
 
 def _files(folder: str) -> dict[str, tuple[str, str]]:
-    """The URI and checksum of each file of an input, by path."""
+    """Verify the files of an input folder, and return the URI and checksum of each by its path."""
     files = read_manifest(folder).files
     if changed := Output(folder).changed(files):
         what = f"{len(changed):,} images are missing or damaged: {', '.join(changed[:5])}"
@@ -260,7 +271,7 @@ def _row(suite: Suite, case: Case, answers: Sequence[Answer], is_own: bool) -> R
 def _differences(
     prompts: Prompts, scorer: ScorerSettings | PluginScorer, version: str, samples: int
 ) -> list[str]:
-    """From how the paper's table was measured."""
+    """List the ways in which this measurement differs from the protocol behind the paper's table."""
     suite, found = load_suite(prompts.kind), list(prompts.unofficial)
     if not re.fullmatch(suite.scorer, version.removeprefix("openai/")):
         found.append(f"another scorer, {version}")
@@ -268,6 +279,7 @@ def _differences(
         found.append("the judge's max_side or temperature")
     if samples < suite.samples:
         found.append(f"{samples} instead of {suite.samples} images per prompt")
-    if prompts.rewriter and prompts.kind != "geneval":  # whose table marks rewriters with a dagger
+    # The paper's GenEval table includes results with rewritten prompts, marked with a dagger.
+    if prompts.rewriter and prompts.kind != "geneval":
         found.append("rewritten prompts")
     return found

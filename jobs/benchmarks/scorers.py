@@ -1,7 +1,8 @@
-"""Detectors, VQA models and judges behind one interface: a question about pictures in, a text out.
+"""Query detectors, VQA models and judges through one interface: a question about images, answered in text.
 
-Every answer is stored as it comes, also a useless one, so nobody is asked twice. So is the version of whoever
-gave the first: another is refused, in this run and for later stages.
+Every answer is stored as it arrives, even a useless one, so that no question is asked twice. The version of
+the scorer that gave the first answer is stored too. Any other version is refused, both in this run and for
+later stages.
 """
 
 from __future__ import annotations
@@ -65,57 +66,65 @@ print(json.dumps({str(one.metadata["Name"]).lower().replace("_", "-"): one.versi
 """
 
 _FORMAT = 1
-"""Of a stored answer. Not written while it is 1: release 0.1.1 would ask again if it saw an unknown key."""
+"""The format version of a stored answer.
+
+It is not written while it is 1, because release 0.1.1 would ask again if it saw an unknown key.
+"""
 
 _SHORTEST_ECHO = 400
-"""Characters. A rubric may list the short answers that it allows."""
+"""The length in characters above which an answer that copies the rubric is rejected as an echo.
+
+Shorter copies are accepted, because a rubric may list the answers that it allows.
+"""
 
 _NO_PART_OF_AN_ANSWER = {*SPEED_ONLY, "round", "attempts", "python"}
 
 
 @dataclass(frozen=True)
 class Query:
-    """A question about some stored pictures, the drawn one last."""
+    """A question to a scorer about stored images: any input images, followed by the generated image."""
 
     key: str
     question: Question
     kind: _AnyKind = "scenes"
     pictures: Sequence[tuple[str, str]] = ()
-    """The URI and the SHA-256 of each."""
+    """The URI and the SHA-256 of each image."""
 
     def images(self) -> list[Image.Image]:
-        """As the scorer is to see them."""
+        """Load the images, and prepare them for the scorer as the benchmark's protocol specifies."""
         suite = load_suite(self.kind).of(self.question)
         shown = suite.shown([decode(storage.read_bytes(uri)) for uri, _ in self.pictures])
         return shown if self.question.with_inputs else shown[-1:]
 
 
 class Answer(Section):
-    """What a scorer said, or why it said nothing."""
+    """A scorer's answer as text, or the reason why it gave no answer."""
 
     text: str = ""
     problem: str | None = None
 
 
 Keep = Callable[[Query, Answer, str], None]
-"""Takes an answer, and the version of the scorer if it is known."""
+"""A callback that stores a query's answer. It also takes the scorer's version, if that is known."""
 
 
 def identity(scorer: ScorerSettings | PluginScorer) -> dict[str, Any]:
-    """The settings that decide a scorer's answers."""
+    """Return the scorer's settings that affect its answers, leaving out those that only affect speed."""
     return as_compared(scorer, dict.fromkeys(_NO_PART_OF_AN_ANSWER, True))
 
 
 def ask_once(
     queries: Sequence[Query], scorer: ScorerSettings | PluginScorer, spec: JobSpec[Any], report: Reporter
 ) -> tuple[list[Answer], str]:
-    """The answers, from earlier runs or from the scorer, and its version.
+    """Return the answer to each query, and the scorer's version. Only uncached queries reach the scorer.
 
     Raises:
-        UserError: it cannot be started, has changed, or was out of reach too often.
+        UserError: the scorer cannot be started, has changed, or has failed to answer too many queries.
     """
     script, official = "", None
-    if isinstance(scorer, Official):  # a broken environment gives wrong answers, and no error
+    # The version includes the installed packages, because a broken environment gives wrong answers without an
+    # error.
+    if isinstance(scorer, Official):
         script = str(Path(spec.settings.repository or "", SCRIPTS.get(queries[0].kind, "")).expanduser())
         official = f"official {content_of(script)}, packages {digest(packages(scorer.python))[:8]}"
     name = digest([identity(scorer), official])[:16]
@@ -147,7 +156,7 @@ def ask_once(
 
 @dataclass
 class _Store:
-    """The answers of one scorer, a file each."""
+    """The persistent cache of one scorer's answers, with one file per answer."""
 
     folder: str
     total: int
@@ -179,7 +188,8 @@ class _Store:
                 f"the model has changed from {self.version} to {version}, and their answers cannot be mixed"
             )
             raise UserError(what, self.folder, "Restore the first model, or pin an exact version in `model`")
-        if answer.problem is None:  # another server of the same model may not refuse
+        # Failures are not cached, because another server of the same model may answer.
+        if answer.problem is None:
             storage.publish_bytes(self.uri(query), answer.model_dump_json().encode())
         self.answers[self.uri(query)] = answer
         self.report.progress(len(self.answers), self.total, "answers")
@@ -192,10 +202,13 @@ def _ask_detector(
     pending: Sequence[Query],
     keep: Keep,
 ) -> None:
-    """A batch has the same images after a kill: their rounding may depend on each other."""
+    """Answer GenEval-style queries with an object detector, or with the verifier of synthetic scenes.
+
+    The batches are the same after a restart, because an image's rounding may depend on the rest of its batch.
+    """
     detector, version, size = None, "verifier", 1
     if isinstance(settings, ObjectsReward):
-        from nextscale.jobs.reinforce.detector import Detector  # loads torch
+        from nextscale.jobs.reinforce.detector import Detector  # Imported here because it loads torch.
         from nextscale.jobs.runtime.batch_runner import Runner
 
         detector = Detector(settings, "scorer", Runner.of(spec))
@@ -220,7 +233,11 @@ def _ask_detector(
 
 
 def _ask_plugin(scorer: PluginScorer, queries: Sequence[Query], pending: Sequence[Query], keep: Keep) -> None:
-    """A call has all pictures of a prompt, also after a kill: a score may depend on the others."""
+    """Answer the queries with a user's scoring plug-in.
+
+    Each call gets all images of a prompt, even after a restart, because a score may depend on the other
+    images.
+    """
     unanswered, (low, high) = {query.key for query in pending}, scorer.bounds
     with Host(scorer) as host:
         for _, same in groupby(queries, lambda query: query.key.partition("/")[0]):
@@ -240,17 +257,17 @@ def _ask_plugin(scorer: PluginScorer, queries: Sequence[Query], pending: Sequenc
 
 
 def own_environment() -> dict[str, str]:
-    """Environment variables for another Python, which must not find our packages."""
-    # With LOCAL_RANK, which a training leaves behind, Accelerate would wait for the peers of a worker.
+    """Return the environment variables for another Python interpreter, which must not find our packages."""
+    # A training leaves LOCAL_RANK set, which would make Accelerate wait for other workers.
     ours = ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "LOCAL_RANK")
     return {name: value for name, value in os.environ.items() if name not in ours}
 
 
 def packages(python: str) -> dict[str, str]:
-    """The versions of what is installed for another interpreter.
+    """Return the versions of the packages that another Python interpreter has installed, by name.
 
     Raises:
-        UserError: it does not run.
+        UserError: the interpreter cannot be run.
     """
     command = [os.path.expanduser(python), "-c", _LIST_PACKAGES]
     try:
@@ -290,7 +307,7 @@ def _ask_official(
 
 @dataclass(frozen=True)
 class _AsPublished(Request[Answer]):
-    """A request as the official scripts send it: the rubric, then the pictures, and no schema."""
+    """A request to a judge in the form that the official scripts use: rubric, then images, and no schema."""
 
     query: Query
 
@@ -308,7 +325,8 @@ class _AsPublished(Request[Answer]):
 
     def parse(self, text: str) -> Answer | None:
         said = without_thoughts(text)
-        # A judge copies the rubric's format, but not the rubric. A rewriter may leave a prompt as it is.
+        # A judge may copy the rubric's format, but not the rubric itself. A rewriter, which gets no images,
+        # may return a prompt unchanged.
         is_echo = self.query.pictures and len(said) > _SHORTEST_ECHO and is_copied(said, self.text, 0.95)
         return Answer(text=said) if said and not is_echo else None
 

@@ -1,4 +1,4 @@
-"""Benchmarks: the section of the recipe, and the settings of the jobs."""
+"""Define the recipe's `benchmarks` section, and the settings of the benchmark jobs."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ Decision = Literal["accepted", "rejected"]
 EDITING = ("imgedit", "omnicontext", "gedit")
 
 _SCORERS = {"scenes": ("verifier",), "geneval": ("official", "objects"), "dpg": ("official", "openai")}
-"""The others need a judge."""
+"""The kinds of scorer that each benchmark allows. Benchmarks that are not listed need a VLM judge."""
 
 
 class Verifier(Section):
@@ -40,13 +40,13 @@ class Verifier(Section):
 
 
 class Official(Section):
-    """The script in the repository of GenEval or DPG, which is executed, in an environment of its own."""
+    """A scorer that runs the official script of GenEval or DPG, in a separate Python environment."""
 
     kind: Literal["official"] = "official"
     python: str = Field(pattern="^[/~]")
-    """That environment's interpreter, by its full path."""
+    """The full path of the Python interpreter of the official script's environment."""
     weights: Annotated[str | None, Weights("path")] = None
-    """For GenEval: the folder with Mask2Former's weights."""
+    """The folder with Mask2Former's weights, which only GenEval needs."""
 
 
 class Judge(OpenAiEndpoint):
@@ -57,63 +57,67 @@ class Judge(OpenAiEndpoint):
 
 
 class Rewriter(Judge):
-    """A language model that rewrites each prompt (prompt upsampling). Images are scored against the
-    original."""
+    """A language model that rewrites each prompt before generation (prompt upsampling).
+
+    The images are still scored against the original prompt.
+    """
 
     instruction: str = Field(
         default="Rewrite this prompt for an image generator in more detail. Keep every object, number, "
         "colour and position, and add no other objects. Answer with the new prompt only.\n\n{prompt}",
         pattern=r"\{prompt\}",
     )
-    """The rewriter's prompt template, with `{prompt}` for the original."""
+    """The rewriter's prompt template, in which `{prompt}` stands for the original prompt."""
 
 
 ScorerSettings = Annotated[Verifier | ObjectsReward | Official | Judge, Field(discriminator="kind")]
 
 
 class PromptSettings(Section):
-    """prompts/<benchmark>, without inputs."""
+    """The settings of the job `prompts/<benchmark>`, which has no inputs."""
 
     kind: Kind
-    """Which benchmark."""
+    """The benchmark to run."""
     repository: Annotated[str | None, Weights("path")] = None
-    """A clone of the benchmark's official repository, for its prompts and rubrics."""
+    """The path of a clone of the benchmark's official repository, which has its prompts and rubrics."""
     dataset: Annotated[str | None, Weights("dataset")] = None
-    """The images to edit: a folder, or for OmniContext and GEdit also a name on Hugging Face."""
+    """The dataset of images to edit: a folder or, for OmniContext and GEdit, also a name on Hugging Face."""
     official: bool = True
-    """Require the official prompts; false accepts others, whose scores are not comparable."""
+    """Whether to require the official prompts. With false, others are accepted, but are not comparable."""
     limit: int | None = Field(default=None, ge=1)
-    """Maximum prompts per category, for a quick look; null: all."""
+    """The maximum number of prompts per category, for a quick run. null uses all prompts."""
     rewriter: Rewriter | None = None
-    """A language model that rewrites the prompts before images are generated; null keeps them."""
+    """A language model that rewrites the prompts before images are generated. null keeps them unchanged."""
     protocol: _Protocol = Field(default="original", exclude_if=lambda name: name == "original")
-    """For GEdit: which version of its script prepares the images. `original`: the dataset's `input_image`,
-    and the edit resized to it. `area_512`, as in later versions: `input_image_raw` and the edit, each resized
-    to the area of 512x512 pixels."""
+    """The version of GEdit's script to follow when preparing the images for the judge.
+
+    `original` uses the dataset's `input_image`, and resizes the edited image to match. `area_512` follows
+    later versions: it uses `input_image_raw`, and resizes both images to the area of 512x512 pixels.
+    """
 
 
 class _Measured(Section):
-    """When and how the images of a benchmark are generated."""
+    """The settings that image benchmarks share: after which stages, and how, their images are generated."""
 
     stages: list[str] | None = None
-    """The stages after which it runs; null: those of `evaluation`."""
+    """The stages after which the benchmark runs. null means the stages of `evaluation`."""
     samples: int | None = Field(default=None, ge=1, le=64)
-    """Images per prompt; null: as published."""
+    """The number of images per prompt. null means the number in the benchmark's official protocol."""
     think: bool = False
-    """Generate a chain of thought before each image."""
+    """Whether to generate a chain of thought before each image."""
     refine: bool = False
-    """Decode the images with the diffusion decoder. To measure its effect, list the benchmark twice."""
+    """Whether to decode with the diffusion decoder. To measure its effect, list the benchmark twice."""
     sampling: Sampling | None = None
-    """Sampling settings; null: those of `evaluation`."""
+    """The sampling settings for this benchmark. null means those of `evaluation`."""
     min_scored: float = Field(default=0.9, ge=0, le=1)
-    """A check fails if a smaller share of the images has a score."""
+    """The minimum fraction of the images that must get a score. Below it, a check fails."""
 
 
 class Benchmark(_Measured, PromptSettings):
     """A benchmark of image generation or editing."""
 
     scorer: ScorerSettings = Verifier()
-    """What scores the images; the benchmark determines which kinds are allowed."""
+    """The scorer that rates the images. The benchmark determines which kinds are allowed."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -131,57 +135,63 @@ class Benchmark(_Measured, PromptSettings):
 
 
 class CanvasSamples(Section):
-    """How the samples of an EditCanvas benchmark are made from your images (paper, appendix B)."""
+    """The settings for creating EditCanvas benchmark samples from your images (paper, appendix B)."""
 
     images: Annotated[str, Weights("path")]
-    """A folder of images that the model is not trained on, with any subfolders."""
+    """A folder of images that the model is not trained on. Its subfolders are included."""
     vlm: Annotated[OpenAiEndpoint | InClusterVllm | TransformersModel, Field(discriminator="kind")]
-    """The vision-language model that writes the instructions; as the recipe's section `vlm`."""
+    """The vision-language model that writes the instructions, with the same keys as the `vlm` section."""
     size: int = Field(default=560, ge=1, le=100_000)
-    """How many images are chosen, each for one sample."""
+    """The number of images to choose. Each image gives one sample."""
     min_side: int = Field(default=1024, ge=1)
-    """Pixels of an image's shorter side."""
+    """The minimum length of an image's shorter side, in pixels."""
     max_plain: float = Field(default=0.5, ge=0, le=1)
-    """Share of an image's outline that may have a single colour; above it, the background is plain."""
+    """The maximum fraction of an image's border in one colour. Above it, the background is too plain."""
     categories: list[_Category] | None = Field(default=None, min_length=1)
-    """The categories to make samples for; null: all nine."""
+    """The categories to create samples for. null means all nine."""
 
 
 class _CanvasPrompts(Section):
-    """Where the samples and rubrics of an EditCanvas benchmark are, and which samples count."""
+    """The settings that locate an EditCanvas benchmark's samples and rubrics, and select the samples."""
 
     kind: Literal["editcanvas"]
     repository: Annotated[str, Weights("path")]
-    """A clone of GEdit's repository, for the rubric of edits."""
+    """The path of a clone of GEdit's repository, which has the rubric for edits."""
     subject_repository: Annotated[str, Weights("path")]
-    """A clone of OmniContext's repository, for the rubric of subject-driven generation."""
+    """The path of a clone of OmniContext's repository, which has the rubric for subject-driven generation."""
     dataset: Annotated[str | None, Weights("path")] = None
-    """In place of `make`: a folder of finished samples, listed in its `samples.jsonl`."""
+    """A folder of finished samples that are listed in its `samples.jsonl`, as an alternative to `make`."""
     only_accepted: bool = False
-    """Whether a sample counts only once it is accepted on the review page, and not until it is rejected."""
+    """Whether to use only samples that were accepted on the review page, instead of all but the rejected."""
     protocol: _Protocol = "original"
-    """How the judge sees edits. `original`: resized to their input; `area_512`: both at 512x512's area."""
+    """The way in which edits are resized for the judge.
+
+    `original` resizes the edited image to its input. `area_512` resizes both to the area of 512x512 pixels.
+    """
     limit: int | None = Field(default=None, ge=1)
-    """Samples of each category, for a quick look; null: all."""
+    """The maximum number of samples per category, for a quick run. null uses all samples."""
     rewriter: Rewriter | None = None
-    """A language model that rewrites the instructions before images are generated; null keeps them."""
+    """A language model that rewrites the instructions before generation. null keeps them unchanged."""
 
 
 class CanvasPromptSettings(_CanvasPrompts):
-    """prompts/<benchmark> of an `EditCanvas`, with the input samples/<benchmark> unless it has `dataset`."""
+    """The settings of the job `prompts/<benchmark>` for an EditCanvas benchmark.
+
+    Its input is `samples/<benchmark>`, unless `dataset` is set.
+    """
 
     decisions: dict[str, Decision]
 
 
 class EditCanvas(_Measured, _CanvasPrompts):
-    """The paper's benchmark of editing and subject-driven generation, on samples of your own."""
+    """The paper's benchmark of editing and subject-driven generation, run on your own samples."""
 
     make: CanvasSamples | None = None
-    """Makes the samples from your images; null needs `dataset`."""
+    """The settings for creating the samples from your images. With null, `dataset` is required."""
     scorer: Judge
     """The vision-language model that scores the images."""
     _decisions: dict[str, Decision] = PrivateAttr(default={})
-    """They belong to a home, and are never stored with its recipe."""
+    """The review decisions by sample id. They belong to a home, and are never stored with its recipe."""
 
     @model_validator(mode="after")
     def _has_samples(self) -> Self:
@@ -192,18 +202,18 @@ class EditCanvas(_Measured, _CanvasPrompts):
         return self
 
     def _reviewed(self, decisions: dict[str, Decision]) -> Self:
-        """A copy with those of the decisions that change which samples count."""
+        """Return a copy that carries only those review decisions that change which samples are used."""
         copy, decisive = self.model_copy(), ("accepted", "rejected") if self.only_accepted else ("rejected",)
         copy._decisions = {id_: one for id_, one in decisions.items() if one in decisive}
         return copy
 
 
 class PluginScorer(Plugin):
-    """Your own function of lists of images and prompts, which returns a score each."""
+    """A scorer from your own function, which takes lists of images and prompts, and returns their scores."""
 
     kind: Literal["plugin"] = "plugin"
     bounds: tuple[float, float] = (0.0, 1.0)
-    """The lowest and the highest possible score; confidence intervals depend on them."""
+    """The lowest and the highest possible score. The confidence intervals depend on them."""
 
     @model_validator(mode="after")
     def _has_range(self) -> Self:
@@ -213,18 +223,18 @@ class PluginScorer(Plugin):
 
 
 class PluginBenchmark(_Measured, PluginScorer):
-    """Your own benchmark: a scorer, and its prompts. See docs/extending.md."""
+    """Your own benchmark, which consists of a scoring plug-in and its prompts. See docs/extending.md."""
 
     prompts: list[Annotated[str, Field(pattern=r"\S")]] | None = Field(default=None, min_length=1)
-    """The prompts; null: what the target's method `prompts` returns."""
+    """The benchmark's prompts. With null, they come from the `prompts` method of the plug-in's target."""
     limit: int | None = Field(default=None, ge=1)
-    """Maximum prompts per category, for a quick look; null: all."""
+    """The maximum number of prompts per category, for a quick run. null uses all prompts."""
     rewriter: Rewriter | None = None
-    """A language model that rewrites the prompts; null: none."""
+    """A language model that rewrites the prompts before images are generated. null keeps them unchanged."""
 
 
 class PluginPromptSettings(Section):
-    """prompts/<benchmark> of a `PluginBenchmark`."""
+    """The settings of the job `prompts/<benchmark>` for a user's plug-in benchmark."""
 
     kind: Literal["plugin"] = "plugin"
     plugin: Plugin
@@ -234,27 +244,29 @@ class PluginPromptSettings(Section):
 
 
 class LmmsEval(Section):
-    """Tasks of lmms-eval, which runs in an environment of its own and asks the model through our server."""
+    """A benchmark of lmms-eval tasks. lmms-eval runs in its own environment, and queries our server."""
 
     kind: Literal["lmms_eval"]
     python: str = Field(pattern="^[/~]")
-    """That environment's interpreter, by its full path."""
+    """The full path of the Python interpreter of the environment in which lmms-eval is installed."""
     tasks: list[Annotated[str, Field(pattern=r"^\w[\w-]*$")]] = Field(
         default=["mmstar", "chartqa", "ocrbench", "mme", "mmbench_en_dev_static", "mmmu_val", "textvqa_val"],
         min_length=1,
     )
-    """Task names of lmms-eval; by default those of Table 13. This MMBench needs no judge; the other one
-    guesses if it has none."""
+    """The names of the lmms-eval tasks to run. The default is the tasks of the paper's Table 13.
+
+    The default MMBench task needs no judge. lmms-eval's other MMBench task guesses if it has no judge.
+    """
     draws: bool = False
     """Whether the tasks expect images as answers, as `imgedit` and `gedit_bench` do."""
     include_path: Annotated[str | None, Weights("path")] = None
-    """A folder with task files of your own."""
+    """A folder with your own lmms-eval task files."""
     limit: int | None = Field(default=None, ge=2, multiple_of=2)
-    """Maximum questions per task; even, because MME's come in pairs. Null: all."""
+    """The maximum number of questions per task, or null for all. It is even, as MME's come in pairs."""
     stages: list[str] | None = None
-    """The stages after which it runs; null: those of `evaluation`."""
+    """The stages after which the benchmark runs. null means the stages of `evaluation`."""
     sampling: Sampling | None = None
-    """Sampling settings; null: those of `evaluation`."""
+    """The sampling settings for this benchmark. null means those of `evaluation`."""
 
 
 Benchmarks = dict[
@@ -268,7 +280,10 @@ Benchmarks = dict[
 
 
 class DrawSettings(Section):
-    """pictures/<stage>/<benchmark>, inputs prompts/<benchmark>, training/<stage> and tokenizer/decoder."""
+    """The settings of the job `pictures/<stage>/<benchmark>`, which generates a benchmark's images.
+
+    Its inputs are `prompts/<benchmark>`, `training/<stage>` and `tokenizer/decoder`.
+    """
 
     level: FrameLevel
     text_tokenizer: Annotated[str, Weights("text")]
@@ -276,11 +291,14 @@ class DrawSettings(Section):
     samples: int | None = None
     think: bool = False
     refinement: Refinement | None = Field(default=None, exclude_if=is_none)
-    """With one, the last of diffusion/<stage> is an input, too."""
+    """The diffusion decoder's settings, if it is used. The last `diffusion/<stage>` is then also an input."""
 
 
 class ScoreSettings(Section):
-    """evaluation/<stage>/<benchmark>, inputs its prompts and images, all trainings, earlier scores."""
+    """The settings of the job `evaluation/<stage>/<benchmark>`, which scores a benchmark's images.
+
+    Its inputs are the benchmark's prompts and images, all trainings so far, and the scores of earlier stages.
+    """
 
     scorer: ScorerSettings | PluginScorer
     repository: Annotated[str | None, Weights("path")]
@@ -288,7 +306,10 @@ class ScoreSettings(Section):
 
 
 class LmmsSettings(Section):
-    """The same for lmms-eval, with tokenizer/decoder in place of prompts and images."""
+    """The settings of the job `evaluation/<stage>/<benchmark>` for an lmms-eval benchmark.
+
+    Its inputs are `tokenizer/decoder`, all trainings so far, and the scores of earlier stages.
+    """
 
     benchmark: LmmsEval
     drawing: DrawSettings

@@ -1,4 +1,4 @@
-"""What a benchmark consists of, and how official files and judges' answers are read."""
+"""Define the parts of a benchmark's protocol, with helpers that read official files and judges' answers."""
 
 from __future__ import annotations
 
@@ -26,29 +26,29 @@ from nextscale.jobs.benchmarks.settings import _AnyKind
 OVERALL = "Overall"
 
 GPT_4_1 = r"gpt-4\.1(-2025-04-14)?"
-"""The judge behind most of the paper's tables."""
+"""A pattern for the versions of GPT-4.1, the judge behind most of the paper's tables."""
 
 Values = tuple[float, ...]
-"""The numbers in one answer."""
+"""The numbers that are parsed from one answer of a scorer."""
 Answers = Sequence[Values | None]
-"""To the questions about one picture; None where there is no usable one."""
+"""The parsed answers to all questions about one image, with None for each unusable answer."""
 Means = Mapping[str, npt.NDArray[np.float64]]
-"""By name: the measured value, then one for each resampling of the prompts."""
+"""A mapping from a score's name to an array: its measured value, then one value per bootstrap resampling."""
 
 
 class Question(Section):
-    """What a scorer is asked about each picture of a case."""
+    """A question that the scorer is asked about each image that is generated for a benchmark prompt."""
 
     text: str
     system: str | None = None
     with_inputs: bool = True
-    """Whether it also sees the pictures that were edited."""
+    """Whether the scorer also sees the input images of an edit, besides the generated image."""
     facts: dict[str, Any] = Field(default={})
-    """For the suite's `tally`."""
+    """Metadata about the question, which the suite uses to select a protocol and to aggregate the answers."""
 
 
 class Case(Section):
-    """A prompt of a benchmark."""
+    """One prompt of a benchmark, with its category, its input images and the questions for the scorer."""
 
     id: str
     group: str
@@ -56,76 +56,91 @@ class Case(Section):
     questions: list[Question]
     rewritten: str | None = None
     pictures: tuple[str, ...] = ()
-    """To edit: paths in the output of `prompts`."""
+    """The paths of the input images to edit, within the output of `prompts/<benchmark>`."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Suite:
-    """A benchmark's protocol."""
+    """The protocol of a benchmark: how to read its prompts, and how to parse and aggregate its answers."""
 
     read: Callable[[Path, str], Iterable[tuple[Case, Sequence[bytes]]]]
-    """The cases, each with the pictures to edit, from the repository and the dataset."""
+    """A function that reads the cases, each with its input images, from the repository and the dataset."""
     parse: Callable[[str], Values]
-    """Reads an answer, or raises `UnusableError`."""
+    """A function that parses a scorer's answer into numbers, or raises `UnusableError`."""
     tally: Callable[[Case, Sequence[Answers]], Iterable[tuple[str, float]]]
-    """What the pictures of a case add to which means. That of its group is their overall score."""
+    """A function that turns the answers about a case's images into (name, value) pairs, averaged by name.
+
+    The values under the name of the case's group are the images' overall scores.
+    """
     columns: Callable[[Means, Sequence[str]], Means]
-    """The scores, named as in the paper's table, from the means and the groups."""
+    """A function that computes the reported scores, named as in the paper, from the means and the groups."""
     bounds: tuple[float, float]
-    """Of every score."""
+    """The lowest and the highest possible value of every score."""
     samples: int = 1
     prompts: int | None = None
     checksum: str | None = None
-    """How many official prompts there are, and their `checksum`, as far as known."""
+    """The checksum of the official prompts, if it is known. `prompts` is their number, if that is known."""
     table: int | None = None
-    """In the paper."""
+    """The number of the paper's table that reports this benchmark, if there is one."""
     scorer: str = ""
-    """A pattern for the version of the scorer behind that table."""
+    """A regular expression for the version of the scorer that was used for the paper's table."""
     shown: Callable[[list[Image.Image]], list[Image.Image]] = list
     sent_as: Literal["png", "jpeg"] = "png"
-    """How the official script prepares the pictures, the drawn one last, for its judge."""
+    """The file format in which the official script sends images to its judge.
+
+    `shown` resizes the images as that script does. The generated image is the last in its list.
+    """
     keeps_shape: bool = True
-    """Whether an image is generated in the shape of its last input, or square."""
+    """Whether an image is generated in the aspect ratio of its last input image, rather than square."""
     protocols: Mapping[str, Suite] = field(default_factory=dict)
-    """Other suites that handle some questions, by the fact `protocol` of those."""
+    """Alternative suites by name, which handle the questions whose `protocol` fact has that name."""
 
     def of(self, question: Question) -> Suite:
-        """The suite whose `shown`, `sent_as`, `keeps_shape` and `parse` apply to a question."""
+        """Return the suite that handles a question: the one its `protocol` fact names, or else this one.
+
+        That suite's `shown`, `sent_as`, `keeps_shape` and `parse` apply to the question.
+        """
         return self.protocols.get(str(question.facts.get("protocol")), self)
 
 
 def with_facts(questions: Iterable[Question], **facts: Any) -> list[Question]:
-    """The same questions with more facts."""
+    """Return copies of the questions with the given entries added to their `facts`."""
     return [one.model_copy(update={"facts": one.facts | facts}) for one in questions]
 
 
 def load_suite(kind: _AnyKind) -> Suite:
-    """The suite in the module of this name."""
+    """Import and return the protocol of a benchmark from its module in `suites/`."""
     suite: Suite = import_module(f"nextscale.jobs.benchmarks.suites.{kind}").SUITE
     return suite
 
 
 def mean_of(means: Means, names: Iterable[str]) -> npt.NDArray[np.float64]:
-    """The mean of some means. If one has no value, it has none: fewer groups would be another benchmark."""
+    """Return the unweighted mean of the named scores.
+
+    The result is NaN if any of them is NaN, because a mean over fewer groups would be a different benchmark.
+    """
     return np.asarray(np.mean([means[name] for name in names], axis=0))
 
 
 def by_group(names: Mapping[str, str]) -> Callable[[Means, Sequence[str]], Means]:
-    """The usual `columns`: each group, by its name in the paper, and the mean of the groups."""
+    """Build the usual `columns` function, which reports each group's score and the mean of the groups.
+
+    `names` maps a group to its name in the paper.
+    """
     return lambda means, groups: (
         {names.get(one, one): means[one] for one in groups} | {OVERALL: mean_of(means, groups)}
     )
 
 
 class UnusableError(Exception):
-    """An answer without a score; the argument is `unreadable` or `out_of_range`."""
+    """The error for a scorer's answer without a valid score, with `unreadable` or `out_of_range` as text."""
 
 
 def checked(found: Sequence[Any], number: int, low: float, high: float) -> Values:
-    """So many numbers within a range.
+    """Convert the values found in an answer to exactly `number` floats between `low` and `high`.
 
     Raises:
-        UnusableError: they are not.
+        UnusableError: the count is wrong, or a value is not a number or is out of range.
     """
     if len(found) != number or not all(re.fullmatch(r"-?\d+(\.\d+)?", str(one)) for one in found):
         raise UnusableError("unreadable")
@@ -135,7 +150,10 @@ def checked(found: Sequence[Any], number: int, low: float, high: float) -> Value
 
 
 def json_scores(answer: str) -> list[str]:
-    """The value of `score`, a number or a list, even if the JSON around it is broken; or the whole answer."""
+    """Extract the value or values of `score` from a judge's answer as strings, even from broken JSON.
+
+    If the answer has no `score` key, the whole answer is taken as the value.
+    """
     found = re.findall(r"""[{,\n]\s*["']?score["']?\s*:\s*(\[[^\]]*\]|[^,}\n]*(?=[,}\n]))""", answer) or [
         answer
     ]
@@ -143,7 +161,7 @@ def json_scores(answer: str) -> list[str]:
 
 
 def constants(script: Path) -> dict[str, Any]:
-    """The literal values that a Python file assigns to names. It is read, not executed."""
+    """Return the literal values that a Python file assigns, by variable name, without executing the file."""
     found = {}
     for node in ast.walk(ast.parse(script.read_bytes())):
         if isinstance(node, ast.Assign):
@@ -155,7 +173,7 @@ def constants(script: Path) -> dict[str, Any]:
 
 
 def json_lines(path: Path) -> list[Any]:
-    """The values in a file with one on each line."""
+    """Read a JSON Lines file, and return the value of each non-empty line."""
     return [json.loads(line) for line in split_lines(decode_file(path.read_bytes())) if line.strip()]
 
 
@@ -166,7 +184,7 @@ def _dataset_folder(dataset: str) -> Path:
 
 
 def dataset_rows(dataset: str) -> Iterator[dict[str, Any]]:
-    """The rows of a Hugging Face dataset in Parquet or Arrow files: a folder, or a name on the hub."""
+    """Yield the rows of a Hugging Face dataset in Parquet or Arrow files, from a folder or from the hub."""
     folder = _dataset_folder(dataset)
     for path in sorted(folder.rglob("*.parquet")) or sorted(folder.rglob("data-*.arrow")):
         is_parquet = path.suffix == ".parquet"

@@ -1,4 +1,8 @@
-"""A stage's scores, and their report: a table with earlier ones and the paper's, and Figure 7's curve."""
+"""Summarise a stage's benchmark scores, and report them.
+
+The report has a table that includes earlier stages and the paper's results, and a curve over the stages like
+the paper's Figure 7.
+"""
 
 from __future__ import annotations
 
@@ -26,30 +30,30 @@ from nextscale.jobs.charts.style import BLUE, LINES, dress, encode_figure, new_f
 SUMMARY, REPORT, SCORES = "data/summary.json", "data/report.md", "data/scores.parquet"
 
 Z = 1.96
-"""Standard errors on each side of a 95% interval."""
+"""The half-width of a 95% confidence interval, in standard errors."""
 
 WORST = 24
 
 _PAPER = Path(__file__).parent / "paper"
 _PAPER_JUDGES = {6: "GPT-4o"} | dict.fromkeys(range(7, 12), "GPT-4.1")
-"""By table."""
+"""The judge model that the paper used, by the number of the paper's table."""
 
 
 class Score(Section):
-    """A value with its 95% interval, if one is known."""
+    """A benchmark score, with its 95% confidence interval if one is known."""
 
     value: float
     interval: tuple[float, float] | None = None
 
     @classmethod
     def between_quantiles(cls, values_R: npt.NDArray[np.float64]) -> Self | None:
-        """From a value and its resamplings; None if there is no value."""
+        """Build a score from a value followed by its bootstrap resamplings, or None if the value is NaN."""
         value, (low, high) = values_R[0], np.quantile(values_R[1:], [0.025, 0.975])
         return None if np.isnan(value) else cls(value=value, interval=(min(low, value), max(high, value)))
 
     @classmethod
     def around(cls, value: float, error: float) -> Self:
-        """From a value and its standard error."""
+        """Build a score with a normal 95% interval, from a value and its standard error."""
         return cls(value=value, interval=(value - Z * error, value + Z * error))
 
     def __str__(self) -> str:
@@ -57,32 +61,38 @@ class Score(Section):
 
 
 class Summary(Section):
-    """What a benchmark says about one stage."""
+    """The results of one benchmark for one training stage."""
 
     identity: dict[str, Any]
-    """Everything but the model that the scores depend on. A table has only rows with the same."""
+    """Everything apart from the model that the scores depend on. Only stages with equal ones are compared."""
     table: int | None
     not_comparable: list[str]
-    """The paper's table, and how this measurement differs from its."""
+    """The ways in which this measurement differs from the paper's, whose table has the number `table`."""
     scores: dict[str, Score]
     changes: dict[str, Score]
-    """Since the last stage with the same identity."""
+    """The change in each score since the last stage that was measured in the same way."""
     needed: dict[str, int] = Field(default={})
-    """Pictures, by the difference in the overall score that they can show."""
+    """The number of images that are needed to detect a difference in the overall score, by that difference.
+    """
     stage: str = ""
     tokens: int = 0
-    """That the recipe's trainings have read so far."""
+    """The total number of tokens that the recipe's trainings have processed, up to and including this stage.
+    """
     counts: Counts = Counts()
 
     @property
     def judge(self) -> str | None:
-        """The version of the model that gave the scores; None if a detector, a script or a plug-in did."""
+        """The version of the judge model, or None if a detector, a script or a plug-in gave the scores."""
         scorer: str | None = self.identity.get("scorer")
         return None if scorer is None or re.fullmatch("verifier|(detector|official) .*", scorer) else scorer
 
     @property
     def main(self) -> list[str]:
-        """The columns to watch. Among all of them, one would often seem to fall by chance."""
+        """The names of the headline scores, which are checked for regressions.
+
+        This is the overall score if there is one, and otherwise the scores in the paper's table. If all
+        scores were checked, one of them would often seem to fall by chance.
+        """
         if OVERALL in self.scores:
             return [OVERALL]
         printed = paper_table(self.table)[0] if self.table else self.scores
@@ -90,18 +100,18 @@ class Summary(Section):
 
     @property
     def regressions(self) -> list[str]:
-        """Those that fell by more than chance explains."""
+        """A message for each headline score that has fallen significantly since the previous stage."""
         changes = ((name, one) for name, one in self.changes.items() if name in self.main)
         return [f"{name} changed by {one}" for name, one in changes if one.interval and one.interval[1] < 0]
 
 
 def read_summary(folder: str) -> Summary:
-    """That of a finished output."""
+    """Load the benchmark summary from the folder of a finished `evaluation/<stage>/<benchmark>` output."""
     return Summary.model_validate_json(storage.read_bytes(storage.join(folder, SUMMARY)))
 
 
 def earlier_alike(spec: JobSpec[Any], identity: dict[str, Any]) -> dict[str, Summary]:
-    """The summaries of the earlier stages that were measured in the same way, by folder, in order."""
+    """Return the summaries of earlier stages that were measured in the same way, by folder and in order."""
     return {folder: one for folder, one in _earlier(spec).items() if one.identity == identity}
 
 
@@ -114,35 +124,39 @@ def _earlier(spec: JobSpec[Any]) -> dict[str, Summary]:
 
 
 def paper_table(number: int) -> list[dict[str, str]]:
-    """The rows of one of the paper's Tables 4 to 13: `Model`, the scores as printed, and a `Slip`, if any."""
+    """Return the rows of one of the paper's Tables 4 to 13.
+
+    Each row has the `Model`, the scores as printed, and a `Slip` that describes any inconsistency in that
+    row.
+    """
     with (_PAPER / f"table-{number:02d}.csv").open(encoding="utf-8", newline="") as file:
         return list(csv.DictReader(file))
 
 
 def worst(rows: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The pictures with the lowest scores, one for each prompt."""
+    """Return the rows of the lowest-scoring images, at most one per prompt, and excluding perfect scores."""
     best_first = sorted((row for row in rows if row["perfect"] is False), key=lambda row: -row["score"])
     return sorted({row["id"]: row for row in best_first}.values(), key=lambda row: row["score"])[:WORST]
 
 
 @dataclass(frozen=True)
 class Table:
-    """A row for each score, a column for each stage and each of the paper's models, and what to know."""
+    """A report table with notes: a row for each score, and a column for each stage and each paper model."""
 
     head: list[str]
     rows: list[list[str]]
     notes: list[str]
 
     def markdown(self) -> str:
-        """The same as text."""
+        """Render the table and its notes as Markdown."""
         rows = (self.head, ["---"] * len(self.head), *self.rows)
-        # Users name their groups and tasks, and servers their models.
+        # Sanitise the cells, because users choose the names of groups and tasks, and servers those of models.
         lines = (f"| {' | '.join(' '.join(one.replace('|', '¦').split()) for one in row)} |" for row in rows)
         return "\n".join([*lines, "", *(f"- {note}" for note in self.notes), ""])
 
 
 def tabulate(summaries: Sequence[Summary]) -> Table:
-    """The last summary, beside those that were measured like it."""
+    """Build the report table of the last summary, comparable earlier stages and the paper's results."""
     last = summaries[-1]
     alike = [one for one in summaries if one.identity == last.identity]
     paper = [row for row in paper_table(last.table) if "NextFlow" in row["Model"]] if last.table else []
@@ -165,7 +179,7 @@ def tabulate(summaries: Sequence[Summary]) -> Table:
 
 
 def _marks(judge: str | None, not_comparable: bool = False) -> str:
-    """What follows the name of some scores, such as ` (judge: GPT-4.1; not comparable)`."""
+    """Return the suffix for a heading of scores, such as ` (judge: GPT-4.1; not comparable)`."""
     marks = [f"judge: {judge}"] * bool(judge) + ["not comparable"] * not_comparable
     return f" ({'; '.join(marks)})" if marks else ""
 
@@ -201,7 +215,7 @@ def _notes(summaries: Sequence[Summary]) -> list[str]:
 def publish_summary(
     spec: JobSpec[Any], report: Reporter, summary: Summary, files: Sequence[FileEntry], counts: Counts
 ) -> Manifest:
-    """Finish an evaluation with its summary, report and curve."""
+    """Write a benchmark's summary, Markdown report and score curves, and commit the output's manifest."""
     output, (_, stage, name) = Output(spec.output), spec.asset.split("/")
     trainings = (
         read_manifest(folder) for key, (folder,) in spec.inputs.items() if key.startswith("training/")
@@ -227,7 +241,10 @@ def publish_summary(
 
 
 def _curve(summaries: Sequence[Summary], column: str, title: str) -> bytes:
-    """Stages are evenly spaced: by tokens, fine-tuning and reinforcement would fall on one point."""
+    """Plot one score over the training stages, with its intervals, and return the encoded chart.
+
+    The stages are evenly spaced. On an axis of tokens, fine-tuning and reinforcement would fall on one point.
+    """
     known = [one for one in summaries if column in one.scores]
     scores, figure = [one.scores[column] for one in known], new_figure(7.5, 3.4)
     axes = figure.add_subplot()

@@ -1,4 +1,4 @@
-"""The images in a row of a benchmark's dataset, in whichever form and column it has them."""
+"""Extract the images from a row of a benchmark's dataset, whatever their column and encoding."""
 
 from __future__ import annotations
 
@@ -10,23 +10,24 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 _SIGNATURES = r"[/_]9j[/_]|iVBORw0KGg|R0lGOD|UklGR|SUkqA|TU0AK|Qk[\w+/-]{6}AAAA|AAAA.GZ0eX"
-"""How JPEG, PNG, GIF, WebP, TIFF, BMP and AVIF files begin in base64."""
+"""A pattern for the first base64 characters of JPEG, PNG, GIF, WebP, TIFF, BMP and AVIF files."""
 
 _BASE64 = re.compile(rf"(?<![\w+/-])(?:{_SIGNATURES})[\w+/\r\n-]{{32,}}", re.ASCII)
-"""Sought anywhere in a text, so also in a data URL, or in a list that was stored as one string."""
+"""A pattern for a base64 image anywhere in a text, such as in a data URL or a list stored as a string."""
 
 _FILE_NAME = re.compile(r".{1,2000}\.(?:jpe?g|png|gif|webp|tiff?|bmp|avif|heic)(?:\?\S*)?", re.IGNORECASE)
 
 
 class MissingImageError(Exception):
-    """A row names an image that is not in the dataset's folder; the argument is that name."""
+    """The error for a row that names an image outside the dataset's folder. Its argument is the name."""
 
 
 def images_in(row: dict[str, Any], folder: Path) -> list[bytes]:
-    """The image files of a row: those that it embeds, and those that it names below the dataset's folder.
+    """Return the bytes of a row's images: the embedded ones, and the files it names in the dataset's folder.
 
     Raises:
-        MissingImageError: an image is elsewhere. Beside an embedded image, a mere name counts as its id.
+        MissingImageError: a named image is not in the folder. If the row also embeds an image, a bare file
+            name is taken as that image's id instead.
     """
     values = list(_leaves(row))
     embedded = [data for value in values for data in _embedded(value)]
@@ -43,7 +44,7 @@ def images_in(row: dict[str, Any], folder: Path) -> list[bytes]:
 
 
 def _leaves(value: Any) -> Iterator[Any]:
-    """The values at any depth; for an image of `datasets`, its bytes, or else its path."""
+    """Yield the scalar values of a nested structure. For a `datasets` image, yield its bytes or its path."""
     if isinstance(value, dict) and value.keys() == {"bytes", "path"}:
         yield value["bytes"] or (value["path"] and PurePosixPath(value["path"]))
     elif isinstance(value, dict | list | tuple):
@@ -55,12 +56,12 @@ def _leaves(value: Any) -> Iterator[Any]:
 
 def _embedded(value: Any) -> list[bytes]:
     if isinstance(value, bytes):
-        is_text = value.isascii()  # which no image file is
+        is_text = value.isascii()  # no image file is pure ASCII
         return (is_text and _embedded(value.decode())) or ([value] if value else [])
     texts = _BASE64.findall(value) if isinstance(value, str) else ()
     return [_decoded("".join(text.split())) for text in texts]
 
 
 def _decoded(text: str) -> bytes:
-    """Either alphabet, without its padding. One character too many is of a file that was cut off."""
+    """Decode standard or URL-safe base64 that may lack its padding, or may have been truncated."""
     return base64.urlsafe_b64decode(text + ("A==" if len(text) % 4 == 1 else "=="))

@@ -1,4 +1,4 @@
-"""Which image of a benchmark an image is a copy of, by the tests that curation uses for duplicates.
+"""Find the benchmark image that a training image is a copy of, with curation's tests for duplicates.
 
 Shapes: N images of the benchmarks.
 """
@@ -20,30 +20,38 @@ from nextscale.jobs.media.images import decode_reduced
 FIELDS = [SCORES_SCHEMA.field(name) for name in COLUMNS]
 
 _MAX_COLOUR_DIFFERENCE = 24.0
-"""Three times that of duplicates: here, a copy that is missed costs more than a record that is lost."""
+"""The largest colour difference at which two images still count as copies.
+
+It is three times the limit for duplicates, because a missed copy costs more here than a lost record.
+"""
 
 
 def reduced(data: bytes) -> Image.Image:
-    """An image whose size was already accepted, decoded as for its measures.
+    """Decode an image at the reduced size that curation measures, with no limit on its pixel count.
+
+    The caller must already have accepted the image's size.
 
     Raises:
-        DecodeError: it cannot be decoded.
+        DecodeError: the image cannot be decoded.
     """
     return decode_reduced(data, SCORE_SIDE, sys.maxsize)[0]
 
 
 def look_of(image: Image.Image) -> dict[str, Any]:
-    """The values of `FIELDS` for an RGB image."""
+    """Compute an RGB image's perceptual signature for duplicate detection, as the values of `FIELDS`."""
     measures = measure(image)
     return {name: measures[name] for name in COLUMNS}
 
 
 def looks_of(images: Iterable[Image.Image]) -> Looks:
-    """What some RGB images look like."""
+    """Compute the perceptual signatures of several RGB images, for duplicate detection."""
     return Looks.of(pa.Table.from_pylist(list(map(look_of, images)), pa.schema(FIELDS)))
 
 
 def original_of(known: Looks, looks: Looks, one: int, max_distance: int) -> int | None:
-    """The first of the `known` images of which image `one` of `looks` is a copy, or None."""
+    """Return the index of the first `known` image that image number `one` of `looks` copies, or None.
+
+    `max_distance` is the largest Hamming distance between the perceptual hashes of copies.
+    """
     distance_N = np.bitwise_count(known.hashes_N ^ looks.hashes_N[one])
     return known.first_like(looks, one, np.flatnonzero(distance_N <= max_distance), _MAX_COLOUR_DIFFERENCE)

@@ -1,4 +1,7 @@
-"""index/<benchmark>: its prompts, and what its images look like, so that no drop decodes them again."""
+"""Build `index/<benchmark>`: a table of a benchmark's prompts and its images' perceptual signatures.
+
+With this index, the benchmark's images need not be decoded again for every drop.
+"""
 
 from __future__ import annotations
 
@@ -26,19 +29,19 @@ from nextscale.jobs.media.images import DecodeError, decode_reduced
 FILE = "data/index.parquet"
 
 _SCHEMA = pa.schema([("item", pa.string()), ("prompt", pa.string()), *FIELDS])
-"""A row for each prompt, for each image, and for its mirror image."""
+"""The schema of the index, which has a row for each prompt, each image, and each image's mirror image."""
 
 _ONLY_PROMPTS = "set this dataset's `images: false` to compare only prompts"
 
 _Item = tuple[str, str, list[bytes]]
-"""Its id, prompt and image files."""
+"""One item of a benchmark: its id, its prompt, and the bytes of its image files."""
 
 
 def run(spec: JobSpec[IndexSettings], report: Reporter) -> Manifest:
-    """Publish the index.
+    """Build and write the decontamination index of a benchmark's prompts and images.
 
     Raises:
-        UserError: the dataset or one of its images cannot be read, or it has nothing to compare with.
+        UserError: the dataset or one of its images cannot be read, or it has neither prompts nor images.
     """
     dataset, rows, items = spec.settings.dataset, list[dict[str, Any]](), 0
     where = dataset.path if dataset else spec.asset

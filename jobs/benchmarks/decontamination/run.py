@@ -1,7 +1,8 @@
-"""<family>/score_<name> for `builtin:benchmarks`: how much each record overlaps an item of a benchmark.
+"""Score how much each training record overlaps a benchmark item: the curation score `builtin:benchmarks`.
 
-It is published like any score. But it has the indexes as further inputs, and uses the stored measures of
-images where there are some, so it runs in the workers themselves.
+Its asset is `<family>/score_<name>`, and its output has the same form as any other score's. Unlike a plug-in,
+it runs in the workers themselves. That is because it has the benchmarks' indexes as extra inputs, and reuses
+the stored measures of images where they exist.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ from nextscale.jobs.media.images import DecodeError
 from nextscale.jobs.runtime.units import Unit
 
 _WITH_LOOKS = families_with_records("image")
-"""Families whose records are one image each, whose look is stored with its measures."""
+"""The families whose records are single images, with a perceptual signature among their stored measures."""
 
 
 def run(spec: JobSpec[PerRecordSettings], report: Reporter) -> Manifest:
-    """Compare every record that was measured with the benchmarks; publish the values as a catalogue."""
+    """Compare every measured record with the benchmarks, and write the overlap scores as a catalogue."""
     return _score(spec, report, _measured(spec), _Matcher)
 
 
@@ -44,10 +45,11 @@ def _measured(spec: JobSpec[Any]) -> str:
 
 
 class _Matcher(Caller):
-    """A worker that holds the indexes."""
+    """A worker that holds the benchmarks' indexes, and matches records against their images and prompts."""
 
     def __init__(self, spec: JobSpec[PerRecordSettings], _earlier: object = None) -> None:
-        super().__init__(spec)  # comparing is as fast as looking up
+        # Earlier results are not reused, because comparing is as fast as looking them up.
+        super().__init__(spec)
         options = self._plugin._builtin
         assert isinstance(options, Overlap)
         self._options = options
@@ -58,7 +60,7 @@ class _Matcher(Caller):
         self._originals = Looks.of(self._images)
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
-        """Without the cache of plug-ins, which knows nothing of the indexes."""
+        """Score one unit of records, bypassing the plug-in cache, whose keys do not cover the indexes."""
         return self._publish(unit)
 
     def _values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:

@@ -1,4 +1,4 @@
-"""The settings of index/<benchmark>."""
+"""Define the settings of the job `index/<benchmark>`, which indexes a benchmark for decontamination."""
 
 from __future__ import annotations
 
@@ -7,21 +7,24 @@ from typing import Annotated
 from nextscale.infra.section import Section, Weights
 
 INDEX = "index/"
-"""How the keys of the assets start."""
+"""The prefix of the asset keys of the benchmarks' indexes."""
 
 
 class Dataset(Section):
-    """A benchmark as a Hugging Face dataset in Parquet or Arrow files; all its columns of images count."""
+    """A benchmark to decontaminate against, given as a Hugging Face dataset in Parquet or Arrow files.
+
+    The images in all of its columns are compared.
+    """
 
     path: Annotated[str, Weights("dataset")]
-    """A folder, or a name on Hugging Face, from where all its splits are downloaded."""
+    """The dataset's folder, or its name on Hugging Face, from where all its splits are downloaded."""
     text_column: str | None = "question"
-    """The column with the prompts; null: only images count."""
+    """The column that holds the prompts. With null, only images are compared."""
     images: bool = True
-    """False for a dataset without images, or whose images you lack: only prompts count."""
+    """Whether to compare images. Set it to false if the dataset has none, or you do not have them."""
 
 
 class IndexSettings(Section):
-    """index/<benchmark>, with the input prompts/<benchmark> unless it has a dataset."""
+    """The settings of the job `index/<benchmark>`. Without `dataset`, its input is `prompts/<benchmark>`."""
 
     dataset: Dataset | None = None

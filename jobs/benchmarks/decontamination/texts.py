@@ -1,8 +1,8 @@
-"""How much of a benchmark's prompt a text contains, by n-grams of words.
+"""Measure how much of a benchmark's prompt a training text contains, using word n-grams.
 
-The measure is the share of a prompt's words in n-grams that the text has too. It depends neither on the rest
-of the text nor on its line breaks. A prompt that is shorter than an n-gram counts only as a whole text, line
-or sentence: "a photo of a dog" is a part of countless captions.
+The measure is the fraction of the prompt's words that lie in n-grams which the text also has. It depends
+neither on the rest of the text nor on its line breaks. A prompt that is shorter than an n-gram matches only a
+whole text, line or sentence, because "a photo of a dog" is part of countless captions.
 """
 
 from __future__ import annotations
@@ -20,17 +20,23 @@ _NO_WORD = regex.compile(r"[^\p{L}\p{M}\p{N}]+")
 _END = regex.compile(r"""[\n\r!?:;"“”。！？：]|\.(?!\d)""")
 
 _FEWEST_IN_SENTENCE = 3
-"""Words of a prompt that counts as one of several sentences. Shorter ones, such as "Yes", are everywhere."""
+"""The minimum number of words for a short prompt to match one line or sentence of a longer text.
+
+Shorter prompts, such as "Yes", occur everywhere.
+"""
 
 
 class PromptIndex:
-    """Prompts by their n-grams. A search takes time linear in the text plus, at worst, the index."""
+    """An index of benchmark prompts by their word n-grams.
+
+    A search takes time linear in the length of the text plus, at worst, the size of the index.
+    """
 
     def __init__(self, prompts: Iterable[str], ngram: int) -> None:
         self._ngram, self._lengths = ngram, list[int]()
         self._short: dict[Words, int] = {}
         self._places = defaultdict[Words, list[tuple[int, int]]](list)
-        """Each n-gram's prompts, with its position there."""
+        """The occurrences of each n-gram, as pairs of a prompt's number and the position in that prompt."""
         for number, prompt in enumerate(map(_words, prompts)):
             self._lengths.append(len(prompt))
             if 0 < len(prompt) < ngram:
@@ -39,7 +45,10 @@ class PromptIndex:
                 self._places[gram].append((number, position))
 
     def best(self, text: str) -> tuple[float, int | None]:
-        """The largest share of a prompt that the text has, and the first such prompt; (0, None) for none."""
+        """Find the prompt that the text covers most. Return the covered fraction and the prompt's number.
+
+        Ties go to the first prompt. The result is (0, None) if no prompt matches.
+        """
         whole = _words(text)
         covered = defaultdict[int, set[int]](set)
         for gram in {gram for gram in self._grams(whole) if gram in self._places}:
@@ -58,5 +67,8 @@ class PromptIndex:
 
 
 def _words(text: str) -> Words:
-    """Without case and punctuation; in scripts without spaces, each character is one."""
+    """Split a text into words, ignoring case and punctuation.
+
+    In scripts without spaces, each character is a word.
+    """
     return tuple(words(_NO_WORD.sub(" ", fold(text))))

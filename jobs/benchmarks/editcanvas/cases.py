@@ -1,4 +1,4 @@
-"""The cases of an EditCanvas benchmark: its samples with the rubrics of GEdit and OmniContext."""
+"""Turn EditCanvas samples into benchmark cases, which are judged with GEdit's and OmniContext's rubrics."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from nextscale.jobs.benchmarks.suites import gedit, omnicontext
 def read_cases(
     settings: CanvasPromptSettings, folder: str, left_out: Counter[str]
 ) -> Iterator[tuple[Case, list[bytes]]]:
-    """The samples of a folder that the review lets pass, each with its image.
+    """Yield a benchmark case with its image for each sample in a folder that passes the user's review.
 
     Args:
-        left_out: gets the number of the others, by reason.
+        left_out: a counter that receives the number of skipped samples, by reason.
 
     Raises:
         UserError: the folder is damaged.

@@ -1,4 +1,4 @@
-"""Chooses the images of a benchmark: large ones without a plain background (paper, appendix B).
+"""Choose the images for an EditCanvas benchmark: large ones without a plain background (paper, appendix B).
 
 Shapes: H rows and W columns of pixels, N pixels, C channels.
 """
@@ -31,24 +31,25 @@ SCHEMA = pa.schema(
         *((name, pa.string()) for name in ("image", "category", "task", "instruction")),
     ]
 )
-"""A row for each file of the folder."""
+"""The schema of the catalogue, which has a row for each file in the image folder."""
 
 _SIDE = 128
 _TOLERANCE = 6
-"""Steps of 0..255 within which two pixels have the same colour, despite JPEG's noise."""
+"""The largest difference per channel, out of 255, between pixels of one colour. It allows for JPEG noise."""
 
 
 def plain_share(image: Image.Image) -> float:
-    """The share of an RGB image's outline that has the outline's median colour, from 0 to 1."""
+    """Return the fraction of an RGB image's border pixels that have the border's median colour."""
     pixels_HWC = np.asarray(image.resize((_SIDE, _SIDE), Image.Resampling.BOX), np.int16)
     outline_NC = np.concatenate([pixels_HWC[0], pixels_HWC[-1], pixels_HWC[:, 0], pixels_HWC[:, -1]])
     return float((abs(outline_NC - np.median(outline_NC, axis=0)).max(axis=1) <= _TOLERANCE).mean())
 
 
 def choose(settings: CanvasSamples, seed: int) -> Iterator[tuple[Row, bytes]]:
-    """A row for each file, with the bytes of those that are kept; one file in memory at a time.
+    """Yield a catalogue row for each file in the image folder, with the file's bytes if it is kept.
 
-    Files are opened in the order of a hash of their names, and only until `size` of them are kept.
+    Only one file is in memory at a time. Files are opened in the order of a hash of their names, and only
+    until `size` of them are kept.
     """
     folder = storage.absolute(settings.images)
     files = {file.uri.removeprefix(f"{folder}/"): file for file in storage.list_files(folder)}
@@ -68,7 +69,10 @@ def choose(settings: CanvasSamples, seed: int) -> Iterator[tuple[Row, bytes]]:
 
 
 def _measure(data: bytes, settings: CanvasSamples) -> Row:
-    """With a `reason` if the image is of no use, else with its path as `image`."""
+    """Measure an image's size and background, and return these catalogue columns.
+
+    The result has a `reason` if the image is unsuitable, and otherwise its output path as `image`.
+    """
     try:
         image, width, height = decode_reduced(data, _SIDE)
     except DecodeError as error:

@@ -1,7 +1,8 @@
-"""samples/<benchmark>: EditCanvas samples from a folder of images (paper, appendix B).
+"""Create EditCanvas samples from a folder of images (paper, appendix B): the job `samples/<benchmark>`.
 
-A vision-language model says what each image shows, which decides the tasks that fit it, and then writes the
-instruction. The output's folder `data` is a `dataset` that other recipes can name.
+A vision-language model first reports what each image shows, which determines the tasks that suit it. The
+model then writes an instruction for the assigned task. Other recipes can use the output's `data` folder as
+their `dataset`.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from nextscale.jobs.vlm.usage import merge_usage
 from nextscale.jobs.vlm.worker_count import within_memory
 
 _UNIT = 280
-"""Images. Tasks are balanced within a unit, and so many give every task some."""
+"""The number of images in a work unit. Tasks are balanced per unit, and this many cover every task."""
 
 _FIXES = {
     "too_small": "Lower `min_side`, or add larger images",
@@ -47,10 +48,10 @@ _FIXES = {
 
 
 def run(spec: JobSpec[CanvasSamples], report: Reporter) -> Manifest:
-    """Publish the samples, and a catalogue with a row for each file.
+    """Create and write the EditCanvas samples, and a catalogue with a row for each input file.
 
     Raises:
-        UserError: no sample can be made, or the model fails.
+        UserError: no sample can be made, or the vision-language model fails.
     """
     settings, output = spec.settings, Output(spec.output)
     chosen, rejected, files = list[Row](), list[Row](), list[FileEntry]()
@@ -83,7 +84,7 @@ def run(spec: JobSpec[CanvasSamples], report: Reporter) -> Manifest:
 
 
 class _Writer:
-    """A worker that keeps its model between units."""
+    """A worker that assigns tasks to images and has a VLM write the instructions. It keeps the VLM loaded."""
 
     def __init__(self, output: Output, settings: CanvasSamples, cache: str | None) -> None:
         self._output, self._settings, self._vlm = output, settings, open_vlm(settings.vlm, cache)
@@ -113,7 +114,10 @@ class _Writer:
         answer: type[A],
         asked: Sequence[tuple[Row, dict[str, str]]],
     ) -> list[tuple[Row, A]]:
-        """The rows that get an answer, each with it; the others get their reason."""
+        """Ask the VLM about each row's image, and return the answered rows paired with their answers.
+
+        A row without an answer is updated in place with the reason.
+        """
         questions = (
             Question(f"{prompt}/{row['source']}", prompt, answer, (_image(self._output, row),), values)
             for row, values in asked
@@ -142,7 +146,8 @@ def _nothing_made(rows: Sequence[dict[str, Any]], settings: CanvasSamples) -> Us
     if not rows:
         return UserError("has no files", settings.images, "Specify a folder of images")
     reasons = Counter(row["reason"] for row in rows).most_common()
-    # Captions may outnumber their images, and explain nothing.
+    # Prefer a reason that has a fix. Caption files may outnumber the images, and their reason explains
+    # nothing.
     cause = next((reason for reason, _ in reasons if reason in _FIXES), reasons[0][0])
     first = next(row for row in rows if row["reason"] == cause)
     what = f"no sample can be made ({', '.join(f'{reason} {number:,}' for reason, number in reasons[:4])})"

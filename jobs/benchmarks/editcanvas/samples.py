@@ -1,4 +1,4 @@
-"""A folder of EditCanvas samples: `samples.jsonl`, with a line for each, and the images that it names."""
+"""Read a folder of EditCanvas samples: `samples.jsonl` with one line per sample, and the images it names."""
 
 from __future__ import annotations
 
@@ -17,21 +17,24 @@ from nextscale.jobs.benchmarks.settings import _Category
 INDEX = "samples.jsonl"
 
 MAX_BYTES = 64 << 20
-"""Of an image, and of the index."""
+"""The maximum size of an image file, and of `samples.jsonl`, in bytes."""
 
 
 class Sample(BaseModel, frozen=True):
-    """An image and an instruction. A line may have other keys, too."""
+    """One EditCanvas sample, an image with an instruction, as stored in a line of `samples.jsonl`.
+
+    Other keys in the line are ignored.
+    """
 
     image: str
-    """Its path below the folder."""
+    """The path of the sample's image, relative to the folder of samples."""
     category: _Category
     task: str = ""
     instruction: str = Field(pattern=r"\S")
     id: str = ""
-    """For the review page; a run always computes it anew with `id_of`."""
+    """The sample's id for the review page. A run ignores it, and recomputes it with `id_of`."""
     source: str = ""
-    """The file that the image was copied from."""
+    """The name of the original file that the image was copied from."""
 
     @field_validator("image")
     @classmethod
@@ -42,15 +45,18 @@ class Sample(BaseModel, frozen=True):
 
 
 def id_of(sample: Sample, image: bytes) -> str:
-    """16 hex digits that name a sample by its content, so a decision never passes to another instruction."""
+    """Return a sample's id: 16 hex digits that are hashed from its image, category and instruction.
+
+    A review decision therefore never carries over to a different instruction.
+    """
     return digest([hashlib.sha256(image).hexdigest(), sample.category, sample.instruction])[:16]
 
 
 def read_samples(folder: str) -> Iterator[Sample]:
-    """The samples of a folder, in order.
+    """Yield the samples in a folder's `samples.jsonl`, in order.
 
     Raises:
-        UserError: it has no index, or a line is no sample.
+        UserError: the folder has no `samples.jsonl`, or a line is not a valid sample.
     """
     uri = storage.join(folder, INDEX)
     if not storage.exists(uri):

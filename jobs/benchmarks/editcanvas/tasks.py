@@ -1,6 +1,7 @@
-"""The three levels of EditCanvas: 2 paradigms, 9 categories, and 40 + 16 tasks (paper, appendix B).
+"""Define the taxonomy of EditCanvas: 2 paradigms, 9 categories, and 40 + 16 tasks (paper, appendix B).
 
-The paper's text names four tasks: adding, removing, replacing and moving an object. The other 52 are ours.
+The paper's text names only four tasks: adding, removing, replacing and moving an object. We made up the other
+52.
 """
 
 from __future__ import annotations
@@ -15,16 +16,19 @@ Need = Literal["text", "person"]
 
 @dataclass(frozen=True)
 class Category:
-    """A column of Table 11."""
+    """A category of EditCanvas tasks, which is one column of the paper's Table 11."""
 
     paradigm: Literal["Edit", "Subject"]
     column: str
     share: float
-    """Of its paradigm's samples. The paper prints none; these weights give Table 11's aggregates."""
+    """The category's fraction of its paradigm's samples.
+
+    The paper does not state these fractions. Our values reproduce the aggregates of its Table 11.
+    """
 
 
 PARADIGMS = {"Edit": 0.678, "Subject": 0.322}
-"""Shares of the samples (Figure 25)."""
+"""The fraction of all samples that belongs to each paradigm (paper, Figure 25)."""
 
 CATEGORIES = {
     "global": Category("Edit", "Global", 0.18),
@@ -41,16 +45,16 @@ CATEGORIES = {
 
 @dataclass(frozen=True)
 class Task:
-    """A kind of instruction."""
+    """One kind of EditCanvas instruction, such as removing an object."""
 
     category: str
     name: str
     goal: str
-    """Completes "An instruction to ..."."""
+    """The task's goal, as a phrase that completes "An instruction to ..."."""
     opening: str
-    """The first words of such an instruction, for a model that is too small to write all of it."""
+    """The first words of such an instruction, for a VLM that is too small to write all of it."""
     needs: Need | None = None
-    """What the image must show."""
+    """The content that an image must show to suit this task (`text` or `person`), or None for any image."""
 
 
 # fmt: off
@@ -116,14 +120,17 @@ TASKS = tuple(Task(*row) for row in (
 
 
 class Balancer:
-    """Assigns tasks to images: one to each category first, then by the paper's shares (Adams's method)."""
+    """An assigner of tasks to images, which keeps the categories in the paper's proportions.
+
+    Each category gets one image first. The rest are apportioned by Adams's method.
+    """
 
     def __init__(self, categories: Collection[str]) -> None:
         self._tasks = [task for task in TASKS if task.category in categories]
         self._by_category, self._by_task = Counter[str](), Counter[Task]()
 
     def assign(self, shown: Collection[Need]) -> Task | None:
-        """The task that is most wanted among those that fit an image; None if none does."""
+        """Assign the most under-represented task that suits an image's content. Return None if none does."""
         fitting = (task for task in self._tasks if task.needs is None or task.needs in shown)
         if task := min(fitting, key=self._rank, default=None):
             self._by_category[task.category] += 1
@@ -133,7 +140,7 @@ class Balancer:
     def _rank(self, task: Task) -> tuple[float, int, bool, int]:
         category = CATEGORIES[task.category]
         filled = self._by_category[task.category] / (category.share * PARADIGMS[category.paradigm])
-        # Ties go to the task that fewer images fit, then to the paradigm that has fewer samples.
+        # Ties go to the task that suits fewer images, and then to the paradigm that has fewer samples.
         same = sum(
             n for name, n in self._by_category.items() if CATEGORIES[name].paradigm == category.paradigm
         )

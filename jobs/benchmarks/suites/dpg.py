@@ -1,9 +1,12 @@
-"""DPG-Bench (arXiv 2403.05135; TencentQQGYLab/ELLA): questions about dense prompts, some depending on others.
+"""Define the protocol of DPG-Bench (arXiv 2403.05135; TencentQQGYLab/ELLA).
 
-The official script has four defects, which the published columns keep and the mended ones do not. It skips
-the first question of the file. It drops a prompt if it meets a dependency that does not exist. A "no" reaches
-a grandchild only if the questions are in order. And its categories count only the last picture of each
-prompt.
+The benchmark asks yes/no questions about the images of dense prompts, and some questions depend on others.
+The official script has four defects, which our official columns reproduce and our "mended" columns correct:
+
+- It skips the first question of the file.
+- It drops a prompt that has a dependency on a question that does not exist.
+- It propagates a "no" to indirectly dependent questions only if the questions are in order.
+- Its category scores count only the last image of each prompt.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from nextscale.jobs.benchmarks.suite import (
 from nextscale.jobs.sources.text_files.delimited import open_table
 
 BRIEFLY = "Answer with yes or no."
-"""For a judge in place of the official VQA model."""
+"""The system prompt for a VLM judge that replaces the official VQA model."""
 
 MENDED = " (mended)"
 CATEGORIES = ("Global", "Entity", "Attribute", "Relation", "Other")
@@ -81,12 +84,14 @@ def _tally(case: Case, pictures: Sequence[Answers]) -> Iterator[tuple[str, float
 
 
 def _as_published(scores: dict[int, float], parents: Mapping[int, Sequence[int]]) -> float:
+    """Score an image as the official script does, zeroing questions with a failed parent in one pass."""
     for id_ in scores:
         scores[id_] *= all(scores[parent] for parent in parents[id_])
     return fmean(scores.values())
 
 
 def _mended(scores: Mapping[int, float], parents: Mapping[int, Sequence[int]]) -> float:
+    """Return the percentage of questions that pass, where a failure spreads to all descendants."""
     failed = {id_ for id_, score in scores.items() if not score}
     while children := {id_ for id_ in scores if failed.intersection(parents[id_])} - failed:
         failed |= children

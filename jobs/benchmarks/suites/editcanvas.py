@@ -1,8 +1,9 @@
-"""EditCanvas (paper, appendix B and Table 11): edits judged as in GEdit, subjects as in OmniContext.
+"""Define the protocol of EditCanvas (paper, appendix B and Table 11).
 
-A sample's score is the geometric mean of its two marks. A paradigm's score is the mean of its samples, not of
-its categories, and the overall score is the plain mean of both paradigms. The paper does not say so, but only
-this gives the numbers of its table.
+Edits are judged as in GEdit, and subject-driven generation as in OmniContext. A sample's score is the
+geometric mean of its two marks. A paradigm's score is the mean over its samples, not over its categories. The
+overall score is the unweighted mean of the two paradigms. The paper does not state this, but only this
+aggregation reproduces the numbers in its table.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def _tally(case: Case, pictures: Sequence[Answers]) -> Iterator[tuple[str, float
 
 
 def _columns(means: Means, groups: Sequence[str]) -> Means:
-    """Those of Table 11, then the tasks."""
+    """Return the score columns of the paper's Table 11, followed by a column for each task."""
     tasks, columns = sorted(name for name in means if ": " in name), dict[str, Any]()
     for paradigm, marks in _MARKS.items():
         own = (name for name, one in CATEGORIES.items() if one.paradigm == paradigm and name in groups)
@@ -39,7 +40,7 @@ def _columns(means: Means, groups: Sequence[str]) -> Means:
 
 
 SUITE = Suite(
-    read=lambda *_: (),  # it needs two repositories: see `editcanvas.cases`
+    read=lambda *_: (),  # The cases need two repositories, so `editcanvas.cases` reads them instead.
     parse=gedit.SUITE.parse,
     tally=_tally,
     columns=_columns,

@@ -1,7 +1,8 @@
-"""GEdit-Bench (arXiv 2504.17761; stepfun-ai/Step1X-Edit), all English edits: semantics (SC) and quality (PQ).
+"""Define the protocol of GEdit-Bench (arXiv 2504.17761; stepfun-ai/Step1X-Edit), on all its English edits.
 
-Each is the lower of two marks. The official script draws random marks for an answer that it cannot read;
-here, that picture is left out. Later versions of the script give the judge other images: `area_512`.
+A judge rates semantic consistency (SC) and perceptual quality (PQ), each as the lower of two marks. The
+official script assigns random marks if it cannot parse an answer, whereas we leave that image out. Later
+versions of the script prepare the judge's images differently, which the protocol `area_512` follows.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from nextscale.jobs.benchmarks.suite import (
 
 
 def _rubrics(repository: Path) -> Callable[[str], list[Question]]:
-    """Maps an instruction to the questions about its edit."""
+    """Read GEdit's rubrics, and return a function that builds the judge's questions for an instruction."""
     script = constants(repository / "GEdit-Bench/viescore/vie_prompts.py")
     semantics, quality = (
         "\n".join([script["_context_no_delimit"], *(script[f"_prompts_0shot_{name}"] for name in names)])
@@ -57,14 +58,17 @@ def _read(repository: Path, dataset: str, raw: bool = False) -> Iterator[tuple[C
 
 
 def _at_512(image: Image.Image) -> Image.Image:
-    """With the area of 512x512 pixels and its own aspect ratio; sides are rounded down, as officially."""
+    """Resize an image to the area of 512x512 pixels, keeping its aspect ratio.
+
+    The sides are rounded down, as in the official script.
+    """
     ratio = image.width / image.height
     width = math.sqrt(512 * 512 * ratio)
     return image.resize((max(1, int(width)), max(1, int(width / ratio))))
 
 
 def _parse(answer: str) -> Values:
-    """As officially, a list among other words will do, and so will a single mark."""
+    """Parse a judge's marks. Like the official script, accept a list within other text, or a single mark."""
     lists = [] if "{" in answer else re.findall(r"\[[^\]]*\]", answer)
     marks = json_scores(lists[0] if len(lists) == 1 else answer)
     return checked(marks, min(2, len(marks)), 0, 10)

@@ -1,6 +1,8 @@
-"""GenEval (arXiv 2310.11513; djghosh13/geneval): the share of right pictures by kind, and the mean of kinds.
+"""Define the protocol of GenEval (arXiv 2310.11513; djghosh13/geneval).
 
-A question is the JSON of a prompt, with its clauses; a detector answers `{"correct": ..., "reason": ...}`.
+Each category's score is its fraction of correct images, and the overall score is the mean of the categories.
+A question is the JSON record of a prompt, with its clauses. A detector answers with `{"correct": ...,
+"reason": ...}`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""ImgEdit, its basic suite (arXiv 2505.20275; PKU-YuanGroup/ImgEdit): three marks for each edit.
+"""Define the protocol of ImgEdit's basic suite (arXiv 2505.20275; PKU-YuanGroup/ImgEdit).
 
-As published, means are rounded to two decimals for each edit and each kind. The official script averages any
-whole numbers that it finds; here, an answer counts only with three marks from 1 to 5.
+A judge gives each edit three marks. As in the official script, the means of each edit and of each category
+are rounded to two decimals. That script averages any integers that it finds in an answer, whereas we count an
+answer only if it has three marks from 1 to 5.
 """
 
 from __future__ import annotations

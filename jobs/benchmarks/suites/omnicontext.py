@@ -1,7 +1,8 @@
-"""OmniContext (arXiv 2506.18871; VectorSpaceLab/OmniGen2): prompt following (PF), subject consistency (SC).
+"""Define the protocol of OmniContext (arXiv 2506.18871; VectorSpaceLab/OmniGen2).
 
-The official script draws a random score for an answer that it cannot read; here, that picture is left out.
-As there, scenes get their own rubric only for SC. The paper reports only the two tasks with a single subject.
+A judge rates prompt following (PF) and subject consistency (SC). The official script assigns a random score
+if it cannot parse an answer, whereas we leave that image out. As in that script, scene tasks have their own
+rubric only for SC. The paper reports only the two tasks with a single subject.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ MAX_PIXELS = 1024 * 1024
 
 
 def _rubrics(repository: Path) -> Callable[[str, str], list[Question]]:
-    """Maps an instruction and its task to the questions about its image."""
+    """Read OmniContext's rubrics, and return a function that builds the questions for a prompt and task."""
     script = constants(repository / "omnicontext/prompt_generator.py")
 
     def questions(prompt: str, task: str) -> list[Question]:

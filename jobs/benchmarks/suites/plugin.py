@@ -1,6 +1,7 @@
-"""The protocol of a user's own benchmark: a number for each image, its mean by group, and the mean of groups.
+"""Define the protocol of a user's own benchmark, whose plug-in gives each image one number.
 
-A question has the prompt as its text and the prompt's metadata as its facts.
+Each group's score is the mean of its images, and the overall score is the mean of the groups. A question's
+text is the prompt, and its facts are the prompt's metadata.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from nextscale.jobs.benchmarks.suites import geneval
 
 SUITE = replace(
     geneval.SUITE,
-    read=lambda *_: (),  # the plug-in has the prompts
+    read=lambda *_: (),  # the plug-in supplies the prompts
     parse=lambda answer: (float(answer),),
     columns=by_group({}),
     prompts=None,

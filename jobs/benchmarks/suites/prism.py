@@ -1,7 +1,8 @@
-"""PRISM-Bench (arXiv 2509.09680; rongyaofang/prism-bench): alignment and looks on seven tracks, in English.
+"""Define the protocol of PRISM-Bench (arXiv 2509.09680; rongyaofang/prism-bench), in English.
 
-The official script pools all answers, so a track on which the judge fails more often counts less. The mended
-score weighs tracks, alignment and looks equally.
+A judge rates prompt alignment and aesthetics on seven tracks. The official script pools all answers, so a
+track on which the judge fails more often counts less. Our additional "mended" score gives equal weight to all
+tracks, and to alignment and aesthetics.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ RUBRICS = (
     "long_text",
     "looks",
 )
-"""As the official script numbers them."""
+"""The names of the rubrics, in the order in which the official script numbers them. `looks` is aesthetics."""
 
 
 def _read(repository: Path, _dataset: str) -> Iterator[tuple[Case, list[bytes]]]:

@@ -1,4 +1,7 @@
-"""The protocol of GenEval in the drawn world, with the verifier as detector. It needs no files."""
+"""Define a GenEval-style benchmark on synthetic scenes, which the rule-based verifier scores.
+
+It needs no downloaded files.
+"""
 
 from __future__ import annotations
 

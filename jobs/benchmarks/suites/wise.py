@@ -1,4 +1,7 @@
-"""WISE (arXiv 2503.07265; PKU-YuanGroup/WISE): world knowledge. The paper uses what is now `WISE_legacy`."""
+"""Define the protocol of WISE (arXiv 2503.07265; PKU-YuanGroup/WISE), a benchmark of world knowledge.
+
+The paper uses the version that the repository now calls `WISE_legacy`.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ def _read(repository: Path, _dataset: str) -> Iterator[tuple[Case, list[bytes]]]
 
 
 def _texts(script: Path) -> Iterator[ast.expr]:
-    """The texts of the messages that the script sends."""
+    """Yield the syntax nodes of the message texts that WISE's official script sends to its judge."""
     for node in ast.walk(ast.parse(script.read_bytes())):
         match node:
             case ast.Dict(keys=[_, ast.Constant("text")], values=[_, text]):
@@ -45,6 +48,7 @@ def _texts(script: Path) -> Iterator[ast.expr]:
 
 
 def _filled(text: ast.expr, row: Mapping[str, str]) -> str:
+    """Evaluate a string or f-string node of the official script, taking its fields from `row`."""
     match text:
         case ast.JoinedStr(parts):
             return "".join(_filled(part, row) for part in parts)
