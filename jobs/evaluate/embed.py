@@ -1,7 +1,7 @@
-"""Embed sets of images and their prompts with every judge that can be had, in units of work with receipts.
+"""Embed the evaluation's image sets and prompts with every available judge, in resumable work units.
 
-A unit is a fixed range of one set for one judge. So a judge that comes later adds only its own units, and
-gives the bytes that it would have given at once.
+A unit is a fixed range of one set for one judge. A judge that becomes available later therefore only adds its
+own units, and produces the same bytes as if it had been there from the start.
 
 Shapes: N images or prompts, D width of an embedding, H W pixels.
 """
@@ -35,17 +35,23 @@ from nextscale.jobs.runtime.ahead import Load, ahead
 from nextscale.jobs.runtime.batch_runner import Runner
 
 PIXELS = "pixels"
-"""The judge that is always there: it sees thumbnails, which the tokenizer's errors hardly change."""
+"""The name of the built-in judge that embeds an image as a thumbnail, and is always available.
+
+The tokenizer's reconstruction errors hardly change a thumbnail.
+"""
 
 PROMPTS = "prompts"
-"""What the text encoder's embeddings of texts are stored as, beside those of the sets."""
+"""The set name under which the text embeddings of the prompts are stored, next to the image sets."""
 
 _THUMBNAIL = 16
 _UNIT = 32
 
 
 class _Thumbnails:
-    """Without their mean colour and contrast: else every pale image would be a copy of the palest."""
+    """A judge that embeds each image as a 16x16 thumbnail, with its mean colour and contrast normalised away.
+
+    Without the normalisation, every pale image would count as a copy of the palest training image.
+    """
 
     size = _THUMBNAIL
 
@@ -57,12 +63,15 @@ class _Thumbnails:
 
 @dataclass
 class Embedded:
-    """What the judges made of the sets. A judge is called by the setting that names it."""
+    """The embeddings of all image sets, and the judges that failed to load.
+
+    Each judge is identified by the name of the setting that selects it, such as `metrics.encoder`.
+    """
 
     embeddings: dict[str, dict[str, Tensor]] = field(default_factory=dict)
-    """[N, D] by judge and set."""
+    """The embeddings [N, D], by judge and then by image set."""
     sizes: dict[str, int] = field(default_factory=dict)
-    """Pixels per side that each saw."""
+    """The input resolution of each judge, in pixels per side."""
     failures: dict[str, UserError] = field(default_factory=dict)
     files: list[FileEntry] = field(default_factory=list)
 
@@ -75,7 +84,10 @@ def embed(
     report: Reporter,
     runner: Runner,
 ) -> Embedded:
-    """Embed what earlier runs did not. A judge is loaded only if it has work left."""
+    """Embed the image sets and prompts with each judge, reusing the units that earlier runs finished.
+
+    A judge is loaded only if it has work left. A judge that cannot be loaded is listed in `failures`.
+    """
     sources: dict[str, Sequence[Any]] = {**sets, PROMPTS: prompts}
     units = {judge: _units(judge, sets, len(prompts)) for judge in (PIXELS, *settings.judges)}
     receipts, found = output.receipts(), Embedded()
@@ -92,7 +104,7 @@ def embed(
         for unit in left:
             pending[unit].append(judge)
     total, done = sum(stop - start for _, start, stop in pending), 0
-    # Decoded once for all judges, while they work on the unit before.
+    # Each unit is decoded once for all judges, in the background while they embed the previous unit.
     loaded = ahead(pending, partial(_load_unit, sources), lambda _: Load(1, 0), 2, threads=1)
     for ((name, start, stop), waiting), some in zip(pending.items(), loaded, strict=True):
         for judge in waiting:
@@ -113,7 +125,7 @@ def embed(
 
 
 def _units(judge: str, sets: Sets, prompts: int) -> list[tuple[str, int, int]]:
-    """The ranges of sets that a judge's scores need."""
+    """Return the work units of a judge as (set, start, stop), covering only the items its metrics need."""
     counts = {name: len(items) for name, items in sets.items()}
     if judge == TEXT_ENCODER:
         counts |= {SEARCHED: 0, SHUFFLED: 0, PROMPTS: prompts}
@@ -137,7 +149,7 @@ def _load(judge: str, settings: MetricsSettings, runner: Runner) -> Any:
 
 
 def _load_unit(sources: Mapping[str, Sequence[Any]], unit: tuple[str, int, int]) -> list[Any]:
-    """The prompts or the decoded images of a unit."""
+    """Return the prompts or the decoded images in a work unit's range."""
     name, start, stop = unit
     return [one if name == PROMPTS else one.load() for one in sources[name][start:stop]]
 

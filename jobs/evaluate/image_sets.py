@@ -1,4 +1,4 @@
-"""The sets of images that metrics compare, all at the size that the model generates."""
+"""Build the sets of real and generated images that the metrics compare, all at the model's output size."""
 
 from __future__ import annotations
 
@@ -29,20 +29,20 @@ from nextscale.jobs.media.tensors import to_images, to_tensor
 from nextscale.model.scales import ScaleSchedule, nearest
 
 SEARCHED = "searched"
-"""The set of training images."""
+"""The name of the set of real training images, which is searched for nearest neighbours."""
 
 _BATCH, _BATCH_TOKENS = 16, 1 << 14
-"""The most images that are generated together, and their most tokens. A batch is a unit of work."""
+"""The maximum number of images, and of image tokens, in one generation batch. A batch is a work unit."""
 
 
 @dataclass(frozen=True)
 class Item:
-    """An image of a set; it is loaded only when it is needed."""
+    """One image of an evaluation set, with its prompt. The pixels are loaded only when needed."""
 
     prompt: str
     load: Callable[[], Image.Image]
     sample_id: str | None = None
-    """Of the real image that has this prompt."""
+    """The id of the real image whose caption is this prompt."""
     path: str | None = None
 
 
@@ -50,15 +50,17 @@ Sets = dict[str, list[Item]]
 
 
 def schedule_of(settings: MetricsSettings) -> ScaleSchedule:
-    """That of the images that are generated: the level's most nearly square one."""
+    """Return the scale schedule for generated images: the level's schedule that is closest to square."""
     return nearest(settings.level.schedules(), 1, 1)
 
 
 def make_sets(spec: JobSpec[MetricsSettings], split: Split, report: Reporter) -> tuple[Sets, list[Receipt]]:
-    """Generate and reconstruct what earlier runs did not; return the sets that have images, and receipts.
+    """Build all image sets, generating and reconstructing the images that earlier runs did not finish.
+
+    Return the non-empty sets by name, and the receipts of the work units.
 
     Raises:
-        UserError: an input holds no model, or the model has diverged.
+        UserError: an input folder holds no model, or the model has diverged.
     """
     settings, schedule = spec.settings, schedule_of(spec.settings)
     size = schedule.width, schedule.height
@@ -78,7 +80,8 @@ def make_sets(spec: JobSpec[MetricsSettings], split: Split, report: Reporter) ->
         )
     )
     sample = partial(_generate, sampling=settings.sampling, seed=spec.seed)
-    # From the end: the first are what distances are measured to, and should not share the prompts.
+    # Take the prompts from the later images. The first images are the reference for the distances, and should
+    # not share their captions with the generated images.
     prompted = split.training[: 2 * count][-count:]
     made: dict[str, tuple[list[Real], Callable[..., list[Image.Image]]]] = {
         HELD_OUT: (held_out, sample),
@@ -111,7 +114,10 @@ def _key(spec: JobSpec[MetricsSettings], pattern: str) -> str:
 def _generate(
     generator: Generator, reals: Sequence[Real], sampling: Sampling, seed: int
 ) -> list[Image.Image]:
-    """An image for each caption, seeded by its real image: many may have the same caption."""
+    """Generate one image from each real image's caption.
+
+    The seed comes from the real image's id, because many images may have the same caption.
+    """
     asks = [(Ask(one.caption), sample_seeds(seed, one.sample_id, 1)[0]) for one in reals]
     requests = [
         generator.request(generator.context(ask), own, ask.mode, ask.max_text, 1) for ask, own in asks
@@ -132,7 +138,7 @@ def _generate(
 @torch.no_grad()
 def _reconstruct(generator: Generator, reals: Sequence[Real]) -> list[Image.Image]:
     tokenizer, schedule, found = generator.tokenizer, generator.schedule, []
-    for real in reals:  # one at a time, as large images take gigabytes
+    for real in reals:  # one at a time, because large images take gigabytes
         pixels_13HW = to_tensor([real.load(schedule)]).to(tokenizer.code_use.device)
         found += to_images(tokenizer.decode(tokenizer.encode(pixels_13HW, schedule), schedule))
     return found
@@ -151,7 +157,7 @@ def _publish(
 
 
 def _own(spec: JobSpec[MetricsSettings], size: tuple[int, int]) -> Iterator[Item]:
-    """The images of the recipe's own prompts from the finished training."""
+    """Yield the images that the `fixed_prompts` evaluation generated with the stage's final weights."""
     for folder in spec.inputs.get(_key(spec, "evaluation/{}/fixed_prompts"), ()):
         for row in read_table(storage.join(folder, "data/scores.parquet")).to_pylist():
             if row.get("step") is None:  # release 0.1.0 has no such column
@@ -163,7 +169,7 @@ def _read(folder: str, path: str, size: tuple[int, int]) -> Image.Image:
 
 
 def _shuffled(real: Real, schedule: ScaleSchedule) -> Image.Image:
-    """The colours of an image, and nothing else of it."""
+    """Return a real image with its pixels shuffled: a chance baseline that keeps only the colours."""
     pixels_HW3 = np.asarray(real.load(schedule))
     mixed = np.random.default_rng(int(real.sample_id, 16)).permutation(pixels_HW3.reshape(-1, 3))
     return Image.fromarray(mixed.reshape(pixels_HW3.shape))

@@ -1,7 +1,8 @@
-"""evaluation/<stage>/in_context: whether a model infers an edit from example pairs (paper 6.5).
+"""Measure whether a model infers an edit from example pairs (paper 6.5): `evaluation/<stage>/in_context`.
 
-Each held-out query is answered three times with the same seed: after its own examples, after those of another
-task, and without any. A model that reads the examples is nearer to the true result with its own.
+Each held-out query is answered three times with the same seed: after its own examples, after the examples of
+another task, and without examples. A model that uses the examples comes closer to the true result with the
+query's own examples.
 
 Shapes: H W pixels, 3 channels.
 """
@@ -46,7 +47,7 @@ from nextscale.jobs.scenes.verify import verify
 from nextscale.model.scales import nearest
 
 OWN, OTHER, NONE, COPY = "own examples", "other examples", "no examples", "unchanged query"
-"""The conditions. The last needs no model: it is the score of doing nothing."""
+"""The experimental conditions. The last is a baseline without a model, which returns the query image."""
 
 _SCHEMA = pa.schema(
     [
@@ -56,7 +57,7 @@ _SCHEMA = pa.schema(
     ]
 )
 _QUERY_SEGMENTS = 3
-"""At the end of a document: the query's image, its text, and its result."""
+"""The number of segments that the query takes at the end of a document: its image, text and result."""
 _SHOWN = 10
 
 Row = dict[str, Any]
@@ -64,7 +65,7 @@ Row = dict[str, Any]
 
 @dataclass(frozen=True)
 class _Case:
-    """A held-out document, and one whose examples show another edit, if there is any."""
+    """A held-out query document, and a control document whose examples show a different edit, if any."""
 
     own: Pair
     other: Pair | None
@@ -75,10 +76,10 @@ class _Case:
 
 
 def run(spec: JobSpec[InContextSettings], report: Reporter) -> Manifest:
-    """Answer the queries under each condition; a query is a unit of work.
+    """Generate and score the answers to the held-out queries under each condition. A query is a work unit.
 
     Raises:
-        UserError: an input holds no model, or the model has diverged.
+        UserError: an input folder holds no model, or the model has diverged.
     """
     output, settings, stage = Output(spec.output), spec.settings, spec.asset.split("/")[1]
     cases = _cases(only_input(spec, "in_context/composed"), settings, spec.seed)
@@ -102,11 +103,11 @@ def run(spec: JobSpec[InContextSettings], report: Reporter) -> Manifest:
 
 
 def _cases(folder: str, settings: InContextSettings, seed: int) -> list[_Case]:
-    """Queries whose results no stage has trained on, as an edit or as an example."""
+    """Select queries whose results no stage trained on, as an edit or as an example, with their controls."""
     columns = ["sample_id", "status", "task", "instruction", "unit", "origin"]
     table = kept_rows(read_table(storage.join(folder, CATALOGUE), columns)).sort_by("sample_id")
     origins = pa.ListArray.from_arrays(np.arange(len(table) + 1), table["origin"].combine_chunks())
-    # Tars are in the order of sample ids, which are hashes: the first ones are a random sample, in few tars.
+    # The tars are sorted by sample id, which is a hash, so the first rows are a random sample from few tars.
     held = table.filter(pa.array(_held_out(origins, settings.held_out, seed) > 0))[: settings.queries]
     queries = held.to_pylist()
     pool = table.filter(pc.is_in(table["unit"], held["unit"].unique()))[:10_000].to_pylist()
@@ -127,7 +128,7 @@ def _cases(folder: str, settings: InContextSettings, seed: int) -> list[_Case]:
 
 
 def _control(query: Row, pool: Sequence[Row], seed: int) -> Row | None:
-    """A random document of another task; if there is only one task, with another instruction."""
+    """Pick a random control document from a different task, or failing that with a different instruction."""
     for column in ("task", "instruction"):
         if others := [row for row in pool if row[column] != query[column]]:
             return others[int.from_bytes(lot(seed, "control", query["sample_id"])) % len(others)]
@@ -135,7 +136,7 @@ def _control(query: Row, pool: Sequence[Row], seed: int) -> Row | None:
 
 
 def _answer(case: _Case, generator: Generator, spec: JobSpec[InContextSettings], output: Output) -> Receipt:
-    """Generate and score the result of a query under each condition."""
+    """Generate, score and store one query's result under each condition, and return the unit's receipt."""
     parts, metadata = parts_of(*case.own), case.own[0].metadata
     examples, query = parts[:-_QUERY_SEGMENTS], parts[-_QUERY_SEGMENTS:-1]
     *_, before, after = images(parts)
@@ -168,7 +169,10 @@ def _answer(case: _Case, generator: Generator, spec: JobSpec[InContextSettings],
 
 
 def _truth(stated: Any) -> Truth | None:
-    """What must be true of the result of an edit of a scene; a plug-in's `truth` may be anything else."""
+    """Parse the ground truth for the result of a synthetic scene's edit from a document's metadata.
+
+    Return None if it has another form, because a plug-in may store anything under `truth`.
+    """
     try:
         return Truth.model_validate(stated["after"])
     except (TypeError, KeyError, ValueError):
@@ -176,10 +180,12 @@ def _truth(stated: Any) -> Truth | None:
 
 
 def figures(rows: Sequence[Row]) -> dict[str, Any]:
-    """The mean error and, if there is a ground truth, the accuracy of each condition, also by task.
+    """Summarise the scores of the queries as the evaluation's metrics.
 
-    `nearer` is the share of queries whose error is lower after their own examples than after the others, with
-    its 95% interval. A tie counts half, so a model that ignores examples has 0.5.
+    Each condition gets its mean pixel error. If there is a ground truth, it also gets its accuracy, overall
+    and by task. `nearer` is the fraction of queries whose error is lower with their own examples than with
+    the control's, and comes with a 95% interval. A tie counts half, so a model that ignores the examples
+    scores 0.5.
     """
     errors: dict[str, dict[str, float]] = defaultdict(dict)
     for row in rows:

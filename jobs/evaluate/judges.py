@@ -1,4 +1,6 @@
-"""Published encoders as judges of images: DINOv2, SigLIP, SigLIP 2, CLIP, or the Inception of FID.
+"""Load the pretrained encoders that embed images for the metrics.
+
+These judges are DINOv2, SigLIP, SigLIP 2, CLIP, or the Inception network of FID.
 
 Shapes: N images, P prompts, D width of an embedding.
 """
@@ -31,17 +33,17 @@ def load_judge(
     setting: str = "judge",
     inference: Inference | None = None,
 ) -> EncoderJudge | InceptionJudge:
-    """Load a judge, and download it if necessary.
+    """Load a pretrained encoder for the metrics, and download it if necessary.
 
     Args:
         name: a folder or hub name; `inception`; or a `.pth` file with torch-fidelity's Inception weights.
-        size: pixels per side that images are resized to, rounded down to whole patches; default: those of
-            its training. Inception always takes 299.
-        setting: what errors name.
+        size: the input resolution in pixels per side, rounded down to whole patches. The default is the
+            encoder's training resolution. Inception always uses 299.
+        setting: the recipe key that selects this judge, which error messages name.
         inference: the batch size and the precision.
 
     Raises:
-        UserError: it cannot be loaded.
+        UserError: the encoder cannot be loaded.
     """
     require_judge(name, setting)
     runner = Runner(device, inference or Inference())
@@ -55,10 +57,12 @@ def load_judge(
 
 
 def require_judge(name: str, setting: str) -> None:
-    """Check an encoder by its configuration alone. Inception has none.
+    """Check from its configuration alone that an encoder suits a setting, without loading its weights.
+
+    Inception has no configuration, and is only refused as a text encoder.
 
     Raises:
-        UserError: it cannot be had, or cannot do what the setting is for.
+        UserError: the encoder is not available, or cannot do what the setting needs.
     """
     with blaming(setting, "Use SigLIP, SigLIP 2 or CLIP" if setting == TEXT_ENCODER else _FIX):
         if setting != TEXT_ENCODER and (is_inception(name) or setting == FID):
@@ -72,7 +76,7 @@ def require_judge(name: str, setting: str) -> None:
 
 
 class EncoderJudge:
-    """An encoder of transformers that sees the whole image: it is resized (bicubic), never cropped."""
+    """A Hugging Face image encoder for the metrics. Images are resized (bicubic), and never cropped."""
 
     def __init__(self, encoder: PublishedEncoder, size: int | None) -> None:
         self._encoder = encoder
@@ -80,11 +84,14 @@ class EncoderJudge:
         self.size: int = max(patch, (size or encoder.side) // patch * patch)
 
     def images(self, images: Iterable[Image.Image]) -> Tensor:
-        """Embeddings [N, D] on the CPU, not normalised. Their rounding depends on the order of the images."""
+        """Return the image embeddings [N, D] on the CPU, not normalised.
+
+        Their rounding depends on the order of the images.
+        """
         return self._encoder.features(images, self.size)
 
     def texts(self, texts: Sequence[str]) -> Tensor:
-        """Unit-length embeddings [P, D]. Long texts are cut off before their end token.
+        """Return unit-length text embeddings [P, D]. Long texts are truncated, but keep their end token.
 
         Raises:
             ValueError: the model has no text tower.
@@ -93,14 +100,15 @@ class EncoderJudge:
 
 
 class InceptionJudge:
-    """The features of FID, with the resizing of its first implementation."""
+    """The Inception feature extractor of FID, which resizes images as FID's original implementation does."""
 
     size = 299
 
     def __init__(self, name: str, runner: Runner, setting: str) -> None:
-        from nextscale.jobs.tokenizer.metrics import load_inception  # torchmetrics takes seconds to import
+        # Imported here because torchmetrics takes seconds to import.
+        from nextscale.jobs.tokenizer.metrics import load_inception
 
-        # FID is compared with published figures, which were computed in float32.
+        # Use float32, because FID is compared with published results that were computed in it.
         self._runner = Runner(runner.device, runner.settings.model_copy(update={"precision": "fp32"}))
         fix = "Specify a .pth file with torch-fidelity's Inception weights"
         file = None if name == INCEPTION else str(local_file(name))
@@ -109,7 +117,7 @@ class InceptionJudge:
         self._network = Network(self._embed, lambda one: np.asarray(one.convert("RGB")), cpu_batch=CPU_BATCH)
 
     def images(self, images: Iterable[Image.Image]) -> Tensor:
-        """Embeddings [N, 2048] on the CPU, of images that all have one size."""
+        """Return the Inception features [N, 2048] on the CPU. All images must have the same size."""
         return torch.stack(self._runner.over_images(images, self._network)[0]).cpu()
 
     def _embed(self, batch: list[Any]) -> Any:

@@ -1,6 +1,7 @@
-"""The job of evaluation/<stage>/metrics; docs/evaluation.md has the protocol.
+"""Compute a model's image quality and memorisation metrics, for `evaluation/<stage>/metrics`.
 
-What cannot be measured is named in the figure `missing`, and everything else is still measured.
+docs/evaluation.md describes the protocol. A metric that cannot be computed is explained under `missing` in
+the results, and all other metrics are still computed.
 
 Shapes: N images, P prompts, D width of an embedding.
 """
@@ -44,7 +45,7 @@ IMAGES_SCHEMA = pa.schema(
 )
 
 _AMONG = 100
-"""The most prompts that compete for an image."""
+"""The maximum number of candidate prompts for each image in the retrieval accuracy."""
 
 _SUMMARIES: dict[str, Callable[[list[float]], float]] = {
     "cosine": fmean,
@@ -63,7 +64,7 @@ _SCORES_OF = {
 
 
 def run(spec: JobSpec[MetricsSettings], report: Reporter) -> Manifest:
-    """Generate from held-out and training captions, and score the images beside real ones.
+    """Generate images from held-out and training captions, and score them alongside real images.
 
     Raises:
         UserError: an input is damaged, or the model has diverged.
@@ -100,18 +101,18 @@ def run(spec: JobSpec[MetricsSettings], report: Reporter) -> Manifest:
 
 
 def _plain(prompt: str) -> str:
-    """What `A bear.` and `a  bear` have in common."""
+    """Normalise a prompt's case, spaces and final punctuation, so that `A bear.` equals `a  bear`."""
     return re.sub(r"\s+", " ", prompt.casefold()).strip(" .!")
 
 
 def _distinct_prompts(sets: Sets) -> dict[str, str]:
-    """The prompts of all sets by their plain form, in random order."""
+    """Return the distinct prompts of the scored sets, by their normalised form, in pseudo-random order."""
     found = {_plain(one.prompt): one.prompt for name in sets if name != SEARCHED for one in sets[name]}
     return {plain: found[plain] for plain in sorted(found, key=digest)}
 
 
 def _score_images(sets: Sets, prompts: list[str], embeddings: Mapping[str, Mapping[str, Tensor]]) -> Rows:
-    """A row for each image, by set."""
+    """Compute each image's prompt agreement and nearest training image. Return one row per image, by set."""
     rows, numbers = Rows(), {prompt: number for number, prompt in enumerate(prompts)}
     texts = embeddings.get(TEXT_ENCODER, {})
     spaces = {"pixel": embeddings[PIXELS]}
@@ -138,7 +139,7 @@ def _score_images(sets: Sets, prompts: list[str], embeddings: Mapping[str, Mappi
 
 
 def _score_sets(rows: Rows, embeddings: Mapping[str, Mapping[str, Tensor]]) -> dict[str, dict[str, float]]:
-    """The scores by column of the report."""
+    """Compute the aggregate metrics of each image set, and return them by the report's column name."""
     scores = defaultdict[str, dict[str, float]](dict)
     for name, own in rows.items():
         column, count = scores[CHANCE if name == SHUFFLED else name], len(own)
@@ -146,7 +147,8 @@ def _score_sets(rows: Rows, embeddings: Mapping[str, Mapping[str, Tensor]]) -> d
         for score, summarise in _SUMMARIES.items():
             if own[0].get(score) is not None:
                 column[score] = summarise([row[score] for row in own])
-        if name == OWN or count < LEAST_IMAGES:  # own prompts need not be about what the data shows
+        # The user's own prompts may be unrelated to the data, so their distribution is not compared with it.
+        if name == OWN or count < LEAST_IMAGES:
             continue
         if found := embeddings.get(ENCODER):
             pair = found[name], found[SEARCHED][:count]
@@ -157,7 +159,7 @@ def _score_sets(rows: Rows, embeddings: Mapping[str, Mapping[str, Tensor]]) -> d
     texts = embeddings.get(TEXT_ENCODER, {})
     if (count := len(texts.get(PROMPTS, ()))) > 1:
         name = next(name for name in (REAL, TRAINING, OWN) if name in texts)
-        # The mean cosine with all prompts, less each image's own.
+        # The chance level is the mean cosine between each image and all prompts except its own.
         every = float(functional.normalize(texts[name]).mean(0) @ texts[PROMPTS].sum(0))
         scores[CHANCE]["cosine"] = (every - scores[name]["cosine"]) / (count - 1)
         scores[CHANCE]["picked"] = 1 / min(_AMONG, count)
@@ -165,7 +167,7 @@ def _score_sets(rows: Rows, embeddings: Mapping[str, Mapping[str, Tensor]]) -> d
 
 
 def _missing(split: Split, sets: Sets, judged: Embedded, settings: MetricsSettings) -> Iterator[str]:
-    """Sentences on each missing score: why, and how to get it."""
+    """Yield a message for each metric that could not be computed, with the reason and the remedy."""
     for judge, error in judged.failures.items():
         yield f"Missing: {_SCORES_OF[judge]}. {str(error).rstrip('.')}. The next run tries again."
     if len(judged.embeddings.get(TEXT_ENCODER, {}).get(PROMPTS, ())) == 1:
@@ -190,7 +192,10 @@ def _missing(split: Split, sets: Sets, judged: Embedded, settings: MetricsSettin
 
 
 def _judges(settings: MetricsSettings, judged: Embedded) -> dict[str, str]:
-    """The judges that were there, without paths of this machine, which would reach a model card."""
+    """Describe each judge that was used by its name and input resolution.
+
+    Absolute paths are cut to their last part, because the description ends up in the model card.
+    """
     names = {judge: name.partition(PIN)[0] for judge, (name, _) in settings.judges.items()}
     names = {
         judge: PurePath(name).name if PurePath(name).is_absolute() else name for judge, name in names.items()

@@ -1,4 +1,4 @@
-"""The figures of evaluation/<stage>/metrics as a table, for the terminal, the pages and the model card."""
+"""Format the results of `evaluation/<stage>/metrics` as a table, for the terminal, web UI and model card."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Any
 
 HELD_OUT, TRAINING, OWN = "held_out", "training", "own"
-"""Generated images, by where their prompts are from."""
+"""The names of the image sets generated from held-out captions, training captions and the user's prompts."""
 RECONSTRUCTED, REAL, SHUFFLED = "reconstructed", "real", "shuffled"
-"""Held-out images: through the tokenizer, as they are, and with their pixels in random order."""
+"""The names of the real image sets: reconstructed by the tokenizer, unchanged, and with shuffled pixels."""
 CHANCE = "chance"
 
 COLUMNS = {
@@ -37,7 +37,7 @@ _ROWS = {
 
 @dataclass(frozen=True)
 class Table:
-    """Cells as text, with sentences on the method and on each missing score."""
+    """A table of formatted metrics, with notes on the method and an explanation of each missing metric."""
 
     head: list[str]
     rows: list[list[str]]
@@ -46,7 +46,10 @@ class Table:
 
 
 def tabulate(figures: Mapping[str, Any]) -> Table:
-    """A row for each score and a column for each set of images, unless it would be empty."""
+    """Arrange the metrics as a table, with a row per metric and a column per image set.
+
+    Rows and columns that would be empty are left out.
+    """
     columns = {name: scores for name in COLUMNS if (scores := figures["scores"].get(name))}
     rows = [
         [title, *(format(scores[name], form) if name in scores else "" for scores in columns.values())]
@@ -57,7 +60,7 @@ def tabulate(figures: Mapping[str, Any]) -> Table:
 
 
 def as_markdown(figures: Mapping[str, Any]) -> str:
-    """The table and its sentences."""
+    """Render the metrics as a Markdown table, followed by notes on the method and on missing metrics."""
     table = tabulate(figures)
     lines = [f"| {' | '.join(row)} |" for row in (table.head, ["---"] * len(table.head), *table.rows)]
     return "\n\n".join(["\n".join(lines), " ".join(table.notes), *table.missing]) + "\n"

@@ -1,4 +1,4 @@
-"""The model card of an exported model: what it was trained on, how well it draws, and what it fails at."""
+"""Write the model card of an exported model: its training data, its image quality and its limitations."""
 
 from __future__ import annotations
 
@@ -25,10 +25,13 @@ from nextscale.jobs.train.so_far import measurements
 from nextscale.model.hub import is_hub_name, split_name
 
 PICTURES = ("tokens/scale_1", "pictures")
-"""What counts the pictures of a step, each of which has one token of the first scale."""
+"""The columns of the training metrics that count a step's images.
+
+`tokens/scale_1` counts them because each image has exactly one token at the first scale.
+"""
 
 OFTEN_WRONG = 0.5
-"""Accuracy below which the card warns of a kind of prompt."""
+"""The accuracy below which the card warns that the model often fails at a kind of prompt."""
 
 _INPUTS = {
     "residual": "The input to each scale is the previous scale's codes (NextFlow's residual inputs).",
@@ -123,14 +126,14 @@ def model_card(
     data_cards: Mapping[str, str] = {},
     autoencoder: str | None = None,
 ) -> str:
-    """The text of a card, in Markdown with metadata for Hugging Face.
+    """Return the text of a model card, as Markdown with Hugging Face metadata.
 
     Args:
-        evaluation: that of `evaluation/<stage>/fixed_prompts`, if there is one.
-        base: the model that it needs, if the export is a LoRA alone.
-        metrics: the folder of `evaluation/<stage>/metrics`, if there is one.
-        data_cards: their stages, by their paths in the export.
-        autoencoder: the revision of the published one that its tokenizer names.
+        evaluation: the output folder of `evaluation/<stage>/fixed_prompts`, if there is one.
+        base: the base model that the export needs, if the export is only a LoRA adapter.
+        metrics: the output folder of `evaluation/<stage>/metrics`, if there is one.
+        data_cards: the stage of each data card, by the card's path in the export.
+        autoencoder: the name and revision of the pretrained autoencoder that the tokenizer uses, if any.
     """
     judged = read_manifest(metrics).metadata if metrics else {}
     figures = read_manifest(evaluation).metadata if evaluation else {}
@@ -155,7 +158,7 @@ def model_card(
         autoencoder=autoencoder,
         inputs=_INPUTS[recipe.model.input_features],
         prompt=shlex.quote(prompts[0]) if isinstance(prompts, list) and prompts else f'"{example}"',
-        # An older recipe may have a benchmark of that name.
+        # In an older recipe, this asset name may belong to a benchmark, whose results have other keys.
         scores=as_markdown(judged) if {"scores", "missing"} <= judged.keys() else "",
         credits=settings.credits,
         data_cards=[f"[{stage}]({quote(path)})" for path, stage in data_cards.items()],
@@ -174,13 +177,13 @@ def model_card(
 
 
 def _start(recipe: Recipe) -> str | None:
-    """What the first stage started from."""
+    """Return the name of the weights that the first stage was initialised from, or None if from scratch."""
     first = next(iter(recipe.stages.values()))
     return first.start_from or recipe.model.pretrained
 
 
 def _named(name: str | None) -> str:
-    """Weights by name: paths of this machine tell others nothing."""
+    """Format the name of a model for the card, shortening an absolute path that others could not use."""
     if not name:
         return ""
     path = Path(name)
@@ -190,7 +193,10 @@ def _named(name: str | None) -> str:
 
 
 def read_training(folder: str, step: int | None = None) -> Training:
-    """What a `training/<stage>` tells of itself: up to a checkpoint's step, or else to its end."""
+    """Summarise a `training/<stage>` output: its steps, images, tokens, hours, commit and held-out loss.
+
+    If `step` is given, the summary covers the training only up to that checkpoint.
+    """
     whole = measurements(folder)
     assert whole is not None
     metrics = whole[:step]

@@ -1,6 +1,7 @@
-"""Random captioned images that a model was trained on, and others that were held out of all its stages.
+"""Sample real captioned images for the metrics, from the model's training data and from its held-out data.
 
-The catalogues of its packs say which are which. Memory is bounded by the sample, not by the data.
+The catalogues of the model's packs record which images were trained on, and which were held out of all
+stages. Memory use is bounded by the size of the sample, not of the dataset.
 """
 
 from __future__ import annotations
@@ -32,12 +33,15 @@ from nextscale.jobs.pack.records import make_salt, shuffle_keys
 from nextscale.model.scales import ScaleSchedule
 
 _TOKENS = "tokens/t2i/"
-"""In a catalogue, a captioned image's source is this, then `<drop>|<level>/data/<tar>.parquet#<id>`."""
+"""The prefix of a captioned image's `source` in a pack catalogue.
+
+It is followed by `<drop>|<level>/data/<tar>.parquet#<id>`.
+"""
 
 
 @dataclass(frozen=True)
 class Real:
-    """A curated image with its caption, and where its bytes are."""
+    """A reference to a curated real image: its caption, and the position of its bytes in a tar."""
 
     sample_id: str
     caption: str
@@ -47,10 +51,10 @@ class Real:
     pixels: int
 
     def load(self, schedule: ScaleSchedule) -> Image.Image:
-        """The image, in the size of a schedule, as for training.
+        """Read and decode the image, and fit it to the schedule's size as in training.
 
         Raises:
-            UserError: its tar is damaged.
+            UserError: the image's tar is damaged.
         """
         try:
             image = decode(storage.read_range(self.tar, self.offset, self.bytes), self.pixels)
@@ -62,16 +66,19 @@ class Real:
 
 @dataclass(frozen=True)
 class Split:
-    """Both samples, in random order; the training images of the latest stage come first."""
+    """Random samples of the held-out images and of the training images.
+
+    Each list is in random order, except that the training images of the latest stage come first.
+    """
 
     held_out: list[Real]
     training: list[Real]
     trained: int
-    """How many training images there are; of large stages with different images, a lower bound."""
+    """The total number of training images. It is a lower bound if large stages use different images."""
 
 
 def read_split(spec: JobSpec[MetricsSettings], report: Reporter) -> Split:
-    """Draw the samples; they depend only on the inputs and the seed.
+    """Sample held-out and training images from the model's packs, depending only on the inputs and seed.
 
     Raises:
         UserError: a catalogue or a tar is damaged.
@@ -90,7 +97,7 @@ def read_split(spec: JobSpec[MetricsSettings], report: Reporter) -> Split:
 
 
 def _rows(packs: Sequence[str], column: str, value: str) -> Iterator[pa.Table]:
-    """Id and source of the captioned images that have a value in the catalogue of some packs."""
+    """Yield the ids and sources of captioned images whose `column` is `value` in the packs' catalogues."""
     for folder in packs:
         paths = read_manifest(folder).paths(".parquet")
         for uri in (storage.join(folder, path) for path in paths if path.startswith("data/catalogue")):
@@ -102,13 +109,16 @@ def _rows(packs: Sequence[str], column: str, value: str) -> Iterator[pa.Table]:
 
 
 def _still_held_out(rows: pa.Table, spec: JobSpec[MetricsSettings]) -> pa.Table:
-    """A later stage may hold out less, and see the others in dialogues or edits."""
+    """Keep only the rows that every stage of the model holds out.
+
+    A later stage may hold out a smaller fraction, and see the other images in dialogues or edits.
+    """
     origins = pa.ListArray.from_arrays(np.arange(len(rows) + 1), rows["sample_id"].combine_chunks())
     return rows.filter(_held_out(origins, spec.settings.held_out, spec.seed) > 0)
 
 
 def _draw(tables: Iterable[pa.Table], most: int, salt: int) -> tuple[dict[str, str], int]:
-    """The sources of some random rows by id, and the number of all rows."""
+    """Sample up to `most` random rows. Return their sources by sample id, and the total number of rows."""
     drawn, count = None, 0
     for table in tables:
         count += len(table)
@@ -119,7 +129,7 @@ def _draw(tables: Iterable[pa.Table], most: int, salt: int) -> tuple[dict[str, s
 
 
 def _find(sources: dict[str, str], captioned: Sequence[str], report: Reporter) -> dict[str, Real]:
-    """Look images up in the catalogues of their drops."""
+    """Look up the caption and the tar position of each image in its drop's curated output."""
     folders = dict(zip((one.partition for one in _read_manifests(captioned)), captioned, strict=True))
     by_folder: defaultdict[str, dict[int, str]] = defaultdict(dict)
     for id_, source in sources.items():

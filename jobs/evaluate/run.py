@@ -1,7 +1,8 @@
-"""The evaluation job: pictures of fixed prompts, scored from their pixels if the ground truth is known.
+"""Generate images from fixed prompts, and score them from their pixels if the ground truth is known.
 
-A prompt is a unit of work: its samples form one batch, with seeds that depend only on the prompt and the
-recipe's seed, so a resumed run generates the same pictures as an uninterrupted one.
+This is the job of `evaluation/<stage>/fixed_prompts`. Each prompt is a work unit, whose samples form one
+batch. The seeds depend only on the prompt and the recipe's seed, so a resumed run generates the same images
+as an uninterrupted one.
 """
 
 from __future__ import annotations
@@ -44,30 +45,30 @@ SCORES_SCHEMA = pa.schema(
     [
         ("prompt", pa.string()),
         ("tag", pa.string()),  # null if the ground truth is not known
-        ("step", pa.int64()),  # of the checkpoint; null: the finished training
+        ("step", pa.int64()),  # the checkpoint's step; null for the final weights
         ("sample", pa.int32()),
         ("seed", pa.uint64()),
         ("clauses", pa.list_(pa.struct([("text", pa.string()), ("passed", pa.bool_())]))),
-        ("score", pa.float64()),  # share of clauses that hold
-        ("passed", pa.bool_()),  # all clauses hold
-        ("chance", pa.float64()),  # that a random picture passes
+        ("score", pa.float64()),  # the fraction of clauses that hold
+        ("passed", pa.bool_()),  # whether all clauses hold
+        ("chance", pa.float64()),  # the probability that a random image passes
         ("path", pa.string()),
     ]
 )
 
 SHOWN = 24
-"""Prompts of a kind on its sheet, and pictures on that of failures."""
+"""The maximum number of prompts on a tag's sheet of samples, and of images on the sheet of failures."""
 
 FOLLOWED, FOLLOWED_SHOWN = 48, 8
-"""Prompts that are also sampled from earlier checkpoints, and how many of them are shown."""
+"""The maximum number of prompts that are also sampled from earlier checkpoints, and of those to show."""
 
 Rows = Sequence[dict[str, Any]]
-"""Scores of pictures."""
+"""Rows of the score table, one for each generated image."""
 
 
 @dataclass(frozen=True)
 class Case:
-    """A prompt, its number, and what a picture of it must show, if known."""
+    """An evaluation prompt with its number, and the ground truth that its image must match, if known."""
 
     number: int
     prompt: str
@@ -75,16 +76,16 @@ class Case:
 
     @property
     def name(self) -> str:
-        """The unit's name, and the folder of its pictures: `007-a-red-circle`."""
+        """The name of the prompt's work unit and of its image folder, such as `007-a-red-circle`."""
         words = "".join(c if c.isascii() and c.isalnum() else " " for c in self.prompt.lower()).split()
         return "-".join([f"{self.number:03d}", *words])[:60]
 
 
 def run(spec: JobSpec[EvaluateSettings], report: Reporter) -> Manifest:
-    """Sample every prompt, score what can be scored, and show the pictures with their results.
+    """Generate images for every prompt, score those with a ground truth, and report sheets and charts.
 
     Raises:
-        UserError: an input holds no model, or the model has diverged.
+        UserError: an input folder holds no model, or the model has diverged.
     """
     output = Output(spec.output)
     cases = cases_of(spec.settings.evaluation.prompts, spec.seed, spec.inputs.get("t2i/captioned", ()))
@@ -109,16 +110,22 @@ def run(spec: JobSpec[EvaluateSettings], report: Reporter) -> Manifest:
 
 
 def cases_of(prompts: Prompts, seed: int, captioned: Sequence[str]) -> list[Case]:
-    """What `evaluation.prompts` stands for, given the folders of `t2i/captioned`."""
+    """Expand the setting `evaluation.prompts` into numbered prompts, with their ground truth if known.
+
+    `captioned` lists the output folders of `t2i/captioned`, which `prompts: captions` reads.
+    """
     if isinstance(prompts, list) or prompts == "captions":
         texts = prompts if isinstance(prompts, list) else _captions(captioned)
         return [Case(n, text, None) for n, text in enumerate(texts)]
-    # Only the embedded world has a ground truth.
+    # Only prompts about the synthetic scenes have a ground truth.
     return [Case(n, p.text, p.truth) for n, p in enumerate(evaluated_prompts(seed, prompts))]
 
 
 def _captions(folders: Sequence[str]) -> list[str]:
-    """The most frequent captions of some drops, otherwise random ones: a source is often sorted by topic."""
+    """Return the most frequent captions in a spread of the drops.
+
+    Ties are broken at random rather than by position, because a source is often sorted by topic.
+    """
     spread = folders[:: math.ceil(len(folders) / CAPTIONS)]
     tables = (read_table(storage.join(one, CATALOGUE), ["sample_id", "status", "text"]) for one in spread)
     texts = kept_rows(pa.concat_tables(tables)).sort_by("sample_id")["text"].to_pylist()
@@ -128,7 +135,7 @@ def _captions(folders: Sequence[str]) -> list[str]:
 def _sample(
     spec: JobSpec[EvaluateSettings], output: Output, cases: Sequence[Case], report: Reporter
 ) -> list[Receipt]:
-    """Run the prompts that earlier runs did not finish; return all receipts in order."""
+    """Generate and score the prompts that earlier runs did not finish, and return all receipts in order."""
     receipts = output.receipts()
     if pending := [case for case in cases if case.name not in receipts]:
         generator, samples = _load(spec), spec.settings.evaluation.samples_per_prompt
@@ -142,7 +149,7 @@ def _sample(
 def _sample_earlier(
     spec: JobSpec[EvaluateSettings], output: Output, cases: Sequence[Case], report: Reporter
 ) -> list[Receipt]:
-    """Sample each prompt once from every checkpoint that the stage kept; a checkpoint is a unit of work."""
+    """Generate one image per prompt from each checkpoint that the stage kept, as one work unit each."""
     (checkpoint,) = spec.inputs[f"training/{spec.asset.split('/')[1]}"]
     every = spec.settings.keep_every
     steps = [step for step in finished_steps(checkpoint) if step % every == 0] if every else []
@@ -178,7 +185,7 @@ def _draw(
     samples: int,
     step: int | None = None,
 ) -> list[tuple[FileEntry, dict[str, Any]]]:
-    """Sample a prompt; publish its pictures, each with its score."""
+    """Generate and store the images of one prompt. Return each image's file entry and score row."""
     sampling = spec.settings.evaluation.sampling
     seeds = sample_seeds(spec.seed, case.prompt, samples)
     drawn = []
@@ -193,14 +200,14 @@ def _draw(
 
 
 def _finish(output: Output, unit: str, drawn: Iterable[list[tuple[FileEntry, dict[str, Any]]]]) -> Receipt:
-    """Finish a unit of work with its pictures."""
+    """Write the receipt of a work unit, which lists its image files and their score rows."""
     files, rows = zip(*chain.from_iterable(drawn), strict=True)
     counts = Counts(total=len(files), kept=len(files))
     return output.finish_unit(Receipt(unit=unit, files=files, counts=counts, metadata={"rows": rows}))
 
 
 def score(image: Image.Image, truth: Truth | None) -> dict[str, Any]:
-    """The columns of a picture's score; all null if the ground truth is not known."""
+    """Check an image against its ground truth, and return the score columns, all None without a truth."""
     if truth is None:
         return dict.fromkeys(["tag", "clauses", "score", "passed", "chance"])
     verdict = verify(image, truth)
@@ -214,9 +221,10 @@ def score(image: Image.Image, truth: Truth | None) -> dict[str, Any]:
 
 
 def figures(rows: Rows) -> dict[str, Any]:
-    """Counts and, if the ground truth is known, accuracy: the share of pictures with every clause true.
+    """Summarise the score rows as the numbers of prompts and images, and the accuracy if it is known.
 
-    By kind of prompt, compared with chance.
+    The accuracy is the fraction of images in which every clause holds. It is given overall and for each kind
+    of prompt, together with the chance level.
     """
     counted = {"prompts": len({row["prompt"] for row in rows}), "pictures": len(rows)}
     scored = [row for row in rows if row["tag"] is not None]
@@ -237,9 +245,9 @@ def figures(rows: Rows) -> dict[str, Any]:
 
 
 def _interval(rows: Rows) -> list[float] | None:
-    """Wilson's 95% interval of the share of right pictures.
+    """Return the 95% Wilson interval of the fraction of correct images.
 
-    None with several pictures of a prompt: these are right or wrong together.
+    Return None if a prompt has several images, because their results are not independent.
     """
     if len({row["prompt"] for row in rows}) < len(rows):
         return None
@@ -252,7 +260,10 @@ def _mean(rows: Rows, column: str) -> float:
 
 
 def _show(output: Output, rows: Rows, summary: dict[str, Any], stage: str, report: Reporter) -> None:
-    """Store a grid of samples for each kind of prompt, a row per prompt; if scored, accuracy and failures."""
+    """Store a grid of samples for each kind of prompt, with one row per prompt.
+
+    If the images were scored, also store an accuracy chart and a sheet of the worst failures.
+    """
     image = partial(_image, output)
     for tag, group in groupby(sorted(rows, key=_tag), key=_tag):
         mine, kind = list(group), tag.replace("_", " ")
@@ -284,7 +295,7 @@ def _show(output: Output, rows: Rows, summary: dict[str, Any], stage: str, repor
 def _show_scales(
     spec: JobSpec[EvaluateSettings], output: Output, cases: Sequence[Case], report: Reporter
 ) -> None:
-    """Store a strip for some prompts: their first picture, as it was after every scale."""
+    """Store a sheet that shows, for a few prompts, the first image as decoded after each scale."""
     generator, strips = replace(_load(spec), show_scales=True), []
     for case in cases[:: math.ceil(len(cases) / FOLLOWED_SHOWN)]:
         seeds = sample_seeds(spec.seed, case.prompt, 1)
@@ -294,7 +305,10 @@ def _show_scales(
 
 
 def _show_steps(output: Output, rows: Rows, stage: str, report: Reporter) -> None:
-    """Store how pictures of the same prompts and seeds change over the training; if scored, also accuracy."""
+    """Store a sheet of how the images of fixed prompts and seeds change during training.
+
+    If the images were scored, also store a chart of the accuracy at each checkpoint.
+    """
     prompts = list(dict.fromkeys(row["prompt"] for row in rows))
     grid = []
     for prompt in prompts[:: math.ceil(len(prompts) / FOLLOWED_SHOWN)]:

@@ -1,4 +1,4 @@
-"""Scores of generated images, from their embeddings. All are computed on the CPU, in float64.
+"""Compute metrics of generated images from their embeddings, on the CPU and in float64.
 
 Shapes: N images, M other images, D width of an embedding, P prompts, K neighbours.
 """
@@ -12,17 +12,20 @@ from torch import Tensor
 from torch.nn import functional
 
 _PAIRS_AT_ONCE = 1 << 24
-"""Distances in memory: 128 MB."""
+"""The maximum number of pairwise distances that are held in memory at once, which take 128 MB."""
 
 _ROUNDING = 1e-5
-"""Relative to an embedding's length: what an encoder's rounding may put between two copies of an image."""
+"""The distance that rounding in an encoder may put between two copies of an image.
+
+It is relative to the length of the embedding.
+"""
 
 
 def frechet_distance(first_ND: Tensor, second_MD: Tensor) -> float:
-    """The squared Fréchet distance between Gaussians fitted to two sets (Heusel et al. 2017).
+    """Return the squared Fréchet distance between Gaussians fitted to two sets (Heusel et al. 2017).
 
-    It is real and not negative for any number of images, also for fewer than D. But it falls as that number
-    grows, so only distances between sets of the same sizes can be compared.
+    The result is real and non-negative for any number of images, even fewer than D. However, it falls as the
+    number of images grows, so only distances between sets of the same sizes are comparable.
 
     Raises:
         ValueError: a set has fewer than two images, or values that are not finite.
@@ -30,15 +33,17 @@ def frechet_distance(first_ND: Tensor, second_MD: Tensor) -> float:
     first_ND, second_MD = _checked(first_ND, 2), _checked(second_MD, 2)
     means = (first_ND.mean(0) - second_MD.mean(0)).square().sum()
     first, second = _covariance_root(first_ND), _covariance_root(second_MD)
-    # tr sqrt(A'A B'B) is the sum of the singular values of AB', which needs no root of a singular matrix.
+    # tr sqrt(A'A B'B) is the sum of the singular values of AB', which avoids the root of a singular matrix.
     shared = torch.linalg.svdvals(first @ second.T).sum()
     return max(0.0, float(means + first.square().sum() + second.square().sum() - 2 * shared))
 
 
 def precision_recall(generated_ND: Tensor, real_MD: Tensor, neighbours: int = 3) -> tuple[float, float]:
-    """The share of generated images among the real ones, and the reverse (Kynkäänniemi et al. 2019).
+    """Return the k-nearest-neighbour precision and recall of generated images (Kynkäänniemi et al. 2019).
 
-    An image is among others if it is no farther from one of them than that one's `neighbours`-th neighbour.
+    Precision is the fraction of generated images inside the manifold of the real images, and recall is the
+    reverse. An image is inside a set's manifold if it is no farther from some member than that member's
+    `neighbours`-th nearest neighbour is.
 
     Raises:
         ValueError: a set has no more images than `neighbours`, or values that are not finite.
@@ -48,7 +53,9 @@ def precision_recall(generated_ND: Tensor, real_MD: Tensor, neighbours: int = 3)
 
 
 def nearest_neighbours(queries_ND: Tensor, others_MD: Tensor, count: int = 1) -> tuple[Tensor, Tensor]:
-    """Euclidean distances [N, K] to the `count` nearest of the others, nearest first, and their rows [N, K].
+    """Find the `count` nearest rows of `others_MD` for each query, by Euclidean distance.
+
+    Return the distances [N, K] and the row indices [N, K], nearest first.
 
     Raises:
         ValueError: there are no queries, too few others, or values that are not finite.
@@ -61,12 +68,15 @@ def nearest_neighbours(queries_ND: Tensor, others_MD: Tensor, count: int = 1) ->
 def prompt_agreement(
     images_ND: Tensor, prompts_PD: Tensor, own_N: Tensor, among: int | None = None
 ) -> tuple[Tensor, Tensor]:
-    """Each image's cosine with its own prompt [N], and whether that prompt is the nearest of all [N].
+    """Return each image's cosine with its own prompt [N], and whether it retrieves that prompt [N].
+
+    An image retrieves its prompt if no other candidate prompt is more similar to it.
 
     Args:
-        own_N: the row of each image's prompt. If it ties with n - 1 others, as texts do that differ only
-            after the encoder's last token, the image counts as 1 / n.
-        among: how many prompts compete: its own and the next ones, in a ring; default: all.
+        own_N: the row of each image's prompt. If that prompt ties with n - 1 others, the image counts as 1 /
+            n. Texts tie if they differ only beyond the encoder's context length.
+        among: the number of candidates, which are the image's own prompt and the following ones, wrapping
+            around. The default is all prompts.
 
     Raises:
         ValueError: there are no images or no prompts, or values that are not finite.
@@ -81,11 +91,12 @@ def prompt_agreement(
 
 
 def find_copies(queries_ND: Tensor, others_MD: Tensor) -> tuple[Tensor, Tensor, Tensor]:
-    """The distance to the nearest of the others [N], its row [N], and whether the query is a copy of it [N].
+    """Find each query's nearest neighbour in `others_MD`, and decide whether the query is a copy of it.
 
-    A copy is less than half as far from it as, on average, from the next 50 (after Carlini et al. 2023).
-    Unlike a fixed limit, this adapts to how alike the others are. Of fewer than 500, the nearest tenth count:
-    more would reach into other classes.
+    Return the distance [N], the neighbour's row [N] and the decision [N]. A query is a copy if that distance
+    is less than half of its mean distance to the next 50 neighbours (after Carlini et al. 2023). Unlike a
+    fixed threshold, this adapts to how similar the other images are. With fewer than 500 others, only the
+    nearest tenth are averaged, because more would reach into other classes.
 
     Raises:
         ValueError: there are no queries or no others, or values that are not finite.
@@ -106,15 +117,18 @@ def _checked(embeddings_ND: Tensor, least: int) -> Tensor:
 
 
 def _covariance_root(embeddings_ND: Tensor) -> Tensor:
-    """R of shape [min(N, D), D], such that R'R is the covariance."""
+    """Return a matrix R of shape [min(N, D), D], such that R'R is the covariance of the embeddings."""
     centred_ND = (embeddings_ND - embeddings_ND.mean(0)) / (len(embeddings_ND) - 1) ** 0.5
     root: Tensor = torch.linalg.qr(centred_ND, mode="r").R
     return root
 
 
 def _share_among(queries_ND: Tensor, others_MD: Tensor, neighbours: int) -> float:
-    radii_M = nearest_neighbours(others_MD, others_MD, neighbours + 1)[0][:, -1]  # the first is itself
-    radii_M = radii_M + _ROUNDING * others_MD.norm(dim=1)  # among copies, the radius is 0
+    """Return the fraction of queries inside the k-nearest-neighbour manifold of the other set."""
+    # Ask for one more neighbour, because each image's nearest neighbour is itself.
+    radii_M = nearest_neighbours(others_MD, others_MD, neighbours + 1)[0][:, -1]
+    # Allow for rounding, because the radius is 0 among copies.
+    radii_M = radii_M + _ROUNDING * others_MD.norm(dim=1)
     inside_N = torch.cat([(part <= radii_M).any(1) for part in _distances(queries_ND, others_MD)])
     return float(inside_N.double().mean())
 

@@ -1,4 +1,4 @@
-"""How pictures are sampled and scored: the sections of the recipe, and the settings of the job."""
+"""Define the recipe sections for sampling and evaluation, and the settings of the evaluation jobs."""
 
 from __future__ import annotations
 
@@ -19,12 +19,15 @@ _ALWAYS_WRITTEN = (
     *("guidance", "final_guidance", "image_guidance", "unguided_scales"),
     *("temperature", "final_temperature", "top_k", "top_p"),
 )
-"""Later options are not written at their default, so that stored settings stay the same, and earlier releases
-can read them."""
+"""The sampling options that are serialised even when they have their default value.
+
+Options that were added later are omitted at their default, so that stored settings stay the same and earlier
+releases can read them.
+"""
 
 
 def _with_sampling_keys(section: type[Section]) -> type[Section]:
-    """Give the section a key for each sampling option, with the declared type, bounds, default and help."""
+    """Add a key for each sampling option to a section, with the option's type, bounds, default and help."""
     keys: dict[str, Any] = {}
     for name, option in OPTIONS.items():
         default = DEFAULTS[name]
@@ -54,11 +57,11 @@ class Sampling(Section):
 
 
 INCEPTION = "inception"
-"""Names the published weights of FID's Inception."""
+"""The judge name that selects the published weights of FID's Inception network."""
 
 
 def is_inception(name: str) -> bool:
-    """Whether the name of a judge means FID's Inception: the published one, or a file of weights."""
+    """Return whether a judge's name selects FID's Inception network: `inception`, or a `.pth` file."""
     return name == INCEPTION or bool(re.search(r"\.pth(@[^/]*)?$", name))
 
 
@@ -66,93 +69,113 @@ Prompts = Literal["scenes", "captions"] | Annotated[int, Field(ge=1, le=2000)] |
 
 
 class Evaluation(Section):
-    """Fixed prompts that are sampled after a stage; those about synthetic scenes are scored from the
-    pixels."""
+    """The evaluation that generates images from fixed prompts after a training stage.
+
+    Images of prompts about synthetic scenes are scored from their pixels.
+    """
 
     stages: list[str] = Field(default_factory=list)
-    """The stages after which the prompts are sampled; `rl` is the GRPO training. The others also sample four
-    of them at every checkpoint."""
+    """The stages after which images are generated from the prompts; `rl` is the GRPO training.
+
+    The listed stages, except `rl`, also sample four of the prompts at every checkpoint.
+    """
     prompts: Prompts = "scenes"
-    """`scenes`: fixed prompts about synthetic scenes, with ground truth; a number: that many random ones.
-    Your own texts, or `captions` for some captions of the curated images, are scored by `metrics`."""
+    """The prompts to generate images from.
+
+    `scenes` selects fixed prompts about synthetic scenes, and a number selects that many random ones; both
+    have a ground truth. You can also give a list of your own prompts, or `captions` to use a few captions of
+    the curated images; these are scored by `metrics`.
+    """
     samples_per_prompt: int = Field(default=4, ge=1)
-    """Images per prompt."""
+    """The number of images to generate for each prompt."""
     sampling: Sampling = Sampling()
     refine: bool = Field(default=False, exclude_if=not_)
-    """Decode the images with the diffusion decoder."""
+    """Whether to decode the images with the diffusion decoder instead of the tokenizer's decoder."""
 
 
 CAPTIONS = 8
-"""How many prompts `prompts: captions` takes at most."""
+"""The maximum number of captions that `prompts: captions` uses as prompts."""
 
 
 class EvaluateSettings(Section):
-    """evaluation/<stage>/fixed_prompts, inputs training/<stage>, tokenizer/decoder and, to refine, the last
-    of diffusion/<stage>."""
+    """The settings of the job `evaluation/<stage>/fixed_prompts`.
+
+    Its inputs are `training/<stage>` and `tokenizer/decoder`. With `refine`, the last `diffusion/<stage>` is
+    also an input.
+    """
 
     evaluation: Evaluation
     level: Level
     model: Model
     keep_every: int | None = None
-    """The stage's: some prompts are also sampled from each checkpoint that it has kept."""
+    """The stage's interval between kept checkpoints. Some prompts are also sampled from each of those."""
     refinement: Refinement | None = Field(default=None, exclude_if=is_none)
 
 
 class InContextSettings(Section):
-    """evaluation/<stage>/in_context, inputs training/<stage>, tokenizer/decoder and in_context/composed."""
+    """The settings of the job `evaluation/<stage>/in_context`.
+
+    Its inputs are `training/<stage>`, `tokenizer/decoder` and `in_context/composed`.
+    """
 
     queries: int
     held_out: float
-    """The share that all the model's stages hold out."""
+    """The fraction of documents that every training stage of the model holds out."""
     sampling: Sampling
     level: Level
     model: Model
 
 
 LEAST_IMAGES = 32
-"""In each set, for a Fréchet distance, precision and recall."""
+"""The minimum number of images in each set for computing the Fréchet distance, precision and recall."""
 
 
 class Metrics(Section):
-    """Scores of generated images by published encoders, beside those of real images: docs/evaluation.md."""
+    """Metrics that compare generated with real images, using pretrained encoders; see docs/evaluation.md."""
 
     stages: list[str] | None = None
-    """The stages to evaluate; null: the last of `evaluation.stages`, or else the last of all."""
+    """The stages to evaluate. null means the last of `evaluation.stages`, or else the last stage."""
     samples: int = Field(default=100, ge=1, le=50_000)
-    """Images in each set that is compared; fewer if fewer are held out."""
+    """The number of images in each set that is compared. It is lower if fewer images are held out."""
     searched: int = Field(default=2000, ge=1, le=200_000)
-    """Training images in the nearest-neighbour search for memorisation; at least `samples` are searched."""
+    """The number of training images that are searched for memorised copies, but at least `samples`."""
     encoder: Annotated[str | None, Weights()] = "facebook/dinov2-small"
-    """Feature extractor for distances: DINOv2, SigLIP or CLIP; for FID, `inception` or a .pth file of it;
-    null: none."""
+    """The feature extractor for distances between images: DINOv2, SigLIP or CLIP.
+
+    For FID, use `inception` or a .pth file with its weights. null turns these metrics off.
+    """
     encoder_size: int | None = Field(default=112, ge=16, le=1024)
-    """Input resolution of `encoder`, in pixels; null: its native one."""
+    """The input resolution of `encoder`, in pixels. null means the encoder's native resolution."""
     text_encoder: Annotated[str | None, Weights()] = "google/siglip-base-patch16-224"
-    """Model for image-text similarity (CLIP score): SigLIP or CLIP; null: none."""
+    """The SigLIP or CLIP model for image-text similarity (CLIP score). null turns this metric off."""
     text_encoder_size: int | None = Field(default=None, ge=16, le=1024)
-    """Input resolution of `text_encoder`, in pixels; null: its native one."""
+    """The input resolution of `text_encoder`, in pixels. null means the model's native resolution."""
     threads: int = Field(default=2, ge=1)
-    """CPU threads; the last digits of embeddings depend on it."""
+    """The number of CPU threads. It affects the last digits of the embeddings."""
 
 
 class MetricsSettings(Section):
-    """evaluation/<stage>/metrics, inputs training/<stage>, tokenizer/decoder, t2i/captioned (all drops), the
-    packs in `trained_on` and, for the recipe's own prompts, evaluation/<stage>/fixed_prompts."""
+    """The settings of the job `evaluation/<stage>/metrics`.
+
+    Its inputs are `training/<stage>`, `tokenizer/decoder`, all drops of `t2i/captioned`, and the packs of the
+    stages in `trained_on`. If the recipe has its own prompts, `evaluation/<stage>/fixed_prompts` is also an
+    input.
+    """
 
     metrics: Metrics
     sampling: Sampling
     level: Level
     model: Model
     trained_on: list[str]
-    """The stages whose captioned images the model has seen, the latest first."""
+    """The stages whose captioned images the model was trained on, with the latest first."""
     held_out: float
-    """The share that all its stages hold out."""
+    """The fraction of documents that every training stage of the model holds out."""
     inception: Annotated[str | None, Weights("path")] = None
-    """The weights for an FID beside the encoder's distance."""
+    """The Inception weights for computing FID in addition to the encoder's Fréchet distance."""
 
     @property
     def judges(self) -> dict[str, tuple[str, int | None]]:
-        """The name and image size of each judge, by the setting that names it."""
+        """The model name and input resolution of each configured judge, by the recipe key that selects it."""
         named = {
             ENCODER: (self.metrics.encoder, self.metrics.encoder_size),
             TEXT_ENCODER: (self.metrics.text_encoder, self.metrics.text_encoder_size),

@@ -1,4 +1,4 @@
-"""The sheets of evaluation/<stage>/metrics."""
+"""Render the contact sheets of `evaluation/<stage>/metrics`, which show example images with their scores."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from nextscale.jobs.evaluate.image_sets import SEARCHED, Sets
 from nextscale.jobs.evaluate.metrics_table import HELD_OUT, OWN, REAL, RECONSTRUCTED, TRAINING
 
 Rows = dict[str, list[dict[str, Any]]]
-"""The scores of each image, by set."""
+"""The score rows of the images, one per image, by the name of the image set."""
 
 _PAIRS, _OWN_SHOWN, _SIDE_BY_SIDE = 15, 24, 8
 
 
 def sheets(sets: Sets, rows: Rows) -> Iterator[tuple[str, bytes]]:
-    """Each sheet that the sets allow, with its name."""
+    """Yield the name and the PNG of each contact sheet for which the necessary image sets exist."""
     if SEARCHED in sets:
         yield "nearest-training-images", _nearest(sets, rows)
     if REAL in sets:
@@ -38,7 +38,10 @@ def sheets(sets: Sets, rows: Rows) -> Iterator[tuple[str, bytes]]:
 
 
 def _nearest(sets: Sets, rows: Rows) -> bytes:
-    """The generated images that are nearest to training images, copies first; each beside its neighbours."""
+    """Render the generated images that are closest to training images, each beside its nearest neighbours.
+
+    Suspected copies come first.
+    """
     names = [name for name in (TRAINING, HELD_OUT, OWN) if name in sets]
     generated = [pair for name in names for pair in zip(sets[name], rows[name], strict=True)]
     spaces = [space for space in ("pixel", "encoder") if f"{space}_distance" in generated[0][1]]

@@ -1,4 +1,4 @@
-"""The job of a stage: its training, which samples some of the fixed prompts at every checkpoint."""
+"""Run a training stage, and generate preview images from a few of the fixed prompts at every checkpoint."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PROMPTS = 4
 
 
 def run(spec: JobSpec[TrainSettings], report: Reporter) -> Manifest:
-    """Train a stage; see `jobs.train.run`."""
+    """Train a stage with `jobs.train.run`, generating previews at each checkpoint if they are configured."""
     previews, text = spec.settings.previews, spec.settings.model.text_tokenizer
     sampler = _Sampler(previews, spec.inputs["tokenizer/joint"][0], text) if previews else None
     return stage.run(spec, report, sampler)
@@ -30,7 +30,10 @@ def run(spec: JobSpec[TrainSettings], report: Reporter) -> Manifest:
 
 @dataclass(frozen=True)
 class _Sampler:
-    """Holds no model between checkpoints, when the training needs the memory."""
+    """A callback that generates the preview images with the transformer that is being trained.
+
+    It loads the tokenizers on every call, so that they take no memory from the training in between.
+    """
 
     previews: Previews
     tokenizer: str
