@@ -1,7 +1,8 @@
-"""Rollout and reward actors on Ray. They keep nothing that matters, so one that dies is simply replaced.
+"""Run rollouts and reward models on Ray actors.
 
-Every request names the weights to draw with. An actor that has others fetches them from Ray's object store,
-and proves by checksums that its model now holds them. Pictures go from actor to actor through the same store.
+The actors hold no state that matters, so an actor that dies is simply replaced. Every request specifies the
+weights to sample with. An actor that has other weights fetches the right ones from Ray's object store, and
+verifies them with checksums. Images pass from the rollout actors to the reward actors through the same store.
 """
 
 from __future__ import annotations
@@ -42,20 +43,23 @@ from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.train.loop import Task
 
 ATTEMPTS = 4
-"""Actors that one request may lose before it is given up."""
+"""The maximum number of actors on which one request is tried before it fails."""
 
 PATIENCE_SECONDS = 900
-"""For an actor to find room and load its models, or to draw a group."""
+"""The time limit for an actor to be scheduled and load its models, or to generate one group."""
 
 _MAKE_ROOM = "Check that the cluster has enough GPUs and memory, then run the same command again"
 
 BUCKET_BYTES = 2**29
-"""Weights travel in pieces of about this size, so that an actor never holds a second copy of them all."""
+"""The approximate size of the pieces in which weights are sent to the actors.
+
+Sending pieces means that an actor never holds a second copy of all weights.
+"""
 
 
 @dataclass(frozen=True)
 class Published:
-    """The weights of a step, in Ray's object store."""
+    """The trainable weights after a training step, as references into Ray's object store with checksums."""
 
     step: int
     buckets: list[ray.ObjectRef]
@@ -63,7 +67,7 @@ class Published:
 
 
 def publish(weights: Weights, step: int) -> Published:
-    """Put the weights after some steps where all actors can fetch them."""
+    """Put the weights of a training step into Ray's object store, where all actors can fetch them."""
     buckets: list[Weights] = [{}]
     for name, weight in weights.items():
         if sum(one.nbytes for one in buckets[-1].values()) >= BUCKET_BYTES:
@@ -73,10 +77,10 @@ def publish(weights: Weights, step: int) -> Published:
 
 
 class RolloutActor:
-    """Draws groups with the weights that each request names."""
+    """A Ray actor that generates groups of samples, with the weights that each request specifies."""
 
     def load(self, task: Task[ReinforceSettings], device: str, dtype: torch.dtype) -> None:
-        """Load the models that the training starts from."""
+        """Load the initial policy and its tokenizers."""
         self._section = task.settings.reinforcement
         torch.set_num_threads(self._section.threads)
         self._generator = start_generator(task, device, dtype)
@@ -85,7 +89,10 @@ class RolloutActor:
     def draw(
         self, order: Order, weights: Published
     ) -> tuple[tuple[Drawn, dict[str, float]], list[Image.Image]]:
-        """A group's codes with the seconds that they took, and its pictures."""
+        """Switch to the given weights if necessary, and generate a group of samples.
+
+        Return the codes together with the seconds spent on syncing and sampling, and separately the images.
+        """
         start = time.monotonic()
         if weights.step != self._step:
             self._sync(weights)
@@ -104,29 +111,29 @@ class RolloutActor:
 
 
 class RewardActor:
-    """Holds the judge of one reward."""
+    """A Ray actor that holds one reward model."""
 
     def load(self, settings: ReinforceSettings, name: str, runner: Runner = ON_CPU) -> None:
-        """Load the judge."""
+        """Load the reward model that has this name in the recipe."""
         torch.set_num_threads(settings.reinforcement.threads)
         self._judge = open_judge(name, settings.reinforcement.rewards[name], settings.vlm, runner)
 
     def ask(self, question: Callable[..., Any], *arguments: Any) -> tuple[Any, float]:
-        """The result of a function of the judge, and its seconds."""
+        """Call `question` with the reward model and the arguments. Return its result and its duration."""
         start = time.monotonic()
         return question(self._judge, *arguments), time.monotonic() - start
 
 
 class _LostError(UserError):
-    """No actor has answered a request."""
+    """The error for a request that no actor answered, despite retries."""
 
 
 class _Pool:
-    """Equal actors, each of which serves one thread at a time."""
+    """A pool of identical Ray actors, each of which serves one calling thread at a time."""
 
     def __init__(self, name: str, kind: type, count: int, gpus: float, *arguments: Any) -> None:
-        # They reserve no cores, or a laptop could not start them all. Spreading also takes them out of the
-        # placement group of Ray Train's workers, which has no room for them.
+        # The actors reserve no cores, because otherwise a laptop could not start them all. SPREAD also takes
+        # them out of the placement group of Ray Train's workers, which has no resources for them.
         self._kind = ray.remote(num_cpus=0, num_gpus=gpus, scheduling_strategy="SPREAD")(kind)
         self._name, self._arguments, self._closed = name, arguments, False
         self._actors = [self._start() for _ in range(count)]
@@ -139,10 +146,12 @@ class _Pool:
         return actor, actor.load.remote(*self._arguments)
 
     def call(self, request: Callable[[Any], Any], log: Callable[[str], None], timeouts: int = 1) -> Any:
-        """What `request` gets from a free actor. One that dies, fails or times out is replaced.
+        """Call `request` with a free actor, and return its result.
+
+        An actor that dies, fails or times out is replaced, and the request is retried.
 
         Raises:
-            _LostError: the request has timed out `timeouts` times, or has cost too many actors.
+            _LostError: the request has timed out `timeouts` times, or has failed on too many actors.
         """
         for _ in range(ATTEMPTS):
             number = self._take()
@@ -155,7 +164,8 @@ class _Pool:
                 timeouts -= isinstance(error, GetTimeoutError)
                 ray.kill(actor)
                 if self._closed:
-                    raise CancelledError from error  # no missing reward, and not to be recorded as one
+                    # The pool was shut down, which must not be recorded as a missing reward.
+                    raise CancelledError from error
                 self._actors[number] = self._start()
             finally:
                 self._free.put(number)
@@ -165,7 +175,10 @@ class _Pool:
         raise _LostError(f"the {self._name} {why}", "training/rl", _MAKE_ROOM)
 
     def _take(self) -> int:
-        """Wait for a free actor that has started. While some find no room, the others do their work."""
+        """Wait for a free actor that has finished loading, and return its index.
+
+        While some actors cannot be scheduled, the others do their work.
+        """
         deadline = time.monotonic() + PATIENCE_SECONDS
         while not self._closed:
             number = self._free.get()
@@ -177,14 +190,14 @@ class _Pool:
         raise CancelledError
 
     def close(self) -> None:
-        """End all actors; open requests fail."""
+        """Kill all actors of the pool, which makes pending requests fail."""
         self._closed = True
         for actor, _ in self._actors:
             ray.kill(actor)
 
 
 def _why(error: Exception) -> str:
-    """What happened to an actor. Raises the errors that a new one would meet, too."""
+    """Describe an actor's failure for the log. Re-raise errors that a new actor would also run into."""
     if not isinstance(error, RayTaskError):
         return "timed out" if isinstance(error, GetTimeoutError) else "died"
     if isinstance(error.cause, UserError | ObjectLostError):
@@ -193,14 +206,18 @@ def _why(error: Exception) -> str:
 
 
 class Actors:
-    """All actors of a training. They end with the process that started them, however that ends."""
+    """The pools of rollout and reward actors of one training.
+
+    The actors end with the process that started them, however that process ends.
+    """
 
     def __init__(self, task: Task[ReinforceSettings], device: str, dtype: torch.dtype) -> None:
         ensure_ray()
         self._section = section = task.settings.reinforcement
         self._panel = Panel(section)
         count, gpus = section.rollout_actors, int(device == "cuda")
-        if (needed := _reward_gpus(section)) > (found := capacity("GPU")):  # Ray would wait for more
+        # Fail now, because Ray would wait indefinitely for more GPUs.
+        if (needed := _reward_gpus(section)) > (found := capacity("GPU")):
             what = f"the reward actors ask for {needed:g} GPUs, and there are {found:g}"
             raise UserError(what, "reinforcement.rewards", "Lower `gpus`, or `reward_actors`")
         self._rollouts = _Pool("rollout actor", RolloutActor, count, gpus, task, device, dtype)
@@ -222,7 +239,7 @@ class Actors:
         }
 
     def try_judge(self, name: str, prompts: Sequence[Prompt]) -> tuple[list[bool], list[str]]:
-        """`try_judge` in an actor."""
+        """Test a reward model in its actor. Return which prompts it can score, and lines for the log."""
         lines: list[str] = []
         if name in self._without_gpu:
             lines.append(f"reward {name} runs on CPUs: workers and rollout actors leave it no GPU")
@@ -230,14 +247,14 @@ class Actors:
         return known, [*lines, *said]
 
     def group(self, order: Order, weights: Published) -> Group:
-        """Have a group drawn and judged; any number of threads may do so at once.
+        """Generate a group on a rollout actor, and score it on the reward actors. This is thread-safe.
 
         Raises:
-            UserError: no actor could draw it.
+            UserError: no actor could generate the group.
         """
         try:
             return self._group(order, weights)
-        except ObjectLostError:  # the pictures went down with their node
+        except ObjectLostError:  # the images were lost with their node
             return self._group(order, weights)
 
     def _group(self, order: Order, weights: Published) -> Group:
@@ -263,13 +280,13 @@ class Actors:
         return replace(group, problems=[*lines, *group.problems], seconds=seconds)
 
     def _ask(self, name: str, timeout: float, lines: list[str], *question: Any) -> Any:
-        # A plug-in is timed call by call in its actor, which then knows the line at which it hangs.
+        # A plug-in's actor times each call itself, so that it can report the line at which the plug-in hangs.
         limit = None if isinstance(self._section.rewards[name], PluginReward) else timeout
         return self._rewards[name].call(
             lambda actor: ray.get(actor.ask.remote(*question), timeout=limit), lines.append
         )
 
     def close(self) -> None:
-        """End all actors."""
+        """Kill all rollout and reward actors."""
         for pool in (self._rollouts, *self._rewards.values()):
             pool.close()

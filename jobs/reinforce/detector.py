@@ -1,4 +1,4 @@
-"""Objects in pictures, as a published detector finds them: what GenEval's clauses are held against."""
+"""Find objects in images with a pretrained detector, so that GenEval-style clauses can be checked."""
 
 from __future__ import annotations
 
@@ -20,22 +20,22 @@ from nextscale.jobs.scenes.truth import Truth
 from nextscale.model.hub import PIN, local_folder
 
 COLOURS = ("red", "orange", "yellow", "green", "blue", "purple", "pink", "brown", "black", "white")
-"""GenEval's."""
+"""The colour names that GenEval uses."""
 
 _COCO_NAMES = {"computer mouse": "mouse", "tv remote": "remote", "computer keyboard": "keyboard"}
-"""Classes that GenEval has renamed."""
+"""A mapping from the class names that GenEval has changed to their original COCO names."""
 
 _SAME_OBJECT = 0.7
-"""Intersection over union from which two boxes of a class count once."""
+"""The intersection over union above which two boxes of the same class count as one object."""
 
 _FIX = "Use an object detector from transformers, or a folder with one"
 
 
 def require_detector(reward: ObjectsReward, where: str) -> None:
-    """Refuse a model that detects no objects, from its configuration.
+    """Check from its configuration alone that a reward's model is an object detector.
 
     Raises:
-        UserError: names the setting below `where`.
+        UserError: it is not one, or cannot be found. The error names the setting `<where>.detector`.
     """
     from transformers import MODEL_FOR_OBJECT_DETECTION_MAPPING, AutoConfig
 
@@ -47,15 +47,19 @@ def require_detector(reward: ObjectsReward, where: str) -> None:
 
 
 class Detector:
-    """An object detector of transformers. Only safetensors are read; none of its code runs."""
+    """A Hugging Face object detector, with an optional CLIP model that classifies the objects' colours.
+
+    Only safetensors files are read, and no code that comes with the detector is run.
+    """
 
     def __init__(self, reward: ObjectsReward, where: str, runner: Runner = ON_CPU) -> None:
-        """Load the models of a reward; `where` is its place in the recipe.
+        """Load the detector and the colour classifier. `where` is the reward's key in the recipe.
 
         Raises:
-            UserError: one cannot be loaded.
+            UserError: a model cannot be loaded.
         """
-        from transformers import AutoImageProcessor, AutoModelForObjectDetection  # takes seconds
+        # Imported here because the import takes seconds.
+        from transformers import AutoImageProcessor, AutoModelForObjectDetection
 
         from nextscale.model.pretrained import load_published, quiet
 
@@ -81,11 +85,14 @@ class Detector:
 
     @property
     def batch_size(self) -> int:
-        """How many images it looks at together."""
+        """The number of images that the detector processes in one batch."""
         return self._runner.batch_size(self._network)
 
     def knows(self, truth: Truth) -> bool:
-        """Whether it can find everything that is claimed."""
+        """Return whether the detector can check every clause of a ground truth.
+
+        It must know each object class and colour. It cannot check sizes or a background.
+        """
         colours = (None, *(COLOURS if self._clip else ()))
         return truth.background is None and all(
             clause.kind in self._labels and clause.color in colours and clause.size is None
@@ -93,11 +100,11 @@ class Detector:
         )
 
     def find(self, picture: Image.Image, truth: Truth) -> Found:
-        """The objects of the classes that a truth names; with their colours, if it names any."""
+        """Detect the objects of the classes that `truth` mentions, and their colours if it mentions any."""
         return self.find_each([picture], [truth])[0]
 
     def find_each(self, images: Sequence[Image.Image], truths: Sequence[Truth]) -> list[Found]:
-        """The same for several images, in batches."""
+        """Detect objects in batches of images, keeping the classes that each image's truth mentions."""
         (detections,) = self._runner.over_images(images, self._network)
         return list(starmap(self._found, zip(images, truths, detections, strict=True)))
 
@@ -105,7 +112,7 @@ class Detector:
         return self._processor(images=image, return_tensors="pt")
 
     def _forward(self, batch: list[Any]) -> list[Any]:
-        """Only images of one size go together: padding would change what is found in them."""
+        """Run the detector on runs of equally sized images, because padding would change the detections."""
         outputs = []
         for _, same in groupby(batch, lambda inputs: inputs["pixel_values"].shape):
             group = list(same)

@@ -1,7 +1,7 @@
-"""Serve a scorer of flow_grpo as an `http` reward.
+"""Serve one of flow_grpo's scorers as an `http` reward.
 
-flow_grpo's own servers speak in pickles, which run code in whoever reads them. This file runs in flow_grpo's
-environment, without nextscale, and speaks JSON:
+flow_grpo's own servers exchange pickles, which can run code in the process that reads them. This script uses
+JSON instead. It runs in flow_grpo's environment, and does not need nextscale:
 
     python flow_grpo_server.py pickscore --device cuda --port 9000
 """
@@ -22,14 +22,17 @@ import torch
 from PIL import Image
 
 MAX_REQUEST = 2**30
-"""Bytes."""
+"""The maximum size of a request body, in bytes."""
 
 Scorer = Callable[[torch.Tensor, list[str], list[dict[str, Any]]], tuple[dict[str, Any], Any]]
-"""flow_grpo's `multi_score`: pictures [B, 3, H, W] from 0 to 1, prompts and metadata, to scores by name."""
+"""The type of flow_grpo's `multi_score` function.
+
+It takes images [B, 3, H, W] in [0, 1], prompts and metadata, and returns the scores by name.
+"""
 
 
 def make_server(scorer: Scorer, host: str, port: int) -> HTTPServer:
-    """A server that answers one request at a time: scorers are not made for threads."""
+    """Build an HTTP server for a scorer. It handles one request at a time, as scorers are not thread-safe."""
 
     class Handler(BaseHTTPRequestHandler):
         timeout = 60
@@ -40,7 +43,7 @@ def make_server(scorer: Scorer, host: str, port: int) -> HTTPServer:
                 if not 0 < size <= MAX_REQUEST:
                     raise ValueError(f"a request of {size} bytes")
                 status, reply = 200, _answer(scorer, json.loads(self.rfile.read(size)))
-            except Exception as error:  # the training's log shows it
+            except Exception as error:  # the reply puts it in the training's log
                 status, reply = 500, {"error": repr(error)}
             self.send_response(status)
             self.send_header("Content-Type", "application/json")
@@ -48,7 +51,7 @@ def make_server(scorer: Scorer, host: str, port: int) -> HTTPServer:
             self.wfile.write(json.dumps(reply).encode())
 
     class Server(HTTPServer):
-        request_queue_size = 1024  # all workers ask at once
+        request_queue_size = 1024  # all workers send their requests at once
 
     return Server((host, port), Handler)
 
@@ -62,7 +65,7 @@ def _answer(scorer: Scorer, asked: dict[str, Any]) -> dict[str, Any]:
 
 
 def main() -> None:
-    """Serve until interrupted."""
+    """Load the scorer named on the command line, and serve it until interrupted."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("scorer", help="its name in flow_grpo: pickscore, imagereward, geneval, ocr, ...")
     parser.add_argument("--device", default="cuda" if torch.cuda.is_available() else "cpu")

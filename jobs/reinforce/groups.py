@@ -1,10 +1,11 @@
-"""A group: the pictures that some weights draw for one prompt, their rewards, and its record.
+"""Generate, score and store GRPO groups. A group is the samples for one prompt, with their rewards.
 
-Pictures depend only on the weights and the order, so whoever draws them again gets the same. Rewards may come
-from servers that answer differently each time, or not at all, so each group is recorded and asked about once.
+The images depend only on the weights and the `Order`, so generating a group again gives the same images.
+Rewards may come from servers that answer differently each time, or not at all. Each group is therefore scored
+only once, and then stored.
 
-Shapes: G samples of a group, C completions of a sample, N codes of a picture, P codes of the scales that
-learn, R rewards.
+Shapes: G samples of a group, C completions of a sample, N codes of an image, P codes of the trained scales, R
+rewards.
 """
 
 from __future__ import annotations
@@ -38,12 +39,15 @@ from nextscale.model.transformer.layout import ImagePart, Part
 from nextscale.model.transformer.writer import Request
 
 MAX_TIMEOUTS = 2
-"""Of a judge in one round; if every group waited for it, a round could take hours."""
+"""The number of timeouts after which a reward model is skipped for the rest of a round.
+
+If every group waited for its timeout, a round could take hours.
+"""
 
 
 @dataclass(frozen=True)
 class Order:
-    """What to draw."""
+    """The specification of one group to generate: its position in the training, seed and encoded prompt."""
 
     round: int
     place: int
@@ -54,13 +58,13 @@ class Order:
 
     @property
     def name(self) -> str:
-        """Unique in a training, and in order."""
+        """The group's name, `<round>-<place>`, which is unique within a training and sorts in order."""
         return f"{self.round:08d}-{self.place:05d}"
 
 
 @dataclass(frozen=True)
 class Drawn:
-    """The codes of a group, and the log-probabilities that the first ones were sampled with."""
+    """The sampled codes of a group, and the sampling log-probabilities of the codes of the trained scales."""
 
     codes_GCN: npt.NDArray[np.int64]
     old_GP: npt.NDArray[np.float32]
@@ -68,28 +72,34 @@ class Drawn:
 
 @dataclass(frozen=True)
 class Group:
-    """Pictures with their rewards."""
+    """The samples generated for one prompt, with their rewards."""
 
     order: Order
     drawn: Drawn
     rewards_GC: dict[str, npt.NDArray[np.float64]]
-    """Of the judges that know the prompt; NaN where one is missing."""
+    """The rewards [G, C] from each reward model that can score the prompt. A missing score is NaN."""
     mask_GP: npt.NDArray[np.bool_]
-    """The codes to learn from."""
+    """A mask [G, P] of the codes that the loss is computed on."""
     problems: list[str] = field(default_factory=list)
     seconds: dict[str, float] = field(default_factory=dict)
-    """What its parts took; empty if it was read from its record."""
+    """The seconds spent on each phase, such as rollout and reward. It is empty for a group read from disk."""
 
 
 def order_of(generator: Generator, prompt: Prompt, seed: int, number: int = 0, place: int = 0) -> Order:
-    """Encode a prompt for a place in a round. Its pictures have the shape of its last condition, if any."""
+    """Encode a prompt as the order for position `place` in round `number`.
+
+    The generated images get the aspect ratio of the prompt's last input image, or are square without one.
+    """
     conditions = tuple(map(open_picture, prompt.images))
     schedule = nearest(generator.schedules, *(conditions[-1].size if conditions else (1, 1)))
     return Order(number, place, seed, prompt, generator.context(Ask(prompt.text, conditions)), schedule)
 
 
 def draw(generator: Generator, section: Reinforcement, order: Order) -> tuple[Drawn, list[Image.Image]]:
-    """Draw a group; its pictures come sample by sample."""
+    """Generate a group's samples and their completions, and return the codes and the decoded images.
+
+    The images are ordered by sample, and then by completion.
+    """
     count, size = section.pictures_per_prompt, section.pictures_per_batch
     seeds = sample_seeds(f"{order.seed}/{order.name}", order.prompt.text, count * section.completions)
     requests = [Request(seed=seed, context=order.context, schedule=order.schedule) for seed in seeds]
@@ -116,14 +126,20 @@ def draw(generator: Generator, section: Reinforcement, order: Order) -> tuple[Dr
 
 
 class Panel:
-    """Has groups judged by all rewards. A judge that keeps timing out sits out the rest of its round."""
+    """A scorer that applies all reward models to a group.
+
+    A reward model that keeps timing out is skipped for the rest of the round.
+    """
 
     def __init__(self, section: Reinforcement) -> None:
         self._section = section
         self._timeouts: Counter[tuple[int, str]] = Counter()
 
     def judge(self, order: Order, drawn: Drawn, ask: Callable[[str], list[Score] | None]) -> Group:
-        """A group with the scores that `ask` gets for the name of each reward."""
+        """Collect the scores of every reward model, and return the scored group with its loss mask.
+
+        `ask` returns the scores for a reward's name, or None if that reward cannot score the prompt.
+        """
         section, (count, completions, _) = self._section, drawn.codes_GCN.shape
         rewards_GC, problems = {}, []
         mask_P = np.full(drawn.old_GP.shape[1], not section.regions)
@@ -141,7 +157,8 @@ class Panel:
                 pictures = f"{len(reasons)} images of {order.prompt.text[:60]!r}"
                 problems.append(f"reward {name}: no score for {pictures} ({reasons[0]})")
             if section.regions and reward.weight:
-                # Of the whole group: a picture that lacks an object has to learn where the others have it.
+                # Use the boxes of the whole group: an image that lacks an object must learn where the others
+                # have it.
                 boxes = [box for one in scores for box in one.boxes]
                 region_P = region_mask(boxes, order.schedule.grids[: section.scales]).numpy()
                 mask_P |= region_P if region_P.any() else True
@@ -149,7 +166,10 @@ class Panel:
 
 
 def record(output: str, group: Group, step: int) -> None:
-    """Write a group that the weights after `step` steps drew: a row for each sample."""
+    """Store a group as a Parquet file with one row per sample.
+
+    `step` is the training step of the weights that generated the group.
+    """
     drawn, count = group.drawn, len(group.mask_GP)
     columns = {
         "prompt": [group.order.prompt.text] * count,
@@ -159,18 +179,19 @@ def record(output: str, group: Group, step: int) -> None:
         "mask": list(group.mask_GP),
     }
     rewards = {
-        REWARD + name: pa.array(values_GC.tolist(), pa.list_(pa.float64()), from_pandas=True)  # NaN is null
+        # NaN is stored as null.
+        REWARD + name: pa.array(values_GC.tolist(), pa.list_(pa.float64()), from_pandas=True)
         for name, values_GC in group.rewards_GC.items()
     }
     Output(output).publish_table(_path(group.order), pa.table(columns | rewards))
 
 
 def recorded(output: str, order: Order) -> Group | None:
-    """The group that an earlier run recorded; None if there is none, or it is damaged."""
+    """Load the group that an earlier run stored for this order. Return None if it is missing or damaged."""
     uri = storage.join(output, _path(order))
     if not storage.exists(uri):
         return None
-    data = storage.read_bytes(uri)  # a storage that fails is an error
+    data = storage.read_bytes(uri)  # outside the try, so that a storage failure is raised
     try:
         table = pq.read_table(pa.BufferReader(data), use_threads=False)
     except (pa.ArrowException, OSError):

@@ -1,7 +1,8 @@
-"""What identifies each judge of a training, and the addresses at which it was asked. Loads no torch.
+"""Describe what identifies each reward model of a training, and record the URLs that were queried.
 
-An address is no part of a fingerprint, because servers move between runs. So that another server does not
-pass for the old one unnoticed, each training notes where its judges answered.
+A URL is not part of the fingerprint, because servers move between runs. Each training therefore records its
+reward servers' URLs, so that a different server is not silently taken for the old one. This module does not
+import torch.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _FORMAT = 1
 
 
 def identity(reward: AnyReward, vlm: VlmSettings) -> str:
-    """What stands for a judge in the fingerprint, in words."""
+    """Describe, for the log, what identifies a reward model in the training's fingerprint."""
     match reward:
         case PluginReward():
             return reward.identity
@@ -40,7 +41,7 @@ def identity(reward: AnyReward, vlm: VlmSettings) -> str:
 
 
 def addresses(section: Reinforcement, vlm: VlmSettings) -> dict[str, str]:
-    """The URL of each judge that has one, without a password."""
+    """Return the URL of each reward model that has one, by reward name, with any credentials removed."""
     urls = {
         name: getattr(vlm, "base_url", None)
         if isinstance(reward, VlmReward)
@@ -51,7 +52,7 @@ def addresses(section: Reinforcement, vlm: VlmSettings) -> dict[str, str]:
 
 
 def note_asked(output: str, now: dict[str, str]) -> None:
-    """Add the addresses at which the judges have just answered."""
+    """Add the reward models' current URLs to the record `judges.json` in a training's output folder."""
     before = read_asked(output)
     asked = {name: list(dict.fromkeys([*before.get(name, ()), url])) for name, url in now.items()}
     if asked != before:
@@ -61,10 +62,14 @@ def note_asked(output: str, now: dict[str, str]) -> None:
 
 
 def read_asked(output: str) -> dict[str, list[str]]:
-    """Those of a training, by reward; none if it has not begun, or release 0.1.1 made it."""
+    """Return the URLs at which a training has queried its reward models, by reward name.
+
+    The result is empty if the training has not begun, or if release 0.1.1 ran it.
+    """
     uri = storage.join(output, _FILE)
     if data := storage.find_bytes(uri):
         require_json_format(data, _FORMAT, "the record of judges", uri)
-        with suppress(ValueError, LookupError, TypeError, AttributeError):  # it only explains
+        # The record is only informative, so a damaged one is ignored.
+        with suppress(ValueError, LookupError, TypeError, AttributeError):
             return {name: list(map(str, urls)) for name, urls in json.loads(data)["asked"].items()}
     return {}

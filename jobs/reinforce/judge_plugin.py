@@ -1,4 +1,4 @@
-"""How a user's judge is called, as a reward or as the scorer of a benchmark. Loads no torch."""
+"""Call a user's scoring plug-in, as a reward model or as a benchmark's scorer. Does not import torch."""
 
 from __future__ import annotations
 
@@ -18,12 +18,13 @@ def judged(
     metadata: Mapping[str, Any],
     conditions: Sequence[Image.Image],
 ) -> list[float | PluginError]:
-    """For each image of a prompt, its value of `f(images, prompts)`, or why it has none.
+    """Score the images of one prompt with a plug-in, and return each image's score or error.
 
-    The plug-in gets `metadata` and `conditions`, also one for each image, if it has such parameters.
+    The plug-in is called as `f(images, prompts)`. If it has parameters named `metadata` or `conditions`, it
+    also gets those, as lists with one entry per image.
 
     Raises:
-        PluginError: no single image is to blame.
+        PluginError: the plug-in failed in a way that no single image caused.
     """
     count, wanted = len(images), host.parameters()
     offered = {"metadata": metadata, "conditions": list(conditions)}

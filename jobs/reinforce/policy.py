@@ -1,4 +1,4 @@
-"""The model that is reinforced: where it starts, and copies of its weights for those who draw with them."""
+"""Load the initial policy for reinforcement learning, and copy its trainable weights for the rollouts."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from nextscale.model.scales import nearest
 from nextscale.model.transformer.model import NextScaleTransformer
 
 Weights = dict[str, Tensor]
-"""Those that learn, by name, on the CPU."""
+"""A model's trainable weights by name, on the CPU."""
 
 
 def start_policy(
     task: Task[ReinforceSettings], device: str | torch.device = "cpu", dtype: torch.dtype = torch.float32
 ) -> NextScaleTransformer:
-    """The model to start from, with a new adapter if only that is to learn.
+    """Load the transformer that reinforcement learning starts from, adding a LoRA if `adapter_rank` is set.
 
     Raises:
-        UserError: there is none, or it has an adapter already.
+        UserError: the model cannot be found, or already has an adapter from reinforcement learning.
     """
     section, where = task.settings.reinforcement, _start(task)
     model = load_transformer(where, device, dtype)
@@ -47,10 +47,11 @@ def start_policy(
 def start_generator(
     task: Task[ReinforceSettings], device: str | torch.device = "cpu", dtype: torch.dtype = torch.float32
 ) -> Generator:
-    """`start_policy` with its tokenizers, all read straight to the device.
+    """Load the initial policy and its tokenizers directly onto the device, as a `Generator`.
 
     Raises:
-        UserError: one cannot be loaded, or the model was trained with other tokenizers.
+        UserError: the policy or a tokenizer cannot be loaded, or the policy was trained with other
+            tokenizers.
     """
     model, where = start_policy(task, device, dtype), _start(task)
     tokenizer = load_tokenizer(task.inputs["tokenizer/decoder"][0], device, tokenizer_dtype(dtype))
@@ -73,17 +74,17 @@ def _start(task: Task[ReinforceSettings]) -> str:
 
 
 def trained(model: nn.Module) -> dict[str, Tensor]:
-    """The weights of a model that learn."""
+    """Return a model's trainable weights by name, detached but not copied."""
     return {name: weight.detach() for name, weight in model.named_parameters() if weight.requires_grad}
 
 
 def snapshot(model: nn.Module) -> Weights:
-    """A copy of them."""
+    """Return a CPU copy of a model's trainable weights."""
     return {name: weight.to("cpu", copy=True) for name, weight in trained(model).items()}
 
 
 def assign(model: nn.Module, weights: Mapping[str, Tensor]) -> None:
-    """Overwrite some of them."""
+    """Copy the given tensors into the model's trainable weights of the same names."""
     own = trained(model)
     for name, weight in weights.items():
         own[name].copy_(weight)
@@ -91,7 +92,7 @@ def assign(model: nn.Module, weights: Mapping[str, Tensor]) -> None:
 
 @contextmanager
 def with_weights(model: nn.Module, weights: Weights) -> Iterator[None]:
-    """Let a model have other weights for a while."""
+    """Replace a model's trainable weights for the duration of the block, and restore them afterwards."""
     before = snapshot(model)
     assign(model, weights)
     try:
@@ -101,6 +102,6 @@ def with_weights(model: nn.Module, weights: Weights) -> Iterator[None]:
 
 
 def checksums(weights: Mapping[str, Tensor]) -> dict[str, int]:
-    """The sum of each tensor's bits as integers, which is exact on any device."""
+    """Return a checksum for each tensor: the sum of its bits read as integers, exact on any device."""
     kinds = {2: torch.int16, 4: torch.int32}
     return {name: int(weight.view(kinds[weight.itemsize]).sum()) for name, weight in weights.items()}

@@ -1,4 +1,4 @@
-"""The prompts that reinforcement learns from: of the embedded world, of the recipe, or of a file."""
+"""Load the training prompts for reinforcement learning, from the synthetic scenes, the recipe or a file."""
 
 from __future__ import annotations
 
@@ -26,28 +26,28 @@ from nextscale.jobs.sources.text_files.json_lines import is_json
 MAX_IMAGE_BYTES = 50_000_000
 
 _EDITS_SEED = 3_000_000
-"""Far from the seeds of sources, so that these edits are new to a model."""
+"""The seed offset for random edits. It is far from the sources' seeds, so the model has not seen them."""
 
 
 @dataclass(frozen=True)
 class Prompt:
-    """What a group of pictures is drawn from, and what judges know about it."""
+    """A training prompt, with its input images and the information that reward models need to score it."""
 
     text: str
     truth: Truth | None = None
     images: tuple[Path | bytes, ...] = ()
-    """Conditions, such as the picture to edit."""
+    """The input images that condition the generation, such as the image to edit."""
     example: Path | bytes | None = None
-    """A picture that is right, to try judges on."""
+    """An image that matches the prompt, for testing the reward models before training."""
     metadata: dict[str, Any] = field(default_factory=dict)
-    """Its row in a file, for reward servers."""
+    """The prompt's full record from its file, which is passed to reward servers and plug-ins."""
 
 
 def read_prompts(settings: ReinforceSettings, seed: int) -> list[Prompt]:
-    """The prompts to learn from; random ones are none of the evaluation's.
+    """Return the training prompts that the settings select. Random prompts exclude the evaluation's.
 
     Raises:
-        UserError: their file cannot be read; names the line.
+        UserError: the prompt file cannot be read. The error names the line.
     """
     prompts, evaluated = settings.reinforcement.prompts, settings.evaluated
     if isinstance(prompts, list):
@@ -64,10 +64,10 @@ def read_prompts(settings: ReinforceSettings, seed: int) -> list[Prompt]:
 
 
 def open_picture(picture: Path | bytes) -> Image.Image:
-    """Decode a prompt's picture.
+    """Decode an input or example image of a prompt, from a path or from bytes.
 
     Raises:
-        UserError: its file is missing, too large or damaged.
+        UserError: the file is missing, too large or damaged.
     """
     if isinstance(picture, bytes):
         return decode(picture)
@@ -87,7 +87,10 @@ def _edit(seed: int, number: int) -> Prompt:
 
 
 class _Row(BaseModel):
-    """A line of JSONL: GenEval's keys, and pictures. Other keys are only passed on to reward servers."""
+    """One record of a prompt file, with GenEval's keys and the paths of images.
+
+    Other keys are only passed on to reward servers and plug-ins.
+    """
 
     prompt: str = Field(min_length=1)
     tag: str = ""
@@ -96,7 +99,7 @@ class _Row(BaseModel):
     background: str | None = None
     images: tuple[str, ...] = ()
     image: str | None = None
-    """As flow_grpo names a single one."""
+    """The path of a single input image, under the key that flow_grpo uses."""
     example: str | None = None
 
 
@@ -119,7 +122,10 @@ def _read_file(path: Path) -> list[Prompt]:
 
 
 def _parse(values: dict[str, Any], folder: Path) -> Prompt:
-    """The prompt in a record. Its pictures must be in the folder, whose content names the training."""
+    """Convert a record of a prompt file to a `Prompt`.
+
+    Its images must be inside `folder`, because the folder's content is part of the training's fingerprint.
+    """
 
     def inside(name: str) -> Path:
         if not folder.is_dir():
@@ -131,6 +137,7 @@ def _parse(values: dict[str, Any], folder: Path) -> Prompt:
     row = _Row.model_validate({key: value for key, value in values.items() if value is not None})
     names = (row.image, *row.images) if row.image else row.images
     truth = Truth(tag=row.tag, include=row.include, exclude=row.exclude, background=row.background)
-    claims = judge(Found("", ()), truth)  # refuses a position relative to no clause
+    # This also raises if a position refers to a clause that does not exist.
+    claims = judge(Found("", ()), truth)
     images, example = tuple(map(inside, names)), inside(row.example) if row.example else None
     return Prompt(normalise(row.prompt), truth if claims else None, images, example, values)

@@ -1,6 +1,7 @@
-"""What judges pictures. Where a judge has no score, the picture is left out; it never gets a zero.
+"""Implement the reward models (judges) that score generated images.
 
-Memory that runs out is no missing score: it ends the training, which can then be resumed.
+If a judge has no score for an image, the image is left out of the update. It never gets a zero. Running out
+of memory does not count as a missing score: it ends the training, which can then be resumed.
 """
 
 from __future__ import annotations
@@ -55,13 +56,13 @@ from nextscale.jobs.vlm.settings import VlmSettings
 from nextscale.model.grpo import Box
 
 MAX_REPLY = 1 << 20
-"""Size limit of a server's reply, in bytes."""
+"""The maximum size of a reward server's reply, in bytes."""
 
 TRIED = 4
-"""Prompts that each judge is asked about before a training."""
+"""The number of prompts on which each reward model is tested before training."""
 
 MOST = 1e30
-"""Scores beyond it are none: some servers use the largest number for a failure."""
+"""The magnitude from which a score counts as missing. Some servers return a huge number for a failure."""
 
 _TRIED_SEED = 2_000_000
 
@@ -73,33 +74,33 @@ Pictures = Sequence[Image.Image]
 
 @dataclass(frozen=True)
 class Score:
-    """What a judge says about a picture."""
+    """A reward model's score for one image."""
 
     value: float
-    """NaN if it is missing."""
+    """The reward, or NaN if the score is missing."""
     boxes: tuple[Box, ...] = ()
-    """The region that it is about; none: the whole picture."""
+    """The boxes of the image regions that the score is about. No boxes means the whole image."""
     problem: str = ""
-    """Why it is missing."""
+    """The reason why the score is missing, or an empty string."""
 
 
 class Judge(Protocol):
-    """Scores the pictures of a prompt."""
+    """The interface of a reward model, which scores the images generated for a prompt."""
 
     def knows(self, _prompt: Prompt, /) -> bool:
-        """Whether it can judge a prompt; the others are left to other judges."""
+        """Return whether this reward model can score a prompt. Other prompts are left to other rewards."""
         return True
 
     def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
-        """A score for each picture."""
+        """Return one score for each of the prompt's images."""
         ...
 
 
 def open_judge(name: str, reward: AnyReward, vlm: VlmSettings, runner: Runner = ON_CPU) -> Judge:
-    """Load what a reward needs; `runner` runs its networks.
+    """Load the reward model that a reward's settings describe. `runner` runs its neural networks.
 
     Raises:
-        UserError: it cannot be loaded.
+        UserError: the reward model cannot be loaded.
     """
     where = f"reinforcement.rewards.{name}"
     match reward:
@@ -121,7 +122,10 @@ def open_judge(name: str, reward: AnyReward, vlm: VlmSettings, runner: Runner = 
 
 
 def score(judge: Judge, prompt: Prompt, pictures: Pictures) -> list[Score] | None:
-    """A judge's scores, each finite or missing with a reason; None if the prompt is not for this judge."""
+    """Score a prompt's images with a reward model. Each score is finite, or is missing with a reason.
+
+    Return None if the reward model cannot score this prompt.
+    """
     try:
         return _score(judge, prompt, pictures)
     except PluginError as error:
@@ -129,14 +133,14 @@ def score(judge: Judge, prompt: Prompt, pictures: Pictures) -> list[Score] | Non
 
 
 def _score(judge: Judge, prompt: Prompt, pictures: Pictures) -> list[Score] | None:
-    """The same, but raises `PluginError` if a plug-in is broken whatever it is asked."""
+    """Score images as `score` does, but raise `PluginError` if a plug-in is broken for every input."""
     if not judge.knows(prompt):
         return None
     try:
         found = judge(prompt, pictures)
     except (PluginError, OutOfMemoryError):
         raise
-    except Exception as error:  # whatever one group does to a judge must not end a training
+    except Exception as error:  # a failure on one group must not end the training
         return missing(f"{type(error).__name__}: {error}".partition("\n")[0].rstrip(": ."), len(pictures))
     return [
         one if abs(one.value) < MOST else Score(math.nan, problem=one.problem or f"the score is {one.value}")
@@ -145,18 +149,18 @@ def _score(judge: Judge, prompt: Prompt, pictures: Pictures) -> list[Score] | No
 
 
 def missing(problem: str, count: int) -> list[Score]:
-    """No score for some pictures."""
+    """Return `count` missing scores, each with `problem` as its reason."""
     return [Score(math.nan, problem=problem)] * count
 
 
 def try_judge(judge: Judge, name: str, prompts: Sequence[Prompt]) -> tuple[list[bool], list[str]]:
-    """Ask a judge about good and bad pictures: a prompt's example, another prompt's, and noise.
+    """Test a reward model before training, on a prompt's example image, a mismatched image and noise.
 
     Returns:
-        Whether it can judge each of a training's prompts, and lines for the log.
+        Whether the reward model can score each of the training prompts, and lines for the log.
 
     Raises:
-        UserError: it can judge none of them, or it scores nothing.
+        UserError: the reward model can score none of the prompts, or returns no score for any image.
     """
     where, known = f"reinforcement.rewards.{name}", [judge.knows(prompt) for prompt in prompts]
     if not any(known):
@@ -170,7 +174,8 @@ def try_judge(judge: Judge, name: str, prompts: Sequence[Prompt]) -> tuple[list[
     examples = [prompt for prompt in own if prompt.example] or list(filter(judge.knows, _examples()))
     noise = Image.fromarray(np.random.default_rng(0).integers(256, size=(256, 256, 3), dtype=np.uint8))
     good = [open_picture(prompt.example) for prompt in examples[:TRIED] if prompt.example]
-    good = [ImageOps.pad(one, noise.size) for one in good]  # servers stack the pictures of a request
+    # Use one size, because servers stack the images of a request.
+    good = [ImageOps.pad(one, noise.size) for one in good]
     others = good if len(good) > 1 else [Image.new("RGB", noise.size, "gray")]
     asked = [_score(judge, examples[n], [one, others[n - 1], noise]) or [] for n, one in enumerate(good)]
     if answered := [[one.value for one in row] for row in asked if not any(one.problem for one in row)]:
@@ -178,7 +183,7 @@ def try_judge(judge: Judge, name: str, prompts: Sequence[Prompt]) -> tuple[list[
         lines.append(
             f"{right:.3g} for matching images, {wrong:.3g} for mismatched ones, {noisy:.3g} for noise"
         )
-        # A judge of looks ignores the prompt, so wrong pictures may tie.
+        # An aesthetic reward ignores the prompt, so mismatched images may tie with matching ones.
         if right <= noisy or right < wrong - 0.05 * (right - noisy):
             lines.append("does not prefer the matching images; check that higher scores mean better ones")
     else:  # a server may know only the training's prompts
@@ -192,7 +197,7 @@ def try_judge(judge: Judge, name: str, prompts: Sequence[Prompt]) -> tuple[list[
 
 
 def _examples() -> list[Prompt]:
-    """Prompts with a picture that is right: scenes, then signs."""
+    """Return built-in test prompts with matching images: synthetic scenes, followed by signs with a word."""
     samples = [make_sample(_TRIED_SEED, number, 256) for number in range(TRIED)]
     found = [Prompt(one.caption, Truth.model_validate_json(one.truth), example=one.png) for one in samples]
     for word in ("OPEN", "MILK", "TAXI"):
@@ -203,13 +208,16 @@ def _examples() -> list[Prompt]:
 
 
 class ClauseJudge(Judge):
-    """Holds a prompt's clauses against what a detector finds; without one, against the shapes of a scene."""
+    """A reward model that checks a prompt's clauses against the objects that are found in the image.
+
+    The objects come from a detector. Without one, they are the shapes of a synthetic scene.
+    """
 
     def __init__(self, detector: Detector | None, strict: bool) -> None:
         self._detector, self._strict = detector, strict
 
     def knows(self, prompt: Prompt, /) -> bool:
-        """Whether the prompt has clauses, and only about what can be found."""
+        """Return whether the prompt has clauses, and mentions only objects and colours that can be found."""
         if prompt.truth is None:
             return False
         if self._detector:
@@ -218,7 +226,7 @@ class ClauseJudge(Judge):
         return all(one.kind in (None, *KINDS) and one.color in (None, *COLORS) for one in clauses)
 
     def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
-        """The share of claims that are right, or whether all are."""
+        """Score each image by the fraction of claims that hold, or if `strict`, by whether all hold."""
         assert prompt.truth is not None
         truths, scores = [prompt.truth] * len(pictures), []
         for found in (
@@ -231,28 +239,28 @@ class ClauseJudge(Judge):
 
 
 class ClipJudge(Judge):
-    """The cosine between picture and prompt, in a space that was trained to bring matching ones together."""
+    """A reward model that scores an image by its CLIP cosine similarity with the prompt."""
 
     def __init__(self, clip: OpenClip) -> None:
         self._clip = clip
 
     def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
-        """From -1 to 1."""
+        """Return each image's cosine similarity with the prompt, from -1 to 1."""
         return list(map(Score, (self._clip.images(pictures) @ self._clip.texts([prompt.text])[0]).tolist()))
 
 
 class TextJudge(Judge):
-    """Reads the text in pictures and compares it with what the prompt has in quotation marks."""
+    """A reward model that compares the OCR text of an image with the quoted text in the prompt."""
 
     def __init__(self, on_gpu: bool = False) -> None:
         self._read = Recogniser(on_gpu)
 
     def knows(self, prompt: Prompt, /) -> bool:
-        """Whether the prompt quotes something."""
+        """Return whether the prompt contains text in quotation marks."""
         return bool(_quoted(prompt.text))
 
     def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
-        """The share of matching letters (Ratcliff and Obershelp's)."""
+        """Score each image by how similar its OCR text is to the quoted text (Ratcliff-Obershelp)."""
         wanted = _quoted(prompt.text)
         return [
             Score(SequenceMatcher(None, wanted, _letters(found.text), autojunk=False).ratio(), found.boxes)
@@ -265,29 +273,32 @@ def _quoted(prompt: str) -> str:
 
 
 def _letters(text: str) -> str:
-    """A text as it is compared: letters and digits, in lower case."""
+    """Reduce a text to its letters and digits in lower case, for comparison."""
     return "".join(letter for letter in text.lower() if letter.isalnum())
 
 
 class LooksJudge(Judge):
-    """LAION's aesthetic predictor."""
+    """A reward model that scores images with LAION's aesthetic predictor."""
 
     def __init__(self, scorer: LaionScorer) -> None:
         self._scorer = scorer
 
     def __call__(self, _prompt: Prompt, pictures: Pictures, /) -> list[Score]:
-        """About 1 to 10."""
+        """Return each image's aesthetic score, from about 1 to 10. The prompt is ignored."""
         return list(map(Score, self._scorer.ratings(pictures)))
 
 
 class VlmJudge(Judge):
-    """Asks the model of the recipe's section `vlm`; about edits, what curation asks."""
+    """A reward model that asks the VLM of the recipe's `vlm` section to rate each image.
+
+    For edits, it asks the same question as the curation of edits does.
+    """
 
     def __init__(self, settings: VlmSettings) -> None:
         self._vlm = open_vlm(settings, None)
 
     def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
-        """From 0 to 1."""
+        """Return the VLM's rating of how well each image follows the prompt, scaled to between 0 and 1."""
         before = [png_bytes(open_picture(image), {}) for image in prompt.images]
         questions: list[Question[Any]] = [
             Question(str(n), "edit_judge", EditVerdict, (*before, png), {"instruction": prompt.text})
@@ -305,7 +316,7 @@ class VlmJudge(Judge):
 
 
 class _PluginJudge(Judge):
-    """The user's own code."""
+    """A reward model that calls the user's own scoring function."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -323,30 +334,35 @@ def _metadata(prompt: Prompt) -> dict[str, Any]:
 
 
 _Edge = Annotated[float, Field(ge=-1, le=2)]
-"""A box may reach beyond its picture, but one in pixels would silently cover all of it."""
+"""A box coordinate in a server's reply, as a fraction of the image's side.
+
+A box may extend a little beyond the image. Larger values are refused, because a box in pixels would silently
+cover the whole image.
+"""
 
 
 class _Reply(BaseModel, strict=True):
-    """What a server answers."""
+    """The JSON reply of a reward server: a score for each image, and optionally its boxes."""
 
     scores: list[float | None]
     boxes: list[tuple[tuple[_Edge, _Edge, _Edge, _Edge], ...]] | None = None
 
 
 class ServedJudge(Judge):
-    """Asks a server, in JSON."""
+    """A reward model that gets its scores from an HTTP server, using JSON."""
 
     def __init__(self, reward: ServedReward) -> None:
         self._reward = reward
-        # No connection is kept: a server may close an idle one just when it is used again.
-        # Plain HTTP stays within a cluster, which a proxy for the internet cannot reach.
+        # Connections are not reused, because a server may close an idle one just as we use it again.
+        # Proxies are ignored for plain HTTP, which stays inside a cluster that an internet proxy cannot
+        # reach.
         outside = reward.url.startswith("https")
         self._client = httpx2.Client(
             timeout=reward.timeout, headers={"Connection": "close"}, trust_env=outside
         )
 
     def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
-        """Whatever the server says."""
+        """Post the prompt and images to the server and return its scores. A bad reply gives NaN scores."""
         count = len(pictures)
         asked = {
             "prompts": [prompt.text] * count,

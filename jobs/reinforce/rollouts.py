@@ -1,7 +1,8 @@
-"""The groups of a training, round by round. Round r is drawn with exactly the weights of round r - lag.
+"""Supply the training with scored groups, round by round.
 
-Colocated, each worker draws and judges its own share. Apart, actors do, and the first worker directs them.
-Both give the same groups.
+Round r is generated with exactly the weights from the start of round r - lag. Without rollout actors, each
+worker generates and scores its own groups. Otherwise the actors do so, directed by the first worker. Both
+setups give the same groups.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from nextscale.model.transformer.writer import Request
 
 
 class Rollouts:
-    """One worker's source of groups. All workers call its methods together."""
+    """One worker's source of scored GRPO groups. All workers must call its methods together."""
 
     def __init__(self, world: World, task: Task[ReinforceSettings], generator: Generator) -> None:
         self._world, self._task, self._generator = world, task, generator
@@ -56,11 +57,11 @@ class Rollouts:
             2 * section.rollout_actors + section.reward_actors * len(section.rewards)
         )
         self._weights: dict[int, Weights] = {}
-        """As they were at the start of the rounds that later ones are drawn with."""
+        """Snapshots of the weights at the start of each round, kept while later rounds sample with them."""
         self._ordered: dict[int, list[Future[Group]]] = {}
         self.prompts: list[Prompt] = []
         self.sync_seconds = 0.0
-        """What copying and publishing the weights took in the last round."""
+        """The seconds spent in the last round on copying the weights and sending them to the actors."""
 
     def _require_gpu_to_share(self) -> None:
         for name, reward in self._section.rewards.items():
@@ -69,10 +70,10 @@ class Rollouts:
                 raise UserError(what, where, "Set `gpus: 0`, or `rollout_actors` to score in actors")
 
     def prepare(self) -> None:
-        """Read the prompts and try the judges; keep the prompts that can be learnt from.
+        """Load the prompts, test the reward models, and keep the prompts that a weighted reward can score.
 
         Raises:
-            SharedError: a prompt cannot be drawn, or a judge does not answer.
+            SharedError: a prompt cannot be used for generation, or a reward model does not answer.
         """
         self.prompts = self._world.on_first(self._usable_prompts)
 
@@ -101,7 +102,10 @@ class Rollouts:
             raise UserError(what, "reinforcement.sampling.skipped_scales", f"Give at most {most}")
 
     def _require_room(self, prompt: Prompt) -> None:
-        """Refuse a prompt that could not be drawn, now rather than at its step. No picture is encoded."""
+        """Check that a prompt fits in the context and has enough images, so that it cannot fail at its step.
+
+        The check uses blank codes, and encodes no image.
+        """
         generator, where = self._generator, f"reinforcement.prompts, {prompt.text[:60]!r}"
         if prompt.text.count(IMAGE_MARK) > len(prompt.images):
             raise UserError(f"more {IMAGE_MARK} placeholders than images", where, "Correct or remove it")
@@ -116,10 +120,12 @@ class Rollouts:
             raise UserError(str(error), where, "Correct or remove it") from error
 
     def groups(self, number: int) -> list[Group]:
-        """This worker's groups of a round. The model must have learnt from all rounds before it.
+        """Return this worker's scored groups for round `number`.
+
+        The model must already have been trained on all earlier rounds.
 
         Raises:
-            SharedError: the actors cannot draw.
+            SharedError: the actors cannot generate the groups.
         """
         world, lag, model = self._world, self._section.lag, self._generator.transformer
         start, version = time.monotonic(), max(0, number - lag)
@@ -136,7 +142,7 @@ class Rollouts:
         return found
 
     def _orders(self, number: int, share: slice = slice(None)) -> Iterator[Order]:
-        """A round's prompts, of shuffles of all prompts, one after another."""
+        """Yield the orders for a round, or for a slice of it. The prompts are reshuffled every epoch."""
         seed = self._task.seed
         slots = PackOrder(len(self.prompts), self._section.prompts_per_step, 1, seed).slots(number, 0)
         for place, slot in list(enumerate(slots))[share]:
@@ -153,7 +159,7 @@ class Rollouts:
         return replace(group, seconds=seconds)
 
     def _from_actors(self, number: int) -> list[Group]:
-        """Order every round whose weights are known by now, and wait for this one."""
+        """Submit every round whose weights are known by now to the actors, and wait for round `number`."""
         assert self._actors is not None
         section = self._section
         for ahead in range(number, min(number + section.lag + 1, section.steps // section.updates)):
@@ -168,7 +174,7 @@ class Rollouts:
         return [group.result() for group in self._ordered.pop(number)]
 
     def _once(self, order: Order, version: int, make: Callable[[Order], Group]) -> Group:
-        """The recorded group, or else a new one, which is recorded."""
+        """Return the stored group for an order. If there is none, create it with `make` and store it."""
         if group := recorded(self._task.output, order):
             return group
         group = make(order)
@@ -181,12 +187,12 @@ class Rollouts:
         return group
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
-        """For a checkpoint: the earlier weights that the next rounds are drawn with."""
+        """Yield, for a checkpoint, the snapshots of earlier weights that the next rounds will sample with."""
         for version, weights in self._weights.items():
             yield from ((f"{name}/round-{version}", weight.float()) for name, weight in weights.items())
 
     def restore(self, tensors: Mapping[str, Tensor], number: int) -> None:
-        """Resume at a round from what `tensors` returned before it."""
+        """Restore the snapshots of earlier weights from a checkpoint, to resume at round `number`."""
         own = trained(self._generator.transformer)
         for version in range(max(0, number - self._section.lag), number):
             shapes = {f"{name}/round-{version}": weight.shape for name, weight in own.items()}
@@ -194,8 +200,8 @@ class Rollouts:
             self._weights[version] = {name: weight.to("cpu", own[name].dtype) for name, (_, weight) in read}
 
     def close(self) -> None:
-        """End the actors, and whatever waits for them."""
-        self._judges.clear()  # which ends the processes of plug-ins
+        """Stop the actors and the reward plug-ins, and cancel the threads that wait for them."""
+        self._judges.clear()  # this ends the plug-ins' processes
         if self._actors:
             self._actors.close()
         self._threads.shutdown(cancel_futures=True)

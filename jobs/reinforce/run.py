@@ -1,7 +1,7 @@
-"""The reinforcement of the transformer (paper 3.2.5), on the loop that all trainings share.
+"""Train the transformer with GRPO (paper 3.2.5), using the loop that all trainings share.
 
-Shapes: G samples of a group, C completions of a sample, B samples of a batch, N codes of a picture, P codes
-of the scales that learn, K those scales, R rewards, V codes.
+Shapes: G samples of a group, C completions of a sample, B samples of a batch, N codes of an image, P codes of
+the trained scales, K trained scales, R rewards, V codebook entries.
 """
 
 from __future__ import annotations
@@ -60,20 +60,26 @@ from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.scoring import code_log_probabilities
 
 GIVE_UP = 5
-"""Rounds in a row in which some reward judges nothing, after which a training ends: its server is gone."""
+"""The number of consecutive rounds without any score from a weighted reward after which training stops.
+
+By then, the reward's server is assumed to be gone.
+"""
 
 MAX_LINES = 10
-"""Problems of a round that are logged."""
+"""The maximum number of problems that are logged for each round."""
 
 SHOWN_PROMPTS, SHOWN_SEEDS = 8, 4
-"""Of the pictures before and after the training."""
+"""The number of prompts, and of seeds per prompt, on the sheet of images from before and after training."""
 
 
 def run(spec: JobSpec[ReinforceSettings], report: Reporter) -> Manifest:
-    """Reinforce a model. A killed run resumes from its last checkpoint and ends with the same weights.
+    """Run the reinforcement learning job, and commit the trained model.
+
+    A killed run resumes from its last checkpoint, and ends with the same weights.
 
     Raises:
-        UserError: the model or a prompt is unusable, the loss is no longer finite, or a judge is gone.
+        UserError: the model or a prompt is unusable, the loss is no longer finite, or a reward model has
+            stopped answering.
     """
     section, inputs = spec.settings.reinforcement, input_hashes(spec.inputs)
     if not is_trained(Output(spec.output)):
@@ -90,10 +96,10 @@ def run(spec: JobSpec[ReinforceSettings], report: Reporter) -> Manifest:
 
 
 def reinforce(world: World, task: Task[ReinforceSettings]) -> Ending:
-    """Train from the newest checkpoint to the end; rank 0 publishes the model and a receipt.
+    """Run one worker's GRPO loop from the newest checkpoint to the end. Rank 0 writes the model.
 
     Returns:
-        An error on every rank if a judge does not answer, or the loss is no longer finite.
+        An error on every rank if a reward model does not answer, or if the loss is no longer finite.
     """
     section = task.settings.reinforcement
     with computing_on(section.threads):
@@ -108,7 +114,7 @@ def reinforce(world: World, task: Task[ReinforceSettings]) -> Ending:
 
 @dataclass(frozen=True)
 class Batch:
-    """Samples of one prompt to learn from."""
+    """A micro-batch of one prompt's samples, with their old log-probabilities, advantages and loss mask."""
 
     order: Order
     codes_BN: npt.NDArray[np.int64]
@@ -117,13 +123,16 @@ class Batch:
     mask_BP: Tensor
 
     def to(self, device: torch.device) -> Batch:
-        """The same on a device."""
+        """Return a copy of the batch with its tensors on the given device."""
         tensors = (one.to(device) for one in (self.old_BP, self.advantages_B, self.mask_BP))
         return Batch(self.order, self.codes_BN, *tensors)
 
 
 def advantages_of(group: Group, section: Reinforcement) -> Tensor:
-    """The advantage [G] of each sample, from the mean rewards of its completions; NaN if one is missing."""
+    """Return the advantage [G] of each sample in a group, from the mean rewards of its completions.
+
+    A sample that lacks a reward gets NaN.
+    """
     names = [name for name in group.rewards_GC if section.rewards[name].weight]
     rewards_RG = torch.from_numpy(np.stack([group.rewards_GC[name] for name in names])).nanmean(-1)
     weights_R = torch.tensor([section.rewards[name].weight for name in names])
@@ -131,7 +140,7 @@ def advantages_of(group: Group, section: Reinforcement) -> Tensor:
 
 
 def batches_of(group: Group, section: Reinforcement) -> list[Batch]:
-    """The samples of a group that have a reward; none if all are equally good."""
+    """Split a group's scored samples into micro-batches. Return none if all advantages are zero."""
     advantages_G, size = advantages_of(group, section), section.pictures_per_batch
     if not advantages_G.nan_to_num().any():
         return []
@@ -149,7 +158,7 @@ def batches_of(group: Group, section: Reinforcement) -> list[Batch]:
 
 
 class _Trainer:
-    """One process's part of the reinforcement."""
+    """The GRPO training state and steps in one worker process."""
 
     def __init__(self, world: World, task: Task[ReinforceSettings]) -> None:
         self._world, self._task = world, task
@@ -158,7 +167,8 @@ class _Trainer:
         self._generator = start_generator(task, world.device, dtype)
         model = self._generator.transformer
         model.model.set_checkpointing(section.gradient_checkpointing)
-        self._reference = model if section.adapter_rank else None  # with its adapter switched off
+        # With an adapter, the reference is the same model with the adapter switched off.
+        self._reference = model if section.adapter_rank else None
         if section.kl_weight and not section.adapter_rank:
             self._reference = copy.deepcopy(model).requires_grad_(False)
         self._sizes = {
@@ -167,7 +177,7 @@ class _Trainer:
         }
         is_alone = world.size == 1 and world.device.type == "cpu"
         groups = math.ceil(section.prompts_per_step / world.size)
-        # With DeepSpeed, every process goes through the same number of batches in every step.
+        # DeepSpeed needs every process to run the same number of micro-batches in every step.
         self._batches = (
             1 if is_alone else groups * math.ceil(section.pictures_per_prompt / section.pictures_per_batch)
         )
@@ -192,7 +202,7 @@ class _Trainer:
         return self._section.keep_every is not None and step % self._section.keep_every == 0
 
     def resume(self) -> list[Row]:
-        """Restore the newest checkpoint; return the measurements so far."""
+        """Restore the newest checkpoint if there is one, and return the metrics of the steps so far."""
         saved = self.checkpoints.load_newest(self._section.steps)
         if saved is None:
             return []
@@ -202,19 +212,24 @@ class _Trainer:
         return rows
 
     def load(self, steps: range) -> Generator[list[Group], None, None]:
-        """The groups of each step. They are drawn when the round before has changed the weights."""
+        """Yield the groups for each step, repeating a round's groups for each of its updates.
+
+        A round is generated only after the previous round has updated the weights.
+        """
         updates = self._section.updates
         for step in steps[::updates]:
             yield from [self.rollouts.groups(step // updates)] * updates
 
     def step(self, step: int, data: list[Group], most_norm: float) -> Row:
-        """Run one update, and measure what the pictures were like."""
+        """Run one optimizer step and return its metrics, plus the rollout metrics on a round's first step."""
         section, start = self._section, time.monotonic()
         batches = [batch for group in data for batch in batches_of(group, section)]
         codes = float(self._world.sum(torch.tensor(sum(int(batch.mask_BP.sum()) for batch in batches))))
         batches += [self._empty_batch()] * (self._batches - len(batches))
-        rate = self._rate(step) if codes else 0.0  # or the momentum would move the weights
-        with adapted(self._generator.transformer):  # also while checkpointed layers are computed again
+        # Without a gradient, use a rate of 0, because momentum would still move the weights.
+        rate = self._rate(step) if codes else 0.0
+        # The adapter must also be active while checkpointed layers are recomputed in the backward pass.
+        with adapted(self._generator.transformer):
             reports, norm = self._engine.update(batches, max(1.0, codes), rate, most_norm)
         self._seconds = {"update": time.monotonic() - start}
         row = {"step": step + 1, "learning_rate": rate, "gradient_norm": norm} | self._learnt(reports, codes)
@@ -228,7 +243,7 @@ class _Trainer:
         return row
 
     def _empty_batch(self) -> Batch:
-        """A batch from which nothing is learnt."""
+        """Return a fully masked batch, which pads the number of micro-batches and adds no gradient."""
         schedule = self._generator.schedule
         zeros_1P = torch.zeros(1, sum(schedule.lengths[: self._section.scales]))
         codes_1N = np.zeros((1, schedule.tokens), np.int64)
@@ -237,7 +252,7 @@ class _Trainer:
         )
 
     def _loss(self, model: NextScaleTransformer, batch: Batch) -> PolicyLoss:
-        """The policy's loss on samples of one prompt."""
+        """Compute the GRPO loss on a micro-batch of one prompt's samples."""
         section, schedule = self._section, batch.order.schedule
         lengths, contexts = schedule.lengths[: section.scales], [batch.order.context] * len(batch.codes_BN)
         scored = contexts, batch.codes_BN, schedule, of_images(section.sampling), len(lengths)
@@ -252,7 +267,8 @@ class _Trainer:
             torch.tensor(batch.codes_BN[:, : sum(lengths)], device=new_BPV.device),
             batch.old_BP,
             batch.advantages_B,
-            # Their mean over the scored codes is 1, so that `kl_weight` means the same at every resolution.
+            # Scale the weights to a mean of 1 per code, so that `kl_weight` means the same at every
+            # resolution.
             new_BPV.new_tensor(weights_K / np.average(weights_K, weights=lengths)),
             lengths,
             Objective(section.ratio, section.clip, section.kl_weight, section.kl),
@@ -261,7 +277,10 @@ class _Trainer:
         )
 
     def _learnt(self, reports: Sequence[PolicyLoss], codes: float) -> Row:
-        """Measurements of an update over all processes, per scored code."""
+        """Return an update's loss, clipped fraction, entropy and KL per trained code, over all workers.
+
+        The result also has the largest log importance ratio.
+        """
         if not codes:
             return {"loss": 0.0}
         mine = [
@@ -274,12 +293,13 @@ class _Trainer:
         return row if self._reference is None else row | {"kl": kl}
 
     def _watch(self, groups: Sequence[Group]) -> None:
-        """Log what went wrong in a round, and add up its seconds.
+        """Log a round's problems, add up its timings, and check that the reward models still answer.
 
         Raises:
-            SharedError: a judge that is learnt from has not said anything for too long.
+            SharedError: a reward with a positive weight has returned no score for too many rounds in a row.
         """
-        new = [group for group in groups if group.seconds]  # records say nothing about the judges now
+        # Groups that were read from disk say nothing about the current state of the reward models.
+        new = [group for group in groups if group.seconds]
         for part in ("rollout", "reward", "sync"):
             self._seconds[part] = sum(group.seconds.get(part, 0.0) for group in new)
         self._seconds["sync"] += self.rollouts.sync_seconds
@@ -300,20 +320,20 @@ class _Trainer:
                 raise SharedError(f"no image got a score in {GIVE_UP} rounds{why}", where, fix)
 
     def speed(self, row: Row, seconds: float) -> Row:
-        """Pictures per second, and the seconds of a step's parts, summed over those who share them."""
+        """Return a step's images per second, and the seconds of each phase, summed over workers or actors."""
         parts = {f"seconds/{part}": taken for part, taken in self._seconds.items()}
         return {"pictures_per_second": row.get("pictures", 0) / seconds} | parts
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
-        """Weights and moments, and with a lag, earlier weights."""
+        """Return the tensors for a checkpoint: weights, optimizer state and, with a lag, earlier weights."""
         return chain(self._engine.tensors(), self.rollouts.tensors())
 
     def diverged(self, step: int, what: str) -> UserError:
-        """The error for a training that no longer learns."""
+        """Build the error that reports a diverged training, and advises a lower learning rate."""
         return UserError(f"{what} at step {step + 1}", "training/rl", "Lower reinforcement.learning_rate")
 
     def publish(self, rows: list[Row]) -> None:
-        """Write the model and the measurements, then the receipt that marks them as complete."""
+        """Write the model and the metrics, and then the receipt that marks them as complete."""
         names = ("pictures", "pictures_learnt", "pictures_unjudged")
         drawn, learnt, unjudged = (round(sum(row.get(name, 0) for row in rows)) for name in names)
         counts = Counts(
@@ -328,11 +348,11 @@ class _Trainer:
         self._world.barrier()
 
     def _before_and_after(self) -> bytes:
-        """A sheet of what the first and the last weights draw with the same seeds."""
+        """Render a sheet that compares images from the initial and the final weights, with the same seeds."""
         generator, prompts = self._generator, self.rollouts.prompts[:SHOWN_PROMPTS]
         section = self._section.model_copy(update={"pictures_per_prompt": SHOWN_SEEDS, "completions": 1})
         orders = [order_of(generator, prompt, self._task.seed, section.steps) for prompt in prompts]
-        if section.adapter_rank:  # no second model is loaded
+        if section.adapter_rank:  # a zeroed adapter gives the initial model, without loading it again
             first = {name: weight * 0 for name, weight in trained(generator.transformer).items()}
         else:
             first = trained(start_policy(self._task, dtype=generator.transformer.lm_head.weight.dtype))
@@ -347,9 +367,10 @@ class _Trainer:
 
 
 def measure(groups: Sequence[Group], section: Reinforcement) -> Row:
-    """What became of the pictures of a round, their mean rewards, and their diversity.
+    """Return a round's rollout metrics: the counts of images, the mean of each reward, and the diversity.
 
-    That is the share of the scored codes in which two samples of a prompt differ; 0 after a collapse.
+    The diversity is the mean fraction of the trained scales' codes in which two samples of a prompt differ.
+    It is 0 after a mode collapse.
     """
     count, completions = section.pictures_per_prompt, section.completions
     advantages = [advantages_of(group, section) for group in groups]
@@ -360,7 +381,8 @@ def measure(groups: Sequence[Group], section: Reinforcement) -> Row:
         "pictures_learnt": completions
         * sum(int(one.isfinite().sum()) for one in advantages if one.nan_to_num().any()),
         "pictures_unjudged": completions * sum(int(one.isnan().sum()) for one in advantages),
-        "diversity": float(different) * count / (count - 1),  # no sample differs from itself
+        # The factor excludes the comparison of each sample with itself.
+        "diversity": float(different) * count / (count - 1),
     }
     for name in section.rewards:
         scores = np.array([group.rewards_GC[name] for group in groups if name in group.rewards_GC])

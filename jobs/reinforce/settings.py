@@ -1,4 +1,4 @@
-"""How the transformer is reinforced: the recipe's section, and the settings of the job."""
+"""Define the recipe's `reinforcement` section, and the settings of the GRPO training job."""
 
 from __future__ import annotations
 
@@ -18,64 +18,81 @@ from nextscale.jobs.vlm.settings import SourceText, VlmSettings
 from nextscale.model.transformer.sampling_options import SamplingOptions
 
 NAME = "rl"
-"""Of the training, `training/rl`, beside those of `stages`."""
+"""The stage name of the reinforcement learning, whose asset is `training/rl`."""
 
 _CLIP, _CLIP_NAME = "hf-hub:timm/ViT-SO400M-16-SigLIP2-384", "^(hf-hub|local-dir):."
 
 
 class Reward(Section):
-    """A reward model. With several, each is normalised within its group before they are summed."""
+    """The settings that all reward models share.
+
+    With several rewards, each is normalised within its group before they are summed.
+    """
 
     weight: float = Field(default=1.0, ge=0)
-    """Weight in the total reward. With 0 it is only logged, which reveals reward hacking of the others."""
+    """The weight of this reward in the total reward.
+
+    With 0 the reward is only logged, which can reveal reward hacking of the others.
+    """
     timeout: float = Field(default=120.0, gt=0)
-    """Timeout in seconds of a server or an actor for one group; after it, the scores are missing."""
+    """The time in seconds that a server or an actor has to score one group, or its scores are missing."""
 
 
 class SceneReward(Reward):
-    """A rule-based reward: whether the pixels of a synthetic scene show what its prompt asks for."""
+    """A rule-based reward that checks whether the pixels of a synthetic scene match its prompt."""
 
     kind: Literal["scenes"] = "scenes"
     strict: bool = False
-    """Binary reward: 1 if every claim of the prompt holds, else 0. Otherwise the share that holds."""
+    """Whether the reward is binary: 1 if every claim of the prompt holds, else 0.
+
+    If false, the reward is the fraction of claims that hold.
+    """
 
 
 class ServedReward(Reward):
-    """A reward model behind HTTP. It gets `{"prompts": [...], "images": [PNG as base64, ...]}` and answers
-    `{"scores": [...]}`; docs/reinforcement.md has the whole protocol."""
+    """A reward model behind an HTTP server.
+
+    The server receives `{"prompts": [...], "images": [PNG as base64, ...]}`, and answers with `{"scores":
+    [...]}`. docs/reinforcement.md describes the whole protocol.
+    """
 
     kind: Literal["http"] = "http"
     url: str = Field(pattern="^https?://")
-    """The server's URL. It is no part of the fingerprint, because servers move."""
+    """The server's URL. It is not part of the fingerprint, because servers move between runs."""
     version: str | None = Field(default=None, coerce_numbers_to_str=True, exclude_if=is_none)
-    """Identifies the reward model, with the reward's name: another version trains again."""
+    """A label that identifies the reward model, together with the reward's name. Changing it retrains."""
 
 
 class ClipReward(Reward):
-    """CLIP score: the cosine similarity of image and prompt embeddings, from a model of open_clip."""
+    """A CLIP score reward: the cosine similarity of image and prompt embeddings from an open_clip model."""
 
     kind: Literal["clip"] = "clip"
     model: Annotated[str, Weights()] = Field(default=_CLIP, pattern=_CLIP_NAME)
-    """`hf-hub:owner/name`, or `local-dir:` and a folder that contains such a model."""
+    """The open_clip model: `hf-hub:owner/name`, or `local-dir:` followed by a folder that contains one."""
 
 
 class ObjectsReward(Reward):
-    """Whether a detector finds the objects, counts, colours and positions in a prompt's clauses (GenEval)."""
+    """A GenEval-style reward: whether a detector finds a prompt's objects, counts, colours and positions."""
 
     kind: Literal["objects"] = "objects"
     detector: Annotated[str, Weights()] = "facebook/detr-resnet-50"
-    """Any object detector of transformers, as a folder or by its name on Hugging Face."""
+    """The object detector: any that transformers can load, as a folder or a name on Hugging Face."""
     min_confidence: float = Field(default=0.9, ge=0, lt=1)
-    """Minimum confidence of a detection."""
+    """The minimum confidence for a detection to count."""
     colours: Annotated[str | None, Weights()] = Field(default=_CLIP, pattern=_CLIP_NAME)
-    """The open_clip model that classifies the colours of objects; null scores only prompts without
-    colours."""
+    """The open_clip model that classifies the colours of objects.
+
+    With null, only prompts without colours are scored.
+    """
     strict: bool = False
-    """Binary reward: 1 if every claim of the prompt holds, else 0. Otherwise the share that holds."""
+    """Whether the reward is binary: 1 if every claim of the prompt holds, else 0.
+
+    If false, the reward is the fraction of claims that hold.
+    """
 
 
 class TextReward(Reward):
-    """An OCR reward: whether the text that a prompt has in quotation marks can be read in the image."""
+    """An OCR reward, which measures how well the quoted text in a prompt can be read in the image."""
 
     kind: Literal["text"] = "text"
 
@@ -85,21 +102,24 @@ class LooksReward(Reward):
 
     kind: Literal["looks"] = "looks"
     predictor: LaionAesthetic
-    """The aesthetic predictor."""
+    """The settings of the LAION aesthetic predictor that rates the images."""
 
 
 class VlmReward(Reward):
-    """VLM as a judge: the score from 0 to 1 that the model of the section `vlm` gives image and prompt."""
+    """A VLM as a judge: the model of the `vlm` section rates how well an image fits its prompt (0 to 1)."""
 
     kind: Literal["vlm"] = "vlm"
 
 
 class PluginReward(Reward, Plugin):
-    """Your own function of lists of images and prompts, which returns a score each: docs/extending.md."""
+    """A reward from your own function, which takes lists of images and prompts, and returns their scores.
+
+    See docs/extending.md.
+    """
 
     kind: Literal["plugin"] = "plugin"
     timeout: float = Field(default=120.0, gt=0, le=1_000_000)
-    """Seconds for loading, and for each call."""
+    """The time limit in seconds for loading the plug-in, and for each call to it."""
 
 
 def _plugin_by_default(values: Any) -> Any:
@@ -114,101 +134,132 @@ AnyReward = Annotated[
 
 
 class OwnPrompts(Section):
-    """Prompts in a file that all workers can read."""
+    """Training prompts from your own file, which all workers must be able to read."""
 
     path: Annotated[str, Weights("path")]
-    """A text file with one per line; JSONL as GenEval has it; or a folder with `prompts.jsonl` and the images
-    that its rows name."""
+    """The path of the file or folder with the prompts.
+
+    Use a text file with one prompt per line, a JSONL file in GenEval's format, or a folder with
+    `prompts.jsonl` and the images that its rows name.
+    """
 
 
 class SceneEdits(Section):
-    """Random edits of synthetic scenes: an image and an instruction each."""
+    """Training prompts that are random edits of synthetic scenes, each with an image and an instruction."""
 
     edits: int = Field(ge=1, le=20_000)
-    """Number of edits."""
+    """The number of random edits to generate as training prompts."""
 
 
 class Reinforcement(Section):
     """Reinforcement learning after the last stage: GRPO on the coarse scales of images (paper 3.2.5)."""
 
-    model_config = ConfigDict(use_attribute_docstrings=True)  # the launchpad shows them
+    # Dagster's launchpad shows the attribute docstrings.
+    model_config = ConfigDict(use_attribute_docstrings=True)
 
     level: str
-    """The resolution level of the rollouts."""
+    """The resolution level at which the rollouts are generated."""
     start_from: Annotated[str | None, Weights()] = None
-    """A model of the same tokenizers to start from instead of the last stage: `builtin/transformer`."""
+    """A model to start from instead of the last stage, such as `builtin/transformer`.
+
+    It must use the same tokenizers.
+    """
     prompts: (
         Annotated[int, Field(ge=1, le=5000)]
         | Annotated[list[str], Field(min_length=1)]
         | OwnPrompts
         | SceneEdits
     ) = 2000
-    """The training prompts. A number: that many random prompts about synthetic scenes, without those of the
-    evaluation. Or a list, `{path: FILE}` or `{edits: N}`."""
+    """The training prompts.
+
+    A number selects that many random prompts about synthetic scenes, excluding the evaluation's. You can also
+    give a list of prompts, `{path: FILE}` or `{edits: N}`.
+    """
     steps: int = Field(ge=1)
-    """Optimizer steps."""
+    """The number of optimizer steps."""
     prompts_per_step: int = Field(default=8, ge=1)
-    """Prompts (groups) per step, over all workers."""
+    """The number of prompts (groups) per step, over all workers."""
     pictures_per_prompt: int = Field(default=8, ge=2)
-    """Group size: rollouts per prompt, among which advantages are computed."""
+    """The group size: the number of rollouts per prompt, among which advantages are computed."""
     updates: int = Field(default=1, ge=1)
-    """Optimizer steps per round of rollouts."""
+    """The number of optimizer steps that are taken on each round of rollouts."""
     lag: int = Field(default=0, ge=0, le=8)
-    """Off-policy lag: a round is sampled with the weights of this many rounds earlier. Above 0, actors sample
-    while the workers train, and each worker keeps copies of the trained weights in CPU memory."""
+    """The off-policy lag: a round is sampled with the weights from this many rounds earlier.
+
+    Above 0, actors sample while the workers train, and each worker keeps copies of the trained weights in CPU
+    memory.
+    """
     completions: int = Field(default=1, ge=1)
-    """Samples of the fine scales per coarse prefix; the prefix gets their mean reward."""
+    """The number of times the fine scales are sampled for each coarse prefix, which gets their mean reward.
+    """
     regions: bool = False
-    """Compute the loss only on codes in the regions (boxes) that the reward models scored."""
+    """Whether to compute the loss only on codes inside the regions (boxes) that the reward models scored."""
     scales: int = Field(default=8, ge=1)
-    """Number of scales that are trained, from the coarsest. A level with fewer trains all."""
+    """The number of scales that are trained, starting from the coarsest. A level with fewer trains all."""
     adapter_rank: int = Field(default=16, ge=0)
-    """Rank of a LoRA that is active only on these scales, so the others are sampled by the unchanged model. 0
-    trains all weights, which all scales share."""
+    """The rank of a LoRA that is active only on the trained scales.
+
+    The unchanged model then samples the other scales. With 0, all weights are trained, which affects all
+    scales.
+    """
     scale_reweight: float = Field(default=0.9, ge=0)
-    """Loss reweighting towards coarse scales: alpha of the paper's eq. 2."""
+    """The exponent that reweights the loss towards coarse scales: alpha in the paper's eq. 2."""
     ratio: Literal["code", "scale_mean", "scale"] = "code"
-    """The importance ratio that is clipped: of each code, or of a whole scale as a mean or as a product."""
+    """The granularity of the importance ratio that is clipped.
+
+    `code` uses each code's ratio. `scale_mean` and `scale` use one ratio per scale, as a mean and as a
+    product over its codes.
+    """
     clip: float = Field(default=0.2, gt=0)
-    """PPO clip range: epsilon of eq. 5. It matters mostly with several `updates`, or a `lag`."""
+    """The PPO clip range: epsilon in the paper's eq. 5. It matters mostly with several `updates` or a `lag`.
+    """
     kl_weight: float = Field(default=0.0, ge=0)
-    """Weight of the KL penalty against the initial (reference) model: beta of eq. 5. Above 0, it takes
-    another copy of the weights, unless only an adapter is trained."""
+    """The weight of the KL penalty against the initial (reference) model: beta in the paper's eq. 5.
+
+    Above 0, it needs another copy of the weights, unless only an adapter is trained.
+    """
     kl: Literal["exact", "k3"] = "exact"
-    """`exact`: the KL divergence over the whole codebook; `k3`: its estimate from the sampled codes."""
+    """The KL estimator: `exact` sums over the whole codebook, and `k3` uses only the sampled codes."""
     normalise: bool = True
-    """Divide advantages by the group's standard deviation, as eq. 4 does."""
+    """Whether to divide the advantages by the group's standard deviation, as in the paper's eq. 4."""
     rewards: dict[str, AnyReward] = Field(default={"claims": SceneReward()}, min_length=1)
     """The reward models, by name."""
     sampling: Sampling = Sampling(guidance=1.0)
-    """Sampling of the rollouts. Every code must be possible, so `top_k` and `top_p` keep their defaults,
-    and `temperature` is above 0."""
+    """The sampling settings of the rollouts.
+
+    Every code must remain possible, so `top_k` and `top_p` must keep their defaults, and `temperature` must
+    be above 0.
+    """
     workers: int = Field(default=1, ge=1)
-    """Data-parallel training workers, each with a GPU if there are any."""
+    """The number of data-parallel training workers. Each gets a GPU if there are any."""
     threads: int = Field(default=1, ge=1)
-    """CPU threads per worker and actor."""
+    """The number of CPU threads for each worker and each actor."""
     rollout_actors: int = Field(default=0, ge=0)
-    """Ray actors that sample rollouts, each with a GPU if the workers have one. With 0, the workers sample
-    and score them (colocated)."""
+    """The number of Ray actors that sample rollouts, each with a GPU if the workers have one.
+
+    With 0, the training workers sample and score the rollouts themselves (colocated).
+    """
     reward_actors: int = Field(default=1, ge=1)
-    """Ray actors for each reward, if there are `rollout_actors`."""
+    """The number of Ray actors for each reward model. It applies only if there are `rollout_actors`."""
     pictures_per_batch: int = Field(default=8, ge=1)
-    """Micro-batch size for sampling and training. Lower it if memory runs out."""
+    """The micro-batch size for sampling and training. Lower it if memory runs out."""
     gradient_checkpointing: bool = False
-    """Recompute activations: less memory for a third more compute. Useful for edits, whose inputs are
-    long."""
+    """Whether to recompute activations, which takes less memory and a third more compute.
+
+    This is useful for edits, whose inputs are long.
+    """
     learning_rate: float = Field(gt=0)
-    """Peak learning rate."""
+    """The peak learning rate."""
     warmup_steps: int = Field(default=5, ge=0)
-    """Steps of linear learning rate warm-up."""
+    """The number of steps of linear learning rate warm-up."""
     final_learning_rate: float = Field(default=1.0, ge=0, le=1)
-    """Learning rate at the last step, as a share of `learning_rate`."""
+    """The learning rate at the last step, as a fraction of `learning_rate`."""
     weight_decay: float = Field(default=0.0, ge=0)
-    """AdamW's weight decay."""
+    """The weight decay of the AdamW optimizer."""
     checkpoint_every: int = Field(default=20, ge=1)
-    """Steps between checkpoints; a multiple of `updates`."""
+    """The number of steps between checkpoints, which must be a multiple of `updates`."""
     keep_every: int | None = Field(default=None, ge=1)
-    """Also keep a checkpoint every this many steps."""
+    """The interval in steps at which a checkpoint is kept permanently. null keeps none."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -226,13 +277,13 @@ class Reinforcement(Section):
 
 
 def _reward_gpus(section: Reinforcement) -> float:
-    """How many GPUs all reward actors take."""
+    """Return the total number of GPUs that the actors of plug-in rewards request."""
     each = sum(reward.gpus for reward in section.rewards.values() if isinstance(reward, PluginReward))
     return each * section.reward_actors if section.rollout_actors else 0.0
 
 
 def _with_networks(section: Reinforcement, inference: Inference) -> list[str]:
-    """The rewards of our own whose networks may run on a GPU."""
+    """Return the names of the built-in rewards whose neural networks may run on a GPU."""
     kinds = ClipReward | ObjectsReward | LooksReward
     return [
         name for name, one in section.rewards.items() if isinstance(one, kinds) and inference.device != "cpu"
@@ -240,12 +291,16 @@ def _with_networks(section: Reinforcement, inference: Inference) -> list[str]:
 
 
 def _gpus_of_rewards(section: Reinforcement, inference: Inference, gpus: float) -> dict[str, float]:
-    """The GPUs of each actor, by reward. Our own networks share those of `gpus` that nobody else takes."""
+    """Return the number of GPUs that each reward's actors get, per actor and by reward name.
+
+    Plug-ins get what they request. The built-in reward networks share whatever is left of `gpus` after the
+    workers, the rollout actors and the plug-ins.
+    """
     shares = {
         name: one.gpus if isinstance(one, PluginReward) else 0.0 for name, one in section.rewards.items()
     }
     own = _with_networks(section, inference)
-    # Shares of plug-ins are not split over GPUs, and Ray may spread them: each counts as a whole one.
+    # Count a plug-in's fraction as a whole GPU: it cannot span GPUs, and Ray may spread the actors.
     taken = (
         section.workers
         + section.rollout_actors
@@ -272,20 +327,23 @@ AT_LAUNCH = frozenset(
 
 HOW_IT_RUNS: dict[str, Any] = {
     **dict.fromkeys(AT_LAUNCH, True),
-    "rewards": {"__all__": {"url", "timeout"}},  # name and version identify the judge
+    "rewards": {"__all__": {"url", "timeout"}},  # the name and version identify the reward model
 }
-"""Settings that change the speed and the rounding, but not what is learnt, as pydantic's `exclude`."""
+"""The settings that affect speed and rounding but not what is learnt, in the form of pydantic's `exclude`."""
 
 SCHEDULE = dict.fromkeys(("steps", "learning_rate", "warmup_steps", "final_learning_rate"), True)
-"""Settings that determine the number of steps and the learning rate of each."""
+"""The settings that determine the number of steps, and the learning rate at each step."""
 
 
 class ReinforceSettings(Section):
-    """training/rl, inputs training/<last stage>, tokenizer/joint and tokenizer/decoder."""
+    """The settings of the job `training/rl`.
+
+    Its inputs are `training/<last stage>`, `tokenizer/joint` and `tokenizer/decoder`.
+    """
 
     reinforcement: Reinforcement
     level: Level
     model: Model
     vlm: VlmSettings = SourceText()
     evaluated: Literal["scenes"] | int | list[str] = "scenes"
-    """Prompts of the evaluation, which are not trained on."""
+    """The evaluation's prompts, which are excluded from the random training prompts."""
