@@ -1,8 +1,9 @@
-"""evaluation/diffusion: the diffusion decoder against the tokenizer's own, on the same codes (Figure 21).
+"""Compare the diffusion decoder with the tokenizer's decoder on the same codes (paper, Figure 21).
 
-A decoder is a unit of work. All draw the same held-out pictures, one by one.
+This is the job of `evaluation/diffusion`. Each decoder is a work unit. All decoders reconstruct the same
+held-out images, one at a time.
 
-Shapes: 1 picture, H W pixels, N tokens.
+Shapes: 1 image, H W pixels, N tokens.
 """
 
 from __future__ import annotations
@@ -48,9 +49,12 @@ from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.tokenizer.tokenizer import resize
 
 SHOWN = 8
-"""Pictures in the grid."""
+"""The number of images in the comparison grid."""
 LEAST_TEXT = 3
-"""Characters; shapes are often read as one or two."""
+"""The minimum number of OCR characters for an image to count as containing text.
+
+OCR often misreads shapes as one or two characters.
+"""
 
 MEASURES = ("psnr", "ssim", "lpips", "rfid", "sharpness", "right", "readable")
 QUALITY_SCHEMA = pa.schema(
@@ -66,24 +70,24 @@ QUALITY_SCHEMA = pa.schema(
 
 @dataclass(frozen=True)
 class Case:
-    """A picture to reconstruct, its codes, and what it is known to show."""
+    """A held-out image to reconstruct, with its codes, its caption and its known content."""
 
     picture: Image.Image
-    """As large as the largest that will be drawn."""
+    """The original image, at the largest size that any of the decoders will generate."""
     schedule: ScaleSchedule
     codes_1N: Tensor
     caption: str
     seed: int
     truth: Truth | None
     text: str
-    """The letters and digits that can be read in it."""
+    """The letters and digits that OCR reads in the original image."""
 
 
 def run(spec: JobSpec[DiffusionEvaluationSettings], report: Reporter) -> Manifest:
-    """Measure each training's decoder, and the tokenizer's at the same size.
+    """Measure the reconstructions of each stage's diffusion decoder, and of the tokenizer's at that size.
 
     Raises:
-        UserError: no held-out picture is large enough, or a model cannot be loaded.
+        UserError: no held-out image is large enough, or a model cannot be loaded.
     """
     settings, output = spec.settings, Output(spec.output)
     runner = Runner.of(spec)
@@ -117,7 +121,7 @@ def run(spec: JobSpec[DiffusionEvaluationSettings], report: Reporter) -> Manifes
 
 
 class Comparison:
-    """Decodes the same codes in several ways, and measures the results."""
+    """A helper that decodes the same codes with different decoders, and measures the reconstructions."""
 
     def __init__(
         self, tokenizer: ImageTokenizer, lpips: Lpips | None = None, inception: nn.Module | None = None
@@ -126,12 +130,12 @@ class Comparison:
         self.device = tokenizer.code_use.device
 
     def encode(self, picture: Image.Image, schedule: ScaleSchedule) -> Tensor:
-        """The codes [1, N] of a picture of any size."""
+        """Fit an image of any size to the schedule, and encode it to codes [1, N]."""
         small_13HW = to_tensor([fit_to(picture, schedule)])
         return self._tokenizer.encode(small_13HW.to(self.device), schedule)
 
     def decoded(self, cases: Iterable[Case], upscale: int) -> Iterator[Image.Image]:
-        """What the tokenizer's decoder draws, enlarged bicubically."""
+        """Yield each case's reconstruction by the tokenizer's decoder, upscaled bicubically by `upscale`."""
         for case in cases:
             size = enlarged(case.schedule, upscale)
             yield from to_images(
@@ -141,13 +145,17 @@ class Comparison:
     def refined(
         self, cases: Iterable[Case], decoder: DiffusionDecoder, sampling: Denoising
     ) -> Iterator[Image.Image]:
-        """What a diffusion decoder draws."""
+        """Yield each case's reconstruction by a diffusion decoder, from its codes and its caption."""
         for case in cases:
             features = self._tokenizer.code_features(case.codes_1N, case.schedule)
             yield from to_images(decoder.draw(features, case.schedule, case.caption, case.seed, sampling))
 
     def measure(self, cases: Sequence[Case], drawn: Sequence[Image.Image]) -> dict[str, Any]:
-        """The columns of `QUALITY_SCHEMA`, but for the name; None for what cannot be measured."""
+        """Compare reconstructions with their originals, and return the quality metrics.
+
+        The keys are the columns of `QUALITY_SCHEMA`, except `decoder`. A metric that cannot be measured is
+        None.
+        """
         metrics = ReconstructionMetrics(self._tokenizer.config.codebook_size, *self._judges)
         found: defaultdict[str, list[float]] = defaultdict(list)
         for case, picture in zip(cases, drawn, strict=True):
@@ -171,19 +179,25 @@ class Comparison:
         }
 
     def read(self, picture: Image.Image) -> str:
-        """The letters and digits that can be read in a picture, in lower case."""
+        """Return the letters and digits that OCR reads in an image, in lower case."""
         return "".join(filter(str.isalnum, self._recognise(picture).text.casefold()))
 
 
 def _detail(picture: Image.Image) -> float:
-    """The deviation of the luminance's Laplacian, which blur lowers and noise raises."""
+    """Return an image's sharpness: the standard deviation of the Laplacian of its luminance.
+
+    Blur lowers this value, and noise raises it.
+    """
     return float(laplace(np.asarray(picture.convert("L"), np.float64)).std())
 
 
 def _held_out(
     spec: JobSpec[DiffusionEvaluationSettings], comparison: Comparison, upscale: int, report: Reporter
 ) -> tuple[list[Case], Counts]:
-    """The pictures that no training has seen and that are large enough, and why others are left out."""
+    """Select and encode the held-out images that are large enough for the evaluation.
+
+    Return the cases, and the counts of the reasons why other held-out images were left out.
+    """
     found = find_documents(
         spec.inputs["t2i/captioned"], lambda one: (caption_of(one), one.metadata.get("truth"))
     )
@@ -225,7 +239,10 @@ def _draw(
     kind: str,
     stage: StageName,
 ) -> Iterator[Image.Image]:
-    """The pictures of a stage's diffusion decoder, or of the tokenizer's in their size."""
+    """Reconstruct the cases at a stage's output size, with its diffusion decoder or with the tokenizer's.
+
+    `kind` is `vq` for the tokenizer's decoder.
+    """
     if kind == "vq":
         return comparison.decoded(cases, UPSCALE[stage])
     how = spec.settings.refinement
@@ -236,7 +253,7 @@ def _draw(
 
 
 def _published(output: Output, receipt: Receipt, originals: Sequence[Image.Image]) -> list[Image.Image]:
-    """A decoder's first pictures, in the size of the originals, with their pixels as they are."""
+    """Load a decoder's stored example images, and enlarge them to the originals' size without smoothing."""
     pictures = (
         Image.open(io.BytesIO(storage.read_bytes(storage.join(output.uri, f.path)))) for f in receipt.files
     )

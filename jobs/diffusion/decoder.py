@@ -1,4 +1,4 @@
-"""The diffusion decoder: a backbone, conditioned on the tokenizer's codes (paper 2.3, Figure 6).
+"""Define the diffusion decoder: a diffusion model conditioned on the tokenizer's codes (paper 2.3, Figure 6).
 
 Shapes: B batch, H W pixels, h w cells of the finest grid, F features of a cell's codes, L channels and y x
 cells of the latents, Z channels of the condition, N tokens of an image.
@@ -32,7 +32,7 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
 
 DROPOUT = 0.1
-"""Share of the pictures that are learnt without their codes, and, independently, without their caption."""
+"""The probability of dropping a training image's codes and, independently, of dropping its caption."""
 
 _CONFIG = "config.json"
 _CONTAINER_MEMORY = Path("/sys/fs/cgroup/memory.max")
@@ -40,24 +40,27 @@ _CONTAINER_MEMORY = Path("/sys/fs/cgroup/memory.max")
 
 @dataclass(frozen=True)
 class DecoderConfig:
-    """How a decoder fits its tokenizer."""
+    """The dimensions that tie a diffusion decoder to its image tokenizer."""
 
     features: int
-    """Channels of `ImageTokenizer.code_features`."""
+    """The number of channels of `ImageTokenizer.code_features`."""
     cell: int
-    """Pixels per side of a cell of the codes, as the tokenizer draws it."""
+    """The side of one cell of the finest code grid, in pixels of the tokenizer's output."""
     upscale: int
-    """The sides of its pictures over the tokenizer's, 1 or 2."""
+    """The ratio of the decoder's output side to the tokenizer's output side: 1 or 2."""
 
 
 class DiffusionDecoder(nn.Module):
-    """Draws pictures from `ImageTokenizer.code_features` and captions. New weights use torch's generator.
+    """A diffusion model that generates images from `ImageTokenizer.code_features` and captions.
+
+    New weights are initialised from torch's global random generator.
 
     Args:
-        device: the kind of device that it will be moved to; on GPUs, large frozen networks are bfloat16.
+        device: the type of device that the decoder will be moved to. For a GPU, the large frozen networks are
+            loaded in bfloat16.
 
     Raises:
-        UserError: the backbone is incomplete or of another shape.
+        UserError: the backbone is incomplete, or has an unsupported shape.
     """
 
     def __init__(self, backbone: BackboneSettings, config: DecoderConfig, device: str = "cpu") -> None:
@@ -65,20 +68,23 @@ class DiffusionDecoder(nn.Module):
         precision = torch.bfloat16 if torch.device(device).type == "cuda" else torch.float32
         self.backbone = build_backbone(backbone, precision)
         self.config, upscale = config, config.upscale
-        # Where a cell of the codes covers several latents, each gets a projection of its own.
+        # If a code cell covers several latent cells, each of them gets its own projection.
         side = max(1, round(config.cell / self.backbone.autoencoder.stride))
         linear = nn.Conv2d(config.features, side**2 * CONDITION_WIDTH, 1)
         self.project = nn.Sequential(linear, nn.PixelShuffle(side))
         self.expand: nn.Module | None = None
         if upscale > 1:
             last = nn.Conv2d(4 * CONDITION_WIDTH, upscale**2 * CONDITION_WIDTH, 1, bias=False)
-            nn.init.zeros_(last.weight)  # at first each cell is only repeated, which the backbone knows
+            # With zero weights each cell is only repeated at first, which the backbone can already handle.
+            nn.init.zeros_(last.weight)
             first = nn.Conv2d(CONDITION_WIDTH, 4 * CONDITION_WIDTH, 1)
             self.expand = nn.Sequential(first, nn.GELU(), last, nn.PixelShuffle(upscale))
-        self.eval()  # also in training: dropout inside the backbone would draw from the global generator
+        # Stay in eval mode even in training, because the backbone's dropout would use the global random
+        # generator.
+        self.eval()
 
     def condition(self, features_BFhw: Tensor, cells: Sequence[int]) -> Tensor:
-        """The condition [B, Z, y, x] for latents with these rows and columns."""
+        """Project code features to the backbone's condition [B, Z, y, x], where `cells` is (y, x)."""
         condition_BZhw = self.project(features_BFhw)
         if self.expand is not None:
             repeated = functional.interpolate(condition_BZhw, scale_factor=self.config.upscale)
@@ -89,9 +95,9 @@ class DiffusionDecoder(nn.Module):
     def forward(
         self, images_B3HW: Tensor, features_BFhw: Tensor, captions: Sequence[str], seeds: Sequence[int]
     ) -> Tensor:
-        """The diffusion loss [B] of each picture, and no other (paper 3.3).
+        """Return the diffusion loss [B] of each image, which is the only training loss (paper 3.3).
 
-        Its noise, time and dropout depend only on its seed, so not on the batch or the device.
+        An image's noise, timestep and dropout depend only on its seed, not on the batch or the device.
         """
         device, backbone = images_B3HW.device, self.backbone
         clean_BLyx = backbone.autoencoder.encode(images_B3HW)
@@ -112,10 +118,12 @@ class DiffusionDecoder(nn.Module):
     def draw(
         self, features_1Fhw: Tensor, schedule: ScaleSchedule, caption: str, seed: int, sampling: Denoising
     ) -> Tensor:
-        """A picture [1, 3, H, W] in [-1, 1], `upscale` times as wide and high as the schedule's.
+        """Generate an image [1, 3, H, W] in [-1, 1] from code features and a caption, by denoising.
+
+        The image is `upscale` times as wide and as high as the schedule's size.
 
         Raises:
-            UserError: the backbone cannot draw that size, or the result is not finite.
+            UserError: the backbone cannot generate that size, or the result is not finite.
         """
         device, backbone = features_1Fhw.device, self.backbone
         cells = self.latent_cells(schedule)
@@ -135,7 +143,7 @@ class DiffusionDecoder(nn.Module):
                 )
             latents_1Lyx = sampler.step(output_1Lyx, time, latents_1Lyx).prev_sample
         image_13HW = backbone.autoencoder.decode(latents_1Lyx)
-        if image_13HW.isnan().any():  # it would be saved as a black picture
+        if image_13HW.isnan().any():  # NaN would silently be saved as a black image
             raise UserError(
                 "the image has NaN or infinite values",
                 "diffusion decoder",
@@ -144,10 +152,10 @@ class DiffusionDecoder(nn.Module):
         return image_13HW
 
     def latent_cells(self, schedule: ScaleSchedule) -> tuple[int, int]:
-        """Rows and columns of the latents of a schedule's pictures.
+        """Return the number of rows and columns of the latents for images of this schedule.
 
         Raises:
-            UserError: their sides are no multiples of a cell.
+            UserError: the sides of the output image are not multiples of a latent cell's side.
         """
         stride = self.backbone.autoencoder.stride
         height, width = self.config.upscale * schedule.height, self.config.upscale * schedule.width
@@ -157,14 +165,14 @@ class DiffusionDecoder(nn.Module):
         return height // stride, width // stride
 
     def learning(self) -> dict[str, nn.Parameter]:
-        """The weights that training changes, by name. Only these are stored."""
+        """Return the trainable parameters by name. Only these are saved."""
         return {name: weight for name, weight in self.named_parameters() if weight.requires_grad}
 
     def restore(self, weights: Mapping[str, Tensor]) -> None:
-        """Take the weights that learn from among other tensors.
+        """Load the trainable parameters from a mapping of tensors, ignoring its other entries.
 
         Raises:
-            ValueError: one is missing or of another shape.
+            ValueError: a parameter is missing or has the wrong shape.
         """
         for name, weight in self.learning().items():
             found = weights.get(name)
@@ -173,7 +181,7 @@ class DiffusionDecoder(nn.Module):
             weight.data.copy_(found)
 
     def save(self, folder: str | Path) -> None:
-        """Write `config.json` and the weights that learn into a folder."""
+        """Write `config.json` and the trainable parameters into a folder."""
         Path(folder, _CONFIG).write_text(json.dumps(asdict(self.config), indent=2) + "\n", encoding="utf-8")
         save_file(
             {n: w.detach().contiguous() for n, w in self.learning().items()}, Path(folder, WEIGHTS_FILE)
@@ -181,10 +189,10 @@ class DiffusionDecoder(nn.Module):
 
     @classmethod
     def load(cls, name: str, backbone: BackboneSettings, device: str = "cpu") -> Self:
-        """A trained decoder, from a finished `diffusion/<stage>` or a folder.
+        """Load a trained decoder from a finished `diffusion/<stage>` output or from a folder.
 
         Raises:
-            UserError: it is damaged, belongs to another backbone, or does not fit into memory.
+            UserError: the decoder is damaged, was trained on another backbone, or does not fit in memory.
         """
         with published_folder(name) as folder:
             try:
@@ -200,16 +208,18 @@ class DiffusionDecoder(nn.Module):
 
 
 def outline(backbone: BackboneSettings, config: DecoderConfig, device: str = "cpu") -> DiffusionDecoder:
-    """A decoder with names and shapes but no weights, which finds what is wrong with a backbone at once."""
+    """Build a decoder on the `meta` device, without weights, to find problems with a backbone quickly."""
     with torch.device("meta"):
         return DiffusionDecoder(backbone, config, device)
 
 
 def require_memory(decoder: DiffusionDecoder, device: torch.device, *, trains: bool, copies: int = 1) -> None:
-    """Refuse a decoder whose weights, with gradients and moments if it trains, exceed a device's free memory.
+    """Check that a decoder's weights fit in the free memory of a device.
+
+    If `trains` is set, the gradients and the optimizer state are counted too.
 
     Raises:
-        UserError: says how much it needs, and how to try anyway.
+        UserError: they do not fit. The message says how much memory is needed, and how to try anyway.
     """
     needed = copies * sum(
         weight.nbytes * (4 if trains and weight.requires_grad else 1) for weight in decoder.parameters()

@@ -1,4 +1,4 @@
-"""Which curated pictures the diffusion decoder learns from, and at which size (paper 3.3).
+"""Select the curated images that the diffusion decoder trains on, and their sizes (paper 3.3).
 
 Shapes: B batch, H W pixels.
 """
@@ -30,13 +30,13 @@ from nextscale.model.scales import ScaleSchedule, nearest
 
 
 def enlarged(schedule: ScaleSchedule, upscale: int) -> ScaleSchedule:
-    """The same grids over a larger picture."""
+    """Return a schedule with the same code grids, for an image that is `upscale` times as wide and high."""
     name = f"{schedule.name} x{upscale}"
     return replace(schedule, name=name, cell=upscale * schedule.cell, margin=upscale * schedule.margin)
 
 
 def shrunk(images_B3HW: Tensor, schedule: ScaleSchedule) -> Tensor:
-    """Pictures in the size of a schedule, which the tokenizer reads."""
+    """Downscale images to the schedule's size, which is the input size of the tokenizer."""
     size = (schedule.height, schedule.width)
     if images_B3HW.shape[2:] == size:
         return images_B3HW
@@ -44,27 +44,27 @@ def shrunk(images_B3HW: Tensor, schedule: ScaleSchedule) -> Tensor:
 
 
 def is_large_enough(ref: PictureRef, schedule: ScaleSchedule) -> bool:
-    """Whether a picture has the detail of a schedule's size: an enlarged one would teach blur."""
+    """Return whether an image is at least the schedule's size. Upscaled images would teach the model blur."""
     return ref.width >= schedule.width and ref.height >= schedule.height
 
 
 def caption_of(document: Document) -> str:
-    """The text of a text-to-image document."""
+    """Return the caption of a text-to-image document: its text segments, joined by spaces."""
     return " ".join(one.text for one in document.segments if isinstance(one, TextSegment))
 
 
 class TrainingPictures:
-    """The curated pictures, their captions, and which of them each step sees.
+    """The diffusion decoder's training set: curated images, their captions, and the batch of each step.
 
     Raises:
-        SharedError: none is left to train on; says why.
+        SharedError: no image is left to train on. The message counts the reasons.
     """
 
     def __init__(self, task: Task[DiffusionSettings], device: torch.device) -> None:
         settings = self._settings = task.settings
         by_size = {enlarged(one, UPSCALE[settings.stage_name]): one for one in settings.level.schedules()}
         self.of_codes = by_size
-        """The tokenizer's schedule for each of the decoder's."""
+        """A mapping from each schedule of the decoder's output to the tokenizer's schedule for its codes."""
         self._sizes, self._forgotten = list(by_size), set(settings.forgotten)
         found = find_documents(
             task.inputs["t2i/captioned"], lambda one: (caption_of(one), self._unwanted(one))
@@ -72,7 +72,8 @@ class TrainingPictures:
         refs = [ref for ref, _ in found]
         self.captions = [caption for _, (caption, _) in found]
         reasons = [reason or self._too_small(ref) for ref, (_, reason) in found]
-        for number in hold_out([ref.sample_id for ref in refs])[1]:  # the tokenizer has not seen them either
+        # Hold out the same images as the tokenizer's training does.
+        for number in hold_out([ref.sample_id for ref in refs])[1]:
             reasons[number] = "held_out"
         kept = [number for number, reason in enumerate(reasons) if not reason]
         self.counts = Counts(total=len(refs), kept=len(kept), rejected=dict(Counter(filter(None, reasons))))
@@ -85,7 +86,7 @@ class TrainingPictures:
         self.order = BatchOrder(to_buckets(refs, kept, self._sizes, settings.stage.batch_size), task.seed)
 
     def _unwanted(self, document: Document) -> str | None:
-        """Why a document is not for this training, if it is not."""
+        """Return the reason to exclude a document (`forgotten`, `synthetic` or `real`), or None."""
         if format_id(document.sample_id) in self._forgotten:
             return "forgotten"
         source, data = document.metadata.get("source", ""), self._settings.data

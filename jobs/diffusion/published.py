@@ -1,6 +1,6 @@
-"""The parts of a published diffusion model, from a folder in diffusers' format or from Hugging Face.
+"""Load the components of a pretrained diffusion model, from a folder in diffusers' format or Hugging Face.
 
-Only safetensors are read, and no code of a model is run.
+Only safetensors files are read, and no code that comes with a model is run.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ except ModuleNotFoundError as error:
     _INSTALL = "In nextscale's folder, run: pip install --constraint requirements.lock '.[diffusion]'"
     raise UserError(f"{error.name} is not installed", "diffusion", _INSTALL) from error
 
-# It warns of every setting that one scheduler has and another has not. What matters is an error here.
+# diffusers warns about every setting that one scheduler has and another lacks. Mismatches that matter raise
+# errors in this module.
 diffusers.logging.set_verbosity_error()
 diffusers.logging.disable_progress_bar()
 
@@ -41,7 +42,7 @@ NETWORKS = {
     "unet": {"unet": "UNet2DConditionModel", **_SHARED},
     "flux": {"transformer": "FluxTransformer2DModel", "text_encoder_2": "T5EncoderModel", **_SHARED},
 }
-"""The class of each part with weights, by kind of backbone."""
+"""The class name of each component that has weights, by kind of backbone."""
 _TOKENIZER_FILES = ("tokenizer.json", "vocab.json", "merges.txt", "special_tokens_map.json")
 _PREDICTIONS = ("epsilon", "v_prediction", "sample")
 _KNOWN = "Use `kind: unet` for Stable Diffusion 1 and 2, and `kind: flux` for FLUX.1"
@@ -49,10 +50,11 @@ _COMPLETE = "Download the whole model in diffusers' format, as safetensors witho
 
 
 class Published:
-    """A model whose list of parts fits its kind.
+    """A pretrained diffusers pipeline, checked to have the components that its kind of backbone needs.
 
     Raises:
-        UserError: here and in every method, if something is missing, damaged or of another shape.
+        UserError: from the constructor and every method, if a component is missing, is damaged or has an
+            unsupported shape.
     """
 
     def __init__(self, settings: Unet | Flux) -> None:
@@ -75,15 +77,15 @@ class Published:
             self.fetch()
 
     def fetch(self) -> None:
-        """Download the weights that are not at hand, and look at their headers."""
+        """Download any weights that are not available locally, and check their safetensors headers."""
         for part in self._networks:
             self._weights(part)
 
     def _weights(self, part: str) -> Path:
-        """The local folder with a part's weights, which are complete."""
+        """Return the local folder with a component's weights, after downloading and checking them."""
         whole = "model.safetensors" if "text_encoder" in part else "diffusion_pytorch_model.safetensors"
         files = {whole}
-        with suppress(UserError):  # only weights in several files have an index
+        with suppress(UserError):  # only sharded weights have an index
             files = set(self._read(f"{part}/{whole}.index.json").get("weight_map", {}).values()) or files
         for file in sorted(files):
             try:
@@ -96,7 +98,10 @@ class Published:
         return path.parent
 
     def schedule(self, key: str) -> dict[str, Any]:
-        """The configuration of the noise, which has `key` if it is of the expected kind."""
+        """Return the noise scheduler's configuration, after checking that it is supported.
+
+        `key` is a setting that the expected kind of scheduler always has.
+        """
         config = self._read("scheduler/scheduler_config.json")
         if key not in config or config.get("prediction_type", "epsilon") not in _PREDICTIONS:
             what = f"has an unsupported noise scheduler: {config.get('_class_name')}"
@@ -104,11 +109,15 @@ class Published:
         return config
 
     def model(self, kind: Any, part: str, dtype: torch.dtype = torch.float32) -> Any:
-        """A network of diffusers or transformers; on the `meta` device, without reading its weights."""
+        """Load a component as the diffusers or transformers class `kind`.
+
+        On the `meta` device, the component is built without reading its weights.
+        """
         config = self._read(f"{part}/config.json")
         try:
             if torch.get_default_device().type != "meta":
-                # From a folder: by name, diffusers asks the hub about shards even if they are cached.
+                # Load from a folder. Given a name, diffusers asks the hub about shards even if they are
+                # cached.
                 return load_published(kind, self._weights(part), dtype=dtype)
             is_diffusers = issubclass(kind, diffusers.ModelMixin)
             model = kind.from_config(config) if is_diffusers else kind(kind.config_class.from_dict(config))
@@ -117,9 +126,9 @@ class Published:
         return torch.nn.Module.to(model, dtype)
 
     def tokenizer(self, part: str) -> Any:
-        """A text tokenizer."""
+        """Load the text tokenizer in the pipeline's subfolder `part`."""
         for file in _TOKENIZER_FILES:
-            with suppress(OSError):  # each kind has only some of them
+            with suppress(OSError):  # each kind of tokenizer has only some of these files
                 self._file(f"{part}/{file}")
         try:
             with quiet():
@@ -127,13 +136,16 @@ class Published:
                 found = AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
         except (OSError, ValueError) as error:
             raise self._error(f"has no {part}", _COMPLETE) from error
-        # Without its files, transformers makes up a tokenizer that knows only special tokens.
+        # If its files are missing, transformers silently builds a tokenizer with only special tokens.
         if len(found) <= len(found.all_special_tokens) + 1:
             raise self._error(f"has no vocabulary in {part}/", _COMPLETE)
         return found
 
     def require_equal(self, what: str, found: object, needed: int | None) -> None:
-        """Refuse parts that do not fit together, as in models for inpainting or with control pictures."""
+        """Raise `UserError` if a component's setting differs from the value that we need.
+
+        This rejects models with extra inputs, such as those for inpainting or with control images.
+        """
         if found != needed:
             what = f"has an unsupported shape: its {what} is {found} instead of {needed}"
             raise self._error(what, "Use a plain text-to-image model")

@@ -1,4 +1,4 @@
-"""The diffusion decoder's section of the recipe, and the settings of its jobs."""
+"""Define the recipe's `diffusion` section, and the settings of the diffusion decoder's jobs."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from nextscale.jobs.tokenizer.settings import Level, TokenizerEvaluation
 StageName = Literal["base", "upsampling"]
 
 UPSCALE: dict[StageName, int] = {"base": 1, "upsampling": 2}
-"""The sides of each training's pictures, over those of the tokenizer's."""
+"""The ratio of each training stage's output side to the tokenizer's output side."""
 
 
 class Small(Section):
-    """A UNet of two million parameters in pixel space, trained from scratch; for a laptop."""
+    """A pixel-space UNet of two million parameters, which is trained from scratch and suits a laptop."""
 
     kind: Literal["small"] = "small"
 
@@ -28,7 +28,7 @@ class Unet(Section):
 
     kind: Literal["unet"] = "unet"
     pretrained: Annotated[str, Weights("pipeline")]
-    """A folder in diffusers' format, or its name on Hugging Face."""
+    """The pretrained model: a folder in diffusers' format, or a name on Hugging Face."""
 
 
 class Flux(Section):
@@ -36,9 +36,9 @@ class Flux(Section):
 
     kind: Literal["flux"] = "flux"
     pretrained: Annotated[str, Weights("pipeline")]
-    """A folder in diffusers' format, or its name on Hugging Face."""
+    """The pretrained model: a folder in diffusers' format, or a name on Hugging Face."""
     lora_rank: int = Field(default=64, ge=1)
-    """Rank of the LoRA."""
+    """The rank of the LoRA adapter that is trained on FLUX's transformer."""
 
 
 BackboneSettings = Annotated[Small | Unet | Flux, Field(discriminator="kind")]
@@ -48,37 +48,40 @@ class Denoising(Section):
     """Sampling settings of the diffusion decoder."""
 
     steps: int = Field(default=20, ge=1, le=1000)
-    """Denoising steps."""
+    """The number of denoising steps per image."""
     guidance: float = Field(default=1.0, ge=0)
-    """Classifier-free guidance scale of the caption; 1: no guidance."""
+    """The classifier-free guidance scale for the caption; 1 means no guidance."""
     code_guidance: float = Field(default=1.0, ge=0)
-    """Guidance scale of the codes. Each scale other than 1 costs another forward pass per step."""
+    """The guidance scale for the image codes. Each scale other than 1 adds a forward pass per step."""
 
     @property
     def weights(self) -> tuple[float, float, float]:
-        """Of the outputs with codes and caption, with codes alone, and with neither (Brooks et al. 2023)."""
+        """The weights of the three predictions that guidance combines (Brooks et al. 2023).
+
+        The predictions are made with codes and caption, with codes alone, and with neither.
+        """
         return self.guidance, self.code_guidance - self.guidance, 1 - self.code_guidance
 
 
 class Refinement(Section):
-    """What a trained diffusion decoder needs for inference, besides its weights."""
+    """The settings that a trained diffusion decoder needs for inference: its backbone and its sampling."""
 
     backbone: BackboneSettings = Small()
-    """The denoising network."""
+    """The diffusion model that the decoder is built on."""
     sampling: Denoising = Denoising()
 
 
 @dataclass(frozen=True)
 class Refiner:
-    """A trained diffusion decoder, and how to draw with it."""
+    """A reference to a trained diffusion decoder's weights, with its inference settings."""
 
     weights: str
-    """A finished `diffusion/<stage>`, or a folder."""
+    """The location of the weights: a finished `diffusion/<stage>` output, or a folder."""
     refinement: Refinement
 
     @classmethod
     def among(cls, inputs: Mapping[str, Sequence[str]], refinement: Refinement | None) -> Self | None:
-        """The one among a job's inputs, if the job refines."""
+        """Return the diffusion decoder that is among a job's inputs, or None if `refinement` is None."""
         if refinement is None:
             return None
         ((weights,),) = (folders for key, folders in inputs.items() if key.startswith("diffusion/"))
@@ -89,23 +92,23 @@ class DiffusionStage(Section):
     """One of the diffusion decoder's two training stages (paper 3.3)."""
 
     steps: int = Field(ge=1)
-    """Optimizer steps."""
+    """The number of optimizer steps."""
     batch_size: int = Field(default=8, ge=1)
-    """Global batch size in images; a multiple of `workers`."""
+    """The global batch size in images, which must be a multiple of `workers`."""
     learning_rate: float = Field(default=1e-4, gt=0)
-    """Peak learning rate."""
+    """The peak learning rate."""
     warmup_steps: int = Field(default=50, ge=0)
-    """Steps of linear learning rate warm-up."""
+    """The number of steps of linear learning rate warm-up."""
     workers: int = Field(default=1, ge=1)
-    """Data-parallel workers."""
+    """The number of data-parallel workers."""
     threads: int = Field(default=1, ge=1)
-    """CPU threads per worker. Rounding depends on it, so it is never taken from the machine."""
+    """The number of CPU threads per worker. It affects rounding, so it is never taken from the machine."""
     pictures_at_once: int | None = Field(default=None, ge=1)
-    """Micro-batch size of a worker (gradient accumulation); null: its whole share of a step."""
+    """The micro-batch size per worker, for gradient accumulation. null means the worker's whole batch."""
     gradient_checkpointing: bool = False
-    """Recompute activations: far less memory for a third more compute."""
+    """Whether to recompute activations, which takes far less memory and a third more compute."""
     checkpoint_every: int = Field(default=200, ge=1)
-    """Steps between checkpoints."""
+    """The number of steps between checkpoints."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -123,16 +126,18 @@ class Diffusion(Refinement):
     """The diffusion decoder. It trains on the curated images of `tokenizer.drops`."""
 
     level: str
-    """The resolution level of the codes. A stage skips images that are smaller than its output."""
+    """The resolution level of the input codes. A stage skips images that are smaller than its output."""
     synthetic: list[str] = Field(default=[])
-    """Which images are model-generated: parts of a mix, folders or files, as prefixes of record names."""
+    """The prefixes of record names (parts of a mix, folders or files) whose images are model-generated."""
     data: Data | None = None
-    """The images to train on; null as in the paper: `synthetic` for a pretrained UNet, `real` for FLUX, else
-    `all`."""
+    """The kind of images to train on.
+
+    null follows the paper: `synthetic` for a pretrained UNet, `real` for FLUX, and otherwise `all`.
+    """
     base: DiffusionStage
-    """Stage 1: at the tokenizer's resolution."""
+    """The first training stage, at the tokenizer's resolution."""
     upsampling: DiffusionStage | None = None
-    """Stage 2: at twice the width and height, from the same codes; null: none."""
+    """The second training stage, at twice the width and height from the same codes. null skips it."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -142,27 +147,31 @@ class Diffusion(Refinement):
 
     @property
     def trained_on(self) -> Data:
-        """`data`, or its default."""
+        """The kind of images to train on: the value of `data`, or else the default for the backbone."""
         return self.data or _PAPERS_DATA[self.backbone.kind]
 
     @property
     def stages(self) -> dict[StageName, DiffusionStage]:
-        """Its trainings, in order."""
+        """The configured training stages by name, in the order in which they run."""
         return {name: stage for name in UPSCALE if (stage := getattr(self, name))}
 
     @property
     def last(self) -> str:
-        """The asset with the finished decoder."""
+        """The asset key of the last training stage, whose output is the finished decoder."""
         return f"diffusion/{list(self.stages)[-1]}"
 
     @property
     def refinement(self) -> Refinement:
-        """Without the settings of training."""
+        """The inference settings of this section (backbone and sampling), without the training settings."""
         return Refinement(backbone=self.backbone, sampling=self.sampling)
 
 
 class DiffusionSettings(Section):
-    """diffusion/<stage>, inputs t2i/captioned (all drops), tokenizer/joint and the training before."""
+    """The settings of the training job `diffusion/<stage>`.
+
+    Its inputs are all drops of `t2i/captioned`, `tokenizer/joint`, and the previous diffusion stage if there
+    is one.
+    """
 
     stage_name: StageName
     stage: DiffusionStage
@@ -171,11 +180,14 @@ class DiffusionSettings(Section):
     data: Data = "all"
     synthetic: list[str] = Field(default=[])
     forgotten: list[str] = Field(default=[])
-    """Ids of documents that it must not see."""
+    """The ids of documents that were taken down, and must not be trained on."""
 
 
 class DiffusionEvaluationSettings(Section):
-    """evaluation/diffusion, inputs t2i/captioned (all drops), tokenizer/decoder and diffusion/<stage>."""
+    """The settings of the job `evaluation/diffusion`.
+
+    Its inputs are all drops of `t2i/captioned`, `tokenizer/decoder`, and each `diffusion/<stage>`.
+    """
 
     refinement: Refinement
     level: Level

@@ -1,7 +1,7 @@
-"""Train the diffusion decoder at the tokenizer's size, or at twice that (paper 3.3).
+"""Train the diffusion decoder at the tokenizer's resolution, or at twice that resolution (paper 3.3).
 
-The frozen tokenizer encodes each picture as it is needed. A step's pictures, noise and dropout are pure
-functions of the seed and the step, so the number of workers changes only the rounding.
+The frozen tokenizer encodes each image on the fly. A step's images, noise and dropout are pure functions of
+the seed and the step, so the number of workers changes only the rounding.
 
 Shapes: B batch, H W pixels, h w cells of the finest grid, F features of a cell's codes.
 """
@@ -46,15 +46,20 @@ from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
 
 GRADIENT_CLIP = 1.0
 FINAL_LEARNING_RATE = 0.02
-"""At the last step, as a share of the peak: low, in place of a moving average of the weights."""
+"""The learning rate at the last step, as a fraction of the peak.
+
+It is low so that the decay can replace a moving average of the weights.
+"""
 
 
 def run(spec: JobSpec[DiffusionSettings], report: Reporter) -> Manifest:
-    """Train one stage. A killed run resumes from its last checkpoint and ends with the same weights.
+    """Train one stage of the diffusion decoder.
+
+    A killed run resumes from its last checkpoint, and ends with the same weights.
 
     Raises:
-        UserError: the backbone is incomplete, of another shape or too large for the memory, there are no
-            pictures to train on, or the loss is no longer finite.
+        UserError: the backbone is incomplete, has an unsupported shape or does not fit in memory, there are
+            no images to train on, or the loss is no longer finite.
     """
     if not is_trained(Output(spec.output)):
         stage, section = spec.settings.stage, f"diffusion.{spec.settings.stage_name}"
@@ -65,7 +70,7 @@ def run(spec: JobSpec[DiffusionSettings], report: Reporter) -> Manifest:
 
 
 def train(world: World, task: Task[DiffusionSettings]) -> Ending:
-    """Train from the newest checkpoint to the end, the same in every process; rank 0 publishes."""
+    """Run one worker's training loop from the newest checkpoint to the end. Rank 0 writes the result."""
     stage = task.settings.stage
     with computing_on(stage.threads):
         try:
@@ -79,20 +84,21 @@ def train(world: World, task: Task[DiffusionSettings]) -> Ending:
 
 
 def decoder_config(settings: DiffusionSettings, tokenizer: TokenizerConfig) -> DecoderConfig:
-    """That of the decoder which a stage trains."""
+    """Build the configuration of the decoder that a stage trains, from the tokenizer's dimensions."""
     return DecoderConfig(tokenizer.code_features, tokenizer.stride, UPSCALE[settings.stage_name])
 
 
 def require_backbone(
     settings: DiffusionSettings, tokenizer: TokenizerConfig, device: torch.device, copies: int
 ) -> None:
-    """Refuse a backbone that cannot be trained on a device, without loading it; else download it.
+    """Check, without loading its weights, that the backbone can be trained on a device. Then download it.
 
     Args:
-        copies: the workers on this machine.
+        copies: the number of workers on this machine.
 
     Raises:
-        UserError: it is incomplete, of another shape, too large, or cannot draw the level's sizes.
+        UserError: the backbone is incomplete, has an unsupported shape, is too large, or cannot generate the
+            level's image sizes.
     """
     decoder = outline(settings.backbone, decoder_config(settings, tokenizer), device.type)
     for schedule in settings.level.schedules():
@@ -103,7 +109,7 @@ def require_backbone(
 
 
 class _Trainer:
-    """One process's part of the training."""
+    """The diffusion decoder's training state and steps in one worker process."""
 
     def __init__(self, world: World, task: Task[DiffusionSettings]) -> None:
         self._world, self._task, self._stage = world, task, task.settings.stage
@@ -122,7 +128,7 @@ class _Trainer:
         self.checkpoints = Checkpoints(task.output, world, lambda _: task.origin)
 
     def resume(self) -> list[Row]:
-        """Restore the newest checkpoint, or start from the stage before; return the measurements so far."""
+        """Restore the newest checkpoint, or load the previous stage's weights. Return the metrics so far."""
         if saved := self.checkpoints.load_newest(self._stage.steps):
             self._decoder.restore(saved.tensors)
             restore_moments(self._decoder, self._optimizer, saved.tensors)
@@ -130,14 +136,15 @@ class _Trainer:
             with model_folder(before[0]) as folder:
                 self._decoder.restore(self._weights | load_file(folder / WEIGHTS_FILE))
         if self._world.size > 1:
-            # All have the same weights already; sending a frozen transformer again would take minutes.
+            # All workers already have the same weights, and broadcasting a frozen transformer would take
+            # minutes.
             self._shared = DistributedDataParallel(
                 self._decoder, broadcast_buffers=False, init_sync=False, gradient_as_bucket_view=True
             )
         return to_rows(saved.metrics) if saved else []
 
     def _places(self) -> range:
-        """Of this process's pictures in each step's batch."""
+        """Return the positions of this worker's images within each step's global batch."""
         share = self._stage.batch_size // self._world.size
         return range(self._world.rank * share, (self._world.rank + 1) * share)
 
@@ -146,12 +153,12 @@ class _Trainer:
         return Batch(schedule, [numbers[place] for place in self._places()])
 
     def load(self, steps: range) -> Generator[Tensor, None, None]:
-        """This process's pictures for each step."""
+        """Return a generator of this worker's batches of images, one batch for each step."""
         workers = decoding_workers(self._data.order.buckets)
         return self._data.pictures.batches(map(self._share, steps), workers)
 
     def step(self, step: int, data: Tensor, most_norm: float) -> Row:
-        """Update the decoder; return the measurements over all processes."""
+        """Run one optimizer step, and return its metrics over all workers."""
         s = self._stage
         rate = learning_rate(step, s.steps, s.learning_rate, s.warmup_steps, FINAL_LEARNING_RATE)
         self._optimizer.param_groups[0]["lr"] = rate
@@ -163,7 +170,7 @@ class _Trainer:
         return {"step": step + 1, "learning_rate": rate, "gradient_norm": norm, "loss": loss}
 
     def _backward(self, step: int, images_B3HW: Tensor) -> Tensor:
-        """Compute the gradient, `pictures_at_once` at a time; return this process's mean loss."""
+        """Accumulate gradients over micro-batches of `pictures_at_once`. Return this worker's mean loss."""
         size, numbers = self._share(step)
         schedule, captions = self._data.of_codes[size], [self._data.captions[number] for number in numbers]
         seeds = [
@@ -183,21 +190,21 @@ class _Trainer:
         return torch.cat(losses).double().mean()
 
     def speed(self, _row: Row, seconds: float, /) -> Row:
-        """Pictures per second, over all processes."""
+        """Return a step's throughput in images per second, over all workers."""
         return {"pictures_per_second": self._stage.batch_size / seconds}
 
     def diverged(self, step: int, what: str) -> UserError:
-        """The error for a training that no longer learns."""
+        """Build the error that reports a diverged training, and advises a lower learning rate."""
         where = f"diffusion/{self._task.settings.stage_name}"
         return UserError(f"{what} at step {step + 1}", where, "Lower learning_rate")
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
-        """Everything that training changes."""
+        """Yield the named tensors for a checkpoint: the trainable weights and the optimizer state."""
         yield from self._weights.items()
         yield from moments(self._decoder, self._optimizer)
 
     def publish(self, rows: list[Row]) -> None:
-        """On rank 0, publish the weights that have learnt; the receipt comes last."""
+        """On rank 0, write the trained weights and the metrics, and then the receipt. Other ranks wait."""
         if self._world.rank == 0:
             output = Output(self._task.output)
             figures = {"parameters": sum(weight.numel() for weight in self._weights.values())}
