@@ -1,4 +1,8 @@
-"""What to tell a user before a model answers with nonsense: words, tasks and images that it does not know."""
+"""Warn the user when a model is likely to produce nonsense.
+
+The warnings cover prompt words and tasks that the model was not trained on, and input images that its
+tokenizer cannot reconstruct.
+"""
 
 from __future__ import annotations
 
@@ -24,20 +28,23 @@ from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.tokenizer import ImageTokenizer
 
 _EDITING = {spec.name for spec in FAMILY_SPECS if spec.teaches_editing}
-"""The families that teach a model to generate an image after reading one."""
+"""The names of the data families that teach a model to generate an image from an input image."""
 
 
 class GarbledImage(Notice):
-    """The tokenizer cannot reconstruct an input image."""
+    """A warning that the image tokenizer cannot reconstruct an input image."""
 
     def __init__(self, message: str, picture: Image.Image | None = None) -> None:
         super().__init__(message)
         self.picture = picture
-        """The image beside what the model sees of it."""
+        """The input image and the tokenizer's reconstruction of it, side by side."""
 
 
 def of_words(trained: Trained, prompt: str) -> Iterator[Notice]:
-    """Name the words that the model has never read, and a shipped model that has."""
+    """Yield a warning if the prompt has words that the model was not trained on.
+
+    The warning lists the words, and suggests a shipped model that knows them, if there is one.
+    """
     if unknown := unknown_words(prompt, trained.words):
         is_scenes = trained.name in ("builtin", "scenes") and is_shipped_model(trained.name)
         known = (
@@ -50,7 +57,14 @@ def of_words(trained: Trained, prompt: str) -> Iterator[Notice]:
 
 
 def other_models(prompt: str, unknown: Sequence[str]) -> list[str]:
-    """A sentence that names the shipped models that know most of a prompt, of which one lacks `unknown`."""
+    """Return a sentence that suggests the shipped models that know the most words of the prompt.
+
+    The sentence is returned in a list. The list is empty unless a shipped model knows more than half of the
+    prompt's words, and lacks at most half as many words as the current model.
+
+    Args:
+        unknown: the words of the prompt that the current model was not trained on.
+    """
     lacking = {
         name: unknown_words(prompt, _words_of(name)) for name in shipped_models() if find_shipped(name)
     }
@@ -65,7 +79,11 @@ def other_models(prompt: str, unknown: Sequence[str]) -> list[str]:
 def of_images(
     trained: Trained, generator: Generator, images: Sequence[Image.Image], mode: Mode, inpaints: bool
 ) -> Iterator[Notice]:
-    """Say if the model was not trained to answer images, and show the first that its tokenizer garbles."""
+    """Yield warnings about input images that the model is unlikely to handle well.
+
+    The model may not have been trained for the task, which is describing or editing an image. Its tokenizer
+    may also fail to reconstruct an input image; only the first such image is reported.
+    """
     if not images:
         return
     families = set(trained.families or ())
@@ -75,7 +93,8 @@ def of_images(
         yield Notice(
             "the model was not trained to edit, and will ignore the image. With a mask, it can inpaint"
         )
-    if generator.tokenizer.config.autoencoder:  # it knows all kinds of image, and a CPU takes seconds for one
+    # A pretrained autoencoder handles all kinds of image, and the check would take seconds on a CPU.
+    if generator.tokenizer.config.autoencoder:
         return
     for image in images:
         schedule = nearest(generator.schedules, *image.size)

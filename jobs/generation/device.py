@@ -1,4 +1,4 @@
-"""Where a model generates, and in which precision."""
+"""Choose the device and the floating-point precision for generation."""
 
 from __future__ import annotations
 
@@ -14,37 +14,41 @@ _DTYPES = {"bfloat16": torch.bfloat16, "float16": torch.float16, "float32": torc
 
 
 def choose_device(name: str | torch.device | None) -> torch.device:
-    """The device with a name; without one, a GPU if there is one.
+    """Return the named torch device. Without a name, return a GPU if there is one, and otherwise the CPU.
 
     Raises:
-        UserError: it does not exist, or cannot be used.
+        UserError: the device does not exist, or cannot be used.
     """
     if name is None:
         return torch.device("cuda" if torch.cuda.is_available() else "cpu")
     try:
         return torch.empty(0, device=name).device
-    except (RuntimeError, AssertionError, ImportError) as error:  # by what this torch was built without
+    # The type of the exception depends on which backend this build of torch lacks.
+    except (RuntimeError, AssertionError, ImportError) as error:
         what = f"{str(name)!r} cannot be used ({str(error).splitlines()[0][:200]})"
         raise UserError(what, "device", "Use `cpu`, or a GPU of this machine") from error
 
 
 def device_of(spec: JobSpec[Any]) -> str | None:
-    """For a job that generates: `cpu` if the recipe's `device` says so, else None, for a GPU if there is one.
+    """Return the device name for a generation job: `cpu` if the recipe's `device` asks for it, else None.
 
-    `inference.device` moves only the judges. It is None in a spec that no recipe made.
+    None means that a GPU is used if there is one. The recipe key `inference.device` alone moves only the
+    judge models, so the job must also have been given no GPUs. `spec.inference.device` is None in a spec that
+    was not built from a recipe.
     """
     return "cpu" if spec.resources.gpus == 0 and spec.inference.device else None
 
 
 def choose_dtype(name: str | torch.dtype | None, device: torch.device) -> torch.dtype:
-    """The transformer's dtype with a name; without one, bf16 on a GPU that has it, and otherwise fp32.
+    """Return the named dtype for the transformer. The default is bf16 on a GPU that supports it, else fp32.
 
-    GPUs multiply bf16 ten times faster, with half the memory. fp16 is never chosen, as it may overflow.
+    GPUs multiply bf16 matrices ten times faster, with half the memory. fp16 is never the default, because it
+    may overflow.
 
     Raises:
-        UserError: there is no such dtype, or the GPU lacks it.
+        UserError: the name is not a supported dtype, or the GPU does not support that dtype.
     """
-    # torch emulates bf16 before Ampere, but its attention then stores the scores of all pairs.
+    # Before Ampere, torch emulates bf16, but its attention then materialises the full score matrix.
     lacks_bf16 = device.type == "cuda" and torch.cuda.get_device_capability(device)[0] < 8
     if name is None:
         if lacks_bf16:
@@ -60,12 +64,15 @@ def choose_dtype(name: str | torch.dtype | None, device: torch.device) -> torch.
 
 
 def tokenizer_dtype(transformer: torch.dtype) -> torch.dtype:
-    """That of the image tokenizer's networks. A VQGAN that overflows in fp16 would decode black images."""
+    """Return the dtype for the image tokenizer: the transformer's dtype, except that fp16 becomes fp32.
+
+    A VQGAN that overflows in fp16 would decode black images.
+    """
     return torch.float32 if transformer == torch.float16 else transformer
 
 
 def to_fit(device: torch.device, dtype: torch.dtype) -> str:
-    """What to do about weights that do not fit a device."""
+    """Return the advice for an error message about model weights that do not fit in the device's memory."""
     other = "Set `device` to a GPU" if device.type == "cpu" else "Set `device` to a larger GPU or to cpu"
     half = "bfloat16" if device.type == "cpu" else "float16"
     return f"{other}, {f'set `dtype` to {half}, ' * (dtype == torch.float32)}or free memory and run again"

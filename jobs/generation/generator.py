@@ -1,4 +1,8 @@
-"""Generate pictures and text from prompts with trained models, for `nextscale generate` and evaluation."""
+"""Generate images and text from prompts, for `nextscale generate` and for evaluation.
+
+`Generator` holds the loaded transformer and tokenizers. It encodes a prompt and its input images, samples
+tokens from the transformer, and decodes them to text and images.
+"""
 
 from __future__ import annotations
 
@@ -52,31 +56,35 @@ if TYPE_CHECKING:
     from nextscale.jobs.diffusion.decoder import DiffusionDecoder
 
 PIXELS_AT_ONCE = 2**20
-"""How many pixels are decoded together; a picture of 1024x1024 takes about 5 GiB in fp32."""
+"""The maximum number of pixels that are decoded in one batch. A 1024x1024 image takes about 5 GiB in fp32."""
 
 _UNREFINED = "Leave out `refine`, or free memory and run again"
 
 
 @dataclass(frozen=True)
 class Ask:
-    """A prompt, its input pictures, and what to generate.
+    """A user's request for generation: a prompt, its input images, and the kind of output.
 
-    Pictures replace the `<image>` marks in order; pictures without a mark come first.
+    The images replace the `<image>` placeholders of the prompt in order. Images without a placeholder come
+    before the prompt.
     """
 
     prompt: str
     images: tuple[Image.Image, ...] = ()
     mode: Mode = "picture"
     max_text: int = 256
-    """Maximum number of text ids."""
+    """The maximum number of text tokens to generate."""
     max_images: int = 4
-    """Maximum number of pictures in an interleaved document."""
+    """The maximum number of images to generate in an interleaved document."""
 
 
 @dataclass(frozen=True)
 class Generator:
-    """Loaded models, the schedules of a level, and the schedule of the pictures to generate. Uses a GPU if
-    there is one."""
+    """A loaded transformer with its image and text tokenizers, which generates images and text.
+
+    `schedules` are the scale schedules of one resolution level, and are used to encode input images.
+    `schedule` is the scale schedule of the generated images. By default, `load` uses a GPU if there is one.
+    """
 
     transformer: NextScaleTransformer
     tokenizer: ImageTokenizer
@@ -84,11 +92,11 @@ class Generator:
     schedules: tuple[ScaleSchedule, ...]
     schedule: ScaleSchedule
     where: str
-    """The transformer's folder, for error messages."""
+    """The folder that the transformer was loaded from, for error messages."""
     show_scales: bool = False
-    """Whether each picture comes as several: what it was after every scale, and then refined."""
+    """Whether to return an intermediate image after every scale, followed by the refined image if any."""
     diffusion: DiffusionDecoder | None = None
-    """Draws the pictures in place of the tokenizer's decoder, by `denoising`."""
+    """An optional diffusion decoder that replaces the tokenizer's decoder. `denoising` has its settings."""
     denoising: Denoising = field(default_factory=Denoising)
 
     @classmethod
@@ -103,17 +111,19 @@ class Generator:
         device: str | torch.device | None = None,
         dtype: str | torch.dtype | None = None,
     ) -> Self:
-        """Load the models from finished outputs of `training/<stage>` and `tokenizer/decoder`.
+        """Load the transformer and tokenizers from the outputs of `training/<stage>` and `tokenizer/decoder`.
 
         Args:
-            aspect: width and height of the pictures to generate; the level's nearest schedule is used.
-            show_scales: whether to return each picture as it was after every scale.
-            device: default: a GPU if there is one.
-            dtype: default: bfloat16 on a GPU that has it, else float32. Guidance and sampling use fp32.
+            aspect: the aspect ratio of generated images, as (width, height). The level's nearest schedule is
+                used.
+            show_scales: whether to return the intermediate image after every scale.
+            device: the device to load onto. The default is a GPU if there is one.
+            dtype: the transformer's dtype. The default is bfloat16 on a GPU that supports it, else float32.
+                Guidance and sampling always use fp32.
 
         Raises:
             UserError: a folder holds no readable model, the vocabularies differ, or the device is missing or
-                too small.
+                has too little memory.
         """
         device, schedules = choose_device(device), level.schedules()
         dtype = choose_dtype(dtype, device)
@@ -124,7 +134,7 @@ class Generator:
 
         transformer, image_tokenizer = within_memory(load, "load the model", device, to_fit(device, dtype))
         text = load_text(text_tokenizer)
-        # A published model may have been trained on far fewer text ids than it has rows for.
+        # A pretrained model's embedding may have far more rows than its text tokenizer has ids.
         require_match(checkpoint, transformer.config, text, image_tokenizer.config.codebook_size, math.inf)
         schedule = nearest(schedules, *aspect)
         return cls(transformer, image_tokenizer, text, schedules, schedule, checkpoint, show_scales)
@@ -134,14 +144,17 @@ class Generator:
         return self.tokenizer.code_use.device
 
     def refining(self, refiner: Refiner | None) -> Self:
-        """The same with a diffusion decoder, if one is given.
+        """Return a copy of this generator with the refiner's diffusion decoder loaded.
+
+        If `refiner` is None, the generator is returned unchanged.
 
         Raises:
-            UserError: it cannot be loaded.
+            UserError: the diffusion decoder cannot be loaded.
         """
         if refiner is None:
             return self
-        from nextscale.jobs.diffusion.decoder import DiffusionDecoder  # its libraries are optional
+        # Imported here because the diffusion decoder's dependencies are optional.
+        from nextscale.jobs.diffusion.decoder import DiffusionDecoder
 
         how = refiner.refinement
         load = partial(DiffusionDecoder.load, refiner.weights, how.backbone, str(self._device))
@@ -151,7 +164,7 @@ class Generator:
     def sample(
         self, prompt: str, seeds: Sequence[int], sampling: Sampling, progress: Progress | None = None
     ) -> list[Image.Image]:
-        """Generate one picture of a prompt for each seed.
+        """Generate one image from the prompt for each seed.
 
         Raises:
             UserError: the prompt is too long, or the model has diverged.
@@ -162,24 +175,28 @@ class Generator:
     def write(
         self, ask: Ask, seeds: Sequence[int], sampling: Sampling, progress: Progress | None = None
     ) -> list[Written]:
-        """Generate the document for an ask, once for each seed.
+        """Generate one sample, of text, images or both, from the prompt and input images for each seed.
 
         Raises:
-            UserError: the prompt is too long or has more marks than pictures, or the model has diverged.
+            UserError: the prompt is too long or has more `<image>` placeholders than there are images, or the
+                model has diverged.
         """
         context = self.context(ask)
         requests = [self.request(context, seed, ask.mode, ask.max_text, ask.max_images) for seed in seeds]
-        # An instruction is no caption: "Remove the red circle." names what the picture must not show.
+        # An edit instruction is not a caption: "Remove the red circle." names what the image must not show.
         caption = "" if ask.images or ask.mode == "interleaved" else ask.prompt
         return self.complete(requests, sampling, caption, progress)
 
     def complete(
         self, requests: Sequence[Request], sampling: Sampling, caption: str, progress: Progress | None = None
     ) -> list[Written]:
-        """Generate and decode the documents of requests; a diffusion decoder reads the `caption`.
+        """Run the transformer on the requests, and decode each result to text and images.
+
+        Args:
+            caption: the text that conditions the diffusion decoder, if there is one.
 
         Raises:
-            UserError: as `write`.
+            UserError: a request is invalid, such as a prompt that is too long, or the model has diverged.
         """
         text = self.of_texts(sampling)
         try:
@@ -202,7 +219,7 @@ class Generator:
         seeds: Sequence[int],
         progress: Progress | None,
     ) -> list[Image.Image] | None:
-        """The pictures of all documents as the diffusion decoder draws them, if there is one."""
+        """Decode every image of the documents with the diffusion decoder. Without one, return None."""
         if self.diffusion is None:
             return None
         wanted = [
@@ -224,7 +241,10 @@ class Generator:
     def request(
         self, context: Sequence[Part], seed: int, mode: Mode, max_text: int, max_images: int
     ) -> Request:
-        """What the transformer is asked for; the limits are those of `Ask`."""
+        """Build the transformer's request for one sample in the given mode.
+
+        `max_text` limits the number of text tokens, and `max_images` the images of an interleaved document.
+        """
         return Request(
             seed=seed,
             context=context,
@@ -236,7 +256,7 @@ class Generator:
         )
 
     def of_texts(self, sampling: Sampling) -> TextSampling:
-        """How the ids of texts are sampled."""
+        """Build the options for sampling text tokens: the temperature, vocabulary size and end token."""
         return TextSampling(
             temperature=of_images(sampling).temperature_of_text,
             ids=self.text.size,
@@ -245,19 +265,22 @@ class Generator:
 
     @property
     def _markers(self) -> Markers | None:
-        """Those of the text tokenizer, if the transformer was trained on dialogues."""
+        """The text tokenizer's chat template tokens, or None unless the model was trained on dialogues."""
         return self.text.markers if self.transformer.config.dialogue else None
 
     def context(self, ask: Ask) -> tuple[Part, ...]:
-        """What the model reads before it writes.
+        """Encode a prompt and its input images as the context that the transformer continues.
 
         Raises:
-            UserError: the prompt has more marks than pictures.
+            UserError: the prompt has more `<image>` placeholders than there are images.
         """
         return self.read([with_pictures(ask.prompt, ask.images)], ask.mode)
 
     def read(self, turns: Sequence[Written], mode: Mode) -> tuple[Part, ...]:
-        """The context for a dialogue: questions and answers in turn, from a question to a question."""
+        """Encode a dialogue as the transformer's context, using the chat template if the model has one.
+
+        The turns alternate between the user and the assistant. The first and the last are the user's.
+        """
         markers = self._markers
         parts: list[Part] = [TextPart(markers.begin, loss=False)] if markers else []
         first_space = markers.question_space if markers else ""
@@ -283,7 +306,7 @@ class Generator:
         return tuple(parts)
 
     def _read(self, image: Image.Image) -> ImagePart:
-        """Encode a picture with the level's nearest schedule."""
+        """Encode an input image to codes, using the level's schedule with the nearest aspect ratio."""
         schedule = nearest(self.schedules, *image.size)
         pixels_BCHW = to_tensor([fit_to(image, schedule)])
 
@@ -296,7 +319,12 @@ class Generator:
     def decode(
         self, documents: Sequence[Sequence[Part]], refined: list[Image.Image] | None = None
     ) -> list[Written]:
-        """Decode ids to text, and codes to pictures, unless these are given as `refined`."""
+        """Decode the text tokens of each document to strings, and its image codes to images.
+
+        Args:
+            refined: the diffusion decoder's images for all documents, in order. They replace the tokenizer's
+                images, or follow them if `show_scales` is set.
+        """
         made = [part for parts in documents for part in parts if isinstance(part, ImagePart)]
         codes = [part.targets for part in made]
         last = min((part.scales for part in made if part.scales), default=len(self.schedule.grids))
@@ -315,12 +343,18 @@ class Generator:
         return written
 
     def decode_text(self, ids: Iterable[Any], starts_answer: bool) -> str:
-        """The text of written ids. A space at the start of an answer may belong to its marker."""
+        """Decode generated token ids to text.
+
+        If the ids start an answer, a leading space that belongs to the chat template is removed.
+        """
         space = self._markers.answer_space if self._markers and starts_answer else ""
         return self.text.decode(list(map(int, ids))).removeprefix(space)
 
     def pictures(self, codes: Sequence[npt.NDArray[Any]], scales: int) -> list[Image.Image]:
-        """Pictures after some scales, from their codes [N]; those of finer scales may be missing."""
+        """Decode each array of codes [N] to an image, using only the first `scales` scales.
+
+        The codes of the finer scales may be missing from the arrays.
+        """
         at_once = max(1, PIXELS_AT_ONCE // (self.schedule.width * self.schedule.height))
         whole = [np.pad(codes_N, (0, self.schedule.tokens - len(codes_N))) for codes_N in codes]
 
@@ -332,12 +366,15 @@ class Generator:
 
 
 def of_images(sampling: Sampling) -> SamplingOptions:
-    """How the codes of images are sampled."""
+    """Convert a recipe's sampling settings to the transformer's options for sampling image codes."""
     return SamplingOptions(**dict(sampling))
 
 
 def refined_by(refiner: Refiner | None) -> dict[str, str]:
-    """What identifies a refinement, for the record of how pictures were made; nothing without one."""
+    """Return the provenance entry for a diffusion decoder: the hash of its weights, and its settings.
+
+    The result is empty if `refiner` is None.
+    """
     if refiner is None:
         return {}
     settings = ", ".join(f"{name} {value:g}" for name, value in refiner.refinement.sampling)
@@ -345,7 +382,11 @@ def refined_by(refiner: Refiner | None) -> dict[str, str]:
 
 
 def sample_seeds(seed: int | str, prompt: str, samples: int, first: int = 0) -> list[int]:
-    """A seed for each sample of a prompt from number `first` on, whatever other prompts and samples."""
+    """Derive a random seed for each of a prompt's samples, which are numbered from `first`.
+
+    A sample's seed depends only on `seed`, the prompt and the sample's number, so other prompts and samples
+    do not change it.
+    """
     numbers = range(first, first + samples)
     digests = (hashlib.blake2b(f"{seed}/{n}/{prompt}".encode(), digest_size=7) for n in numbers)
     return [int.from_bytes(digest.digest(), "little") for digest in digests]
@@ -366,18 +407,18 @@ def generate(
     refiner: Refiner | None = None,
     progress: Progress | None = None,
 ) -> Generation:
-    """Generate the documents for each ask, `samples` times.
+    """Load a model, and generate `samples` outputs for each request in `asks`.
 
     Args:
-        checkpoint: output folder of `training/<stage>`.
-        tokenizer: output folder of `tokenizer/decoder`.
-        level: the pictures use its schedule nearest to `aspect`.
-        show_scales: whether to return each picture as it was after every scale.
-        refiner: a diffusion decoder to draw the pictures.
-        progress: receives the scales, tokens and refined pictures of all asks together.
+        checkpoint: the output folder of `training/<stage>`.
+        tokenizer: the output folder of `tokenizer/decoder`.
+        level: the resolution level. Images use its schedule nearest to `aspect`.
+        show_scales: whether to return the intermediate image after every scale.
+        refiner: a diffusion decoder that replaces the tokenizer's decoder.
+        progress: a callback that receives the counts of scales, tokens and refined images over all requests.
 
     Raises:
-        UserError: a folder holds no finished model, an ask is invalid, or the model has diverged.
+        UserError: a folder holds no finished model, a request is invalid, or the model has diverged.
     """
     generator = Generator.load(checkpoint, tokenizer, level, text_tokenizer, aspect, show_scales)
     generator = generator.refining(refiner)
@@ -403,7 +444,7 @@ def generate(
 
 @dataclass
 class _Whole:
-    """Combines the progress of consecutive asks."""
+    """A progress callback that sums the progress of consecutive batches, and reports it as one total."""
 
     progress: Progress
     asks_left: int
@@ -416,7 +457,7 @@ class _Whole:
         self.progress(before + done, before + self.asks_left * most, unit)
 
     def next(self) -> None:
-        """Start the next ask."""
+        """Add the finished batch's counts to the total, and start counting the next batch."""
         self.before += self.now
         self.now.clear()
         self.asks_left -= 1

@@ -1,10 +1,10 @@
-"""Generated images as an imagefolder of Hugging Face's `datasets`, which can be continued after any kill.
+"""Write generated images as a Hugging Face `datasets` imagefolder, in a way that can resume after any kill.
 
     000000-00.png     the first sample of the first prompt
-    metadata.jsonl    a line for each image, appended once all images of its prompt are in place
-    .settings.json    what they were made with; written first
+    metadata.jsonl    one line per image, appended once all images of its prompt are written
+    .settings.json    the generation settings; written first
 
-Names hold only numbers: `datasets` would take a word such as `train` in one for the name of a split.
+File names contain only numbers, because `datasets` would take a word such as `train` for the name of a split.
 """
 
 from __future__ import annotations
@@ -28,19 +28,20 @@ _ANOTHER = "or choose another folder"
 
 
 class OutputFolder:
-    """The folder for `samples` images of each prompt."""
+    """A resumable output folder that holds `samples` generated images for each prompt, and their metadata."""
 
     def __init__(self, path: Path, prompts: Sequence[str], samples: int, seed: int) -> None:
         self._path, self._prompts, self._samples, self._seed = path, prompts, samples, seed
         self._listed = 0
-        """How many prompts the metadata has."""
+        """The number of prompts whose lines are complete in `metadata.jsonl`."""
 
     @contextmanager
     def opened(self, settings: Mapping[str, Any]) -> Iterator[Self]:
-        """Create the folder, or find out how far it is, and keep other processes out of it.
+        """Create the folder or resume an existing one, and lock it against other processes during the block.
 
         Raises:
-            UserError: it has other files, settings or prompts, is in use, or cannot be written.
+            UserError: the folder has files that would be overwritten, was started with other settings or
+                prompts, is in use, or cannot be written.
         """
         try:
             self._require_ours()
@@ -58,11 +59,11 @@ class OutputFolder:
             raise UserError(f"cannot be written ({error.strerror})", str(self._path), fix) from error
 
     def has(self, index: int) -> bool:
-        """Whether a prompt is finished, and nobody has removed any of its images."""
+        """Return whether the prompt at `index` is listed in the metadata, and all its images still exist."""
         return index < self._listed and all(path.is_file() for path in self._paths_of(index))
 
     def add(self, index: int, samples: Sequence[Written], first: int, made_by: Mapping[str, Any]) -> None:
-        """Write the images of a prompt, and then their lines, unless these are there already.
+        """Write the images of the prompt at `index`, then append their metadata lines if those are missing.
 
         `first` is the number of the first sample, which is 0 unless the prompt is repeated.
         """
@@ -80,7 +81,7 @@ class OutputFolder:
             self._listed += 1
 
     def paths(self) -> list[Path]:
-        """All images, in order."""
+        """Return the paths of all images, ordered by prompt and then by sample."""
         return [path for index in range(len(self._prompts)) for path in self._paths_of(index)]
 
     def _paths_of(self, index: int) -> list[Path]:
@@ -90,7 +91,7 @@ class OutputFolder:
         if self._path.exists() and not self._path.is_dir():
             raise UserError("is a file", str(self._path), "Use the name of a folder")
         is_new = self._path.is_dir() and not (self._path / _SETTINGS).exists()
-        # The user's own files may stay, such as the prompts; only those that would be overwritten may not.
+        # The user's own files, such as the prompts, may stay. Only files that we would overwrite are refused.
         if is_new and (taken := next((one for one in self._own_files() if one.exists()), None)):
             what = f"has a {taken.name}, but no {_SETTINGS} that says how it was made"
             raise UserError(what, str(self._path), f"Empty it, {_ANOTHER}")
@@ -100,7 +101,7 @@ class OutputFolder:
         yield from self._path.glob(f"{'[0-9]' * 6}-[0-9]*[0-9].png")
 
     def _keep_settings(self, settings: dict[str, Any]) -> None:
-        """Store them, unless there are images with others."""
+        """Write the settings to a new folder, or check that they match those of its existing output."""
         file = self._path / _SETTINGS
         if any(path.exists() for path in self._own_files()):
             try:
@@ -116,7 +117,10 @@ class OutputFolder:
             storage.publish_bytes(str(file), (json.dumps(settings, indent=2, sort_keys=True) + "\n").encode())
 
     def _read_metadata(self) -> None:
-        """Count the prompts with all their lines, and cut off what a kill has left of the next one's."""
+        """Count the finished prompts in `metadata.jsonl`, and check that they match the current prompts.
+
+        If a kill left incomplete lines for the next prompt, they are truncated.
+        """
         file = self._path / METADATA
         if not file.exists():
             return
@@ -141,7 +145,10 @@ class OutputFolder:
         os.truncate(file, sum(len(line) + 1 for line in whole))
 
     def _remove_unlisted(self) -> None:
-        """Remove what a kill has left of the next prompt, which may no longer be among the prompts."""
+        """Delete temporary files, and any images of the first unfinished prompt, that a kill left behind.
+
+        That prompt may have been removed from the list since, so its images would not be overwritten.
+        """
         for path in [*self._path.glob(f"{storage.TEMPORARY_PREFIX}*"), *self._paths_of(self._listed)]:
             path.unlink(missing_ok=True)
 

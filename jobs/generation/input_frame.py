@@ -1,4 +1,7 @@
-"""Keep the frame of an input image: pad it to an aspect ratio that the model has, and crop results back."""
+"""Preserve the framing of an input image during editing and inpainting.
+
+The image is padded to an aspect ratio that the model supports, and the generated result is cropped back.
+"""
 
 from __future__ import annotations
 
@@ -12,25 +15,31 @@ from PIL import Image
 from nextscale.model.scales import ScaleSchedule, nearest
 
 Box = tuple[int, int, int, int]
-"""Left, top, right and bottom, in pixels."""
+"""A rectangle as (left, top, right, bottom), in pixels."""
 
 _CONTEXT = 1.25
-"""How many times a mask's shorter side a window around it spans."""
+"""The minimum side of the window around a mask, as a multiple of the mask's shorter side."""
 
 
 @dataclass(frozen=True)
 class Frame:
-    """An RGB or RGBA image, centred on the canvas of a schedule, and optionally its mask of mode `1`."""
+    """An input image centred on a canvas of the model's size, with the mapping back to the original.
+
+    The image is RGB or RGBA, the schedule gives the size of the canvas, and the optional mask has mode `1`.
+    """
 
     image: Image.Image
     schedule: ScaleSchedule
     mask: Image.Image | None = None
     window: Box | None = None
-    """With a mask: the part of the image that fills the canvas. It may reach beyond the image."""
+    """The region around the mask that fills the canvas, or None for the whole image.
+
+    The region may extend beyond the edges of the image.
+    """
 
     @classmethod
     def around_mask(cls, image: Image.Image, schedules: Sequence[ScaleSchedule], mask: Image.Image) -> Self:
-        """With the mask in the middle of the canvas, where a model puts the subject of a prompt."""
+        """Build a frame that zooms in on the mask and centres it, as models centre a prompt's subject."""
         left, top, right, bottom = mask.getbbox() or (0, 0, *mask.size)
         least = min(round(_CONTEXT * min(right - left, bottom - top)), max(image.size))
         width, height = max(right - left, least), max(bottom - top, least)
@@ -41,18 +50,21 @@ class Frame:
         return cls(image, schedule, mask, (x, y, x + width, y + height))
 
     def padded(self) -> Image.Image:
-        """The canvas in RGB; what the image leaves free has the median colour of its border."""
+        """Return the RGB canvas: the resized image, padded with the median colour of its border."""
         image = on_white(self.image)
         return self._on_canvas(image, border_colour(image), Image.Resampling.LANCZOS)
 
     def padded_mask(self) -> Image.Image:
-        """The masked share of each pixel of the canvas, in mode `L`."""
+        """Return the mask on the canvas, in mode `L`. Each value is the masked fraction of that pixel."""
         assert self.mask is not None
         return self._on_canvas(self.mask.convert("L"), 0, Image.Resampling.BOX)
 
     def restore(self, generated: Image.Image) -> Image.Image:
-        """A generated canvas without the padding; with a mask, its masked part in a copy of the image."""
-        zoom = generated.width / self.schedule.width  # a diffusion decoder may enlarge
+        """Crop the padding off a generated canvas.
+
+        With a mask, return a copy of the original image in which only the masked region is replaced.
+        """
+        zoom = generated.width / self.schedule.width  # a diffusion decoder may upsample
         left, top, right, bottom = (round(at * zoom) for at in self._place)
         cropped = generated.crop((left, top, right, bottom))
         if self.mask is None:
@@ -67,7 +79,7 @@ class Frame:
 
     @property
     def _place(self) -> Box:
-        """Where on the canvas that is."""
+        """The box on the canvas that the resized image, or its window, occupies."""
         width, height = _size(self._shown)
         scale = min(self.schedule.width / width, self.schedule.height / height)
         width, height = max(1, round(width * scale)), max(1, round(height * scale))
@@ -89,14 +101,14 @@ def _size(box: Box) -> tuple[int, int]:
 
 
 def border_colour(image: Image.Image) -> tuple[int, ...]:
-    """The median of an RGB image's outermost pixels."""
+    """Return the median colour of an RGB image's outermost pixels."""
     pixels_HWC = np.asarray(image)
     border_PC = np.concatenate([*pixels_HWC[[0, -1]], pixels_HWC[:, 0], pixels_HWC[:, -1]])
     return tuple(map(int, np.median(border_PC, axis=0)))
 
 
 def on_white(image: Image.Image) -> Image.Image:
-    """An RGB or RGBA image as RGB, with transparency composited over white, as in training."""
+    """Convert an RGB or RGBA image to RGB, compositing transparency over white as in training."""
     if image.mode == "RGB":
         return image
     return Image.alpha_composite(Image.new("RGBA", image.size, "white"), image).convert("RGB")

@@ -1,4 +1,4 @@
-"""Prompts, images and masks as users have them, in the form that generation needs. Loads no torch."""
+"""Convert a user's prompts, images and masks to the form that generation needs. Does not import torch."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ class _Array(Protocol):
 
 
 ImageInput = Image.Image | str | os.PathLike[str] | bytes | _Array
-"""An image, the path of its file, that file's content, or its pixels as a numpy array or a tensor."""
+"""An input image: a PIL image, a file path, a file's bytes, or pixels in a numpy array or a tensor."""
 
 _CHANNELS = (1, 3, 4)
 _HALF = 128
 _GREY = 16
-"""How far, of 255, the channels of a grey pixel may differ."""
+"""The largest difference between the channels of a pixel, out of 255, at which it still counts as grey."""
 
 
 def normalised(prompts: str | Iterable[str]) -> list[str]:
-    """One prompt or several, each normalised like the captions that models are trained on.
+    """Return one prompt or several as a list, with each normalised like the training captions.
 
     Raises:
-        UserError: one is no string.
+        UserError: a prompt is not a string.
     """
     found = list(prompts) if isinstance(prompts, Iterable) and not isinstance(prompts, str) else [prompts]
     for prompt in found:
@@ -44,21 +44,24 @@ def normalised(prompts: str | Iterable[str]) -> list[str]:
             raise UserError(
                 f"expected text, got {type(prompt).__name__}", "prompt", "Give a string or a list"
             )
-    # Bytes of another encoding on a command line are lone surrogates, which no tokenizer reads.
+    # Command-line bytes in another encoding arrive as lone surrogates, which no tokenizer accepts.
     encodable = (prompt.encode("utf-8", "replace").decode() for prompt in found)
     return ["\n".join(map(normalise, prompt.splitlines())).strip() for prompt in encodable]
 
 
 def read_images(images: ImageInput | Sequence[ImageInput]) -> list[Image.Image]:
-    """`read_image` of one image or several."""
+    """Load one input image, or a list or tuple of them, as a list of upright sRGB PIL images."""
     return [read_image(one) for one in images] if isinstance(images, list | tuple) else [read_image(images)]
 
 
 def read_image(image: object, name: str = "image") -> Image.Image:
-    """A new upright sRGB image: RGBA if any of it is transparent, else RGB. `name` is for errors.
+    """Load an input as a new upright sRGB PIL image: RGBA if it has any transparency, else RGB.
+
+    `name` identifies the input in error messages.
 
     Raises:
-        UserError: it is no `ImageInput`, cannot be read, or is a sheet of several generated images.
+        UserError: the input is not an `ImageInput`, cannot be read, or is a contact sheet of several
+            generated images.
     """
     try:
         if isinstance(image, str | os.PathLike):
@@ -81,7 +84,11 @@ def read_image(image: object, name: str = "image") -> Image.Image:
 
 
 def _from_array(given: Any, name: str) -> Image.Image:
-    """[H, W], [H, W, C] or [C, H, W], also in a batch of one: 0 to 255 if whole, else 0 or -1 to 1."""
+    """Convert a numpy array or a tensor to a PIL image.
+
+    The shape is [H, W], [H, W, C] or [C, H, W], or three-dimensional within a batch of one. Integers range
+    from 0 to 255. Floats range from 0 to 1, or from -1 to 1 if any is negative.
+    """
     if is_tensor := hasattr(given, "detach"):
         given = given.detach().cpu()
         given = given.float() if given.is_floating_point() else given
@@ -119,10 +126,10 @@ def _read_file(path: Path, name: str) -> bytes:
 
 
 def read_mask(mask: ImageInput, image: Image.Image) -> Image.Image:
-    """The mask of an image, in its size and in mode `1`: set where it is to be redrawn.
+    """Load an inpainting mask in mode `1`, resized to the image. Set pixels mark the region to regenerate.
 
     Raises:
-        UserError: as `read_image`, or it selects nothing.
+        UserError: the mask cannot be read as an image, or selects no pixels.
     """
     given = read_image(mask, "mask")
     if abs(given.width * image.height - given.height * image.width) > 2 * max(*given.size, *image.size):
@@ -137,17 +144,22 @@ def read_mask(mask: ImageInput, image: Image.Image) -> Image.Image:
 
 
 def _selected(mask: Image.Image, image: Image.Image) -> Image.Image:
-    """What is white in a mask; in a copy of the image or a black mask, what was erased."""
+    """Return the pixels that a user's mask selects, as a binary image.
+
+    White pixels are selected. If the mask is a partly erased copy of the image, or a partly erased black
+    image, its transparent pixels are selected instead.
+    """
     grey_HW = np.asarray(mask.convert("L"))
     visible_HW = np.asarray(mask.convert("RGBA").getchannel("A")) >= _HALF
     white_HW = visible_HW & (grey_HW >= _HALF)
     if not visible_HW.all():
         pixels_PC = np.asarray(mask.convert("RGB"))[visible_HW]
         is_painted = white_HW.any() and np.ptp(pixels_PC, axis=1).max() <= _GREY
-        # White strokes on a white image also equal it, but are the smaller part.
+        # White strokes on a white image also match the image, but cover less than half of it.
         may_be_copy = mask.size == image.size and visible_HW.mean() > 0.5
         is_copy = may_be_copy and np.array_equal(pixels_PC, np.asarray(image.convert("RGB"))[visible_HW])
         return Image.fromarray(white_HW if is_painted and not is_copy else ~visible_HW)
     if not white_HW.any() and grey_HW.min() == 0 and len(mask.convert("L").getcolors() or ()) == 2:
-        return Image.fromarray(grey_HW > 0)  # a map of the labels 0 and 1, or a dark colour of a palette
+        # The mask is a label map of 0 and 1, or uses a dark colour of a palette.
+        return Image.fromarray(grey_HW > 0)
     return Image.fromarray(white_HW)

@@ -1,7 +1,9 @@
-"""Guess what kind of prompt comes with a mask, from its English words. Each kind needs another input.
+"""Guess from its English words which kind of prompt comes with an inpainting mask.
 
-An instruction needs the image. With a description, a model that reads the image copies what is under the
-mask. And a model puts a lone subject in the middle of its canvas, so that must be where the mask is.
+Each kind needs a different input to the model. For an `instruction`, the model must see the image. For a
+description of the whole `image`, it must not, because it would copy what is under the mask. For a description
+of only the masked `region`, the canvas must also be centred on the mask, because models put a lone subject in
+the middle.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ _ARRANGEMENT = re.compile(
 
 
 def guess_kind(turns: Sequence[Written], mask: Image.Image) -> PromptKind:
-    """The kind of a dialogue's last prompt."""
+    """Guess whether the last prompt is an edit instruction, or describes the image or the masked region."""
     prompt = " ".join(texts(turns[-1]))
     is_one_image_first = len(turns) == 1 and len(images(turns[0])) == 1 and not isinstance(turns[0][0], str)
     if not is_one_image_first or _INSTRUCTION.match(prompt):

@@ -1,4 +1,4 @@
-"""`nextscale.Model`: a loaded model that generates, edits and describes images."""
+"""Define `nextscale.Model`, the Python API for generating, editing and describing images with a model."""
 
 from __future__ import annotations
 
@@ -34,15 +34,15 @@ Prompts = str | Iterable[str]
 Images = ImageInput | Sequence[ImageInput]
 
 _BATCH = 64
-"""The most samples that are generated together. Prompts never share a batch, so none affects another."""
+"""The maximum number of samples in a batch. Prompts never share a batch, so they cannot affect each other."""
 
 
 class Model:
-    """A transformer with its tokenizers, as `nextscale.load` returns it.
+    """A loaded transformer with its tokenizers, which generates images and text. `nextscale.load` returns it.
 
-    Every method takes the keyword arguments of `Options`, and raises `UserError` for what a caller can fix.
-    Input images are PIL images, paths, the bytes of files, numpy arrays or tensors. They are padded to the
-    model's nearest aspect ratio, never cropped.
+    Every method takes the keyword arguments of `Options`, and raises `UserError` for problems that the caller
+    can fix. Input images are PIL images, paths, the bytes of files, numpy arrays or tensors. They are padded
+    to the model's nearest aspect ratio, never cropped.
     """
 
     def __init__(
@@ -52,7 +52,7 @@ class Model:
         dtype: str | torch.dtype | None = None,
     ) -> None:
         self.trained = trained
-        """Its name, folders, levels and default sampling."""
+        """The model's name, weight folders, resolution levels and default sampling settings."""
         level = trained.levels[trained.level]
         self._generator = Generator.load(
             trained.transformer, trained.tokenizer, level, trained.text_tokenizer, device=device, dtype=dtype
@@ -80,8 +80,10 @@ class Model:
     def generate(
         self, prompt: Prompts, *, think: bool = False, **options: Unpack[Options]
     ) -> list[Image.Image]:
-        """Text-to-image: `n` images per prompt, in order. With `think`, a chain of thought precedes each
-        image."""
+        """Generate `n` images from each text prompt, and return them in the order of the prompts.
+
+        With `think`, the model generates a chain of thought before each image.
+        """
         return _images(self.write(prompt, mode="think" if think else "picture", **options))
 
     def edit(
@@ -94,15 +96,18 @@ class Model:
         mask_image: ImageInput | None = None,
         **options: Unpack[Options],
     ) -> list[Image.Image]:
-        """Edit or inpaint: `n` results per prompt, at the model's resolution, framed like the last image.
+        """Edit or inpaint an image, and return `n` results per prompt.
+
+        The results have the model's resolution, and the framing of the last input image.
 
         Args:
             image: one input image, or several.
-            prompt: the instruction; `<image>` marks the places of several images in it.
-            mask: for inpainting: white is regenerated. Results then have the image's size, and its exact
-                pixels elsewhere. The prompt may also be a description: see `prompt_kind`.
-            think: generate a chain of thought before each image.
-            mask_image: diffusers' name for `mask`.
+            prompt: the instruction. With several images, `<image>` placeholders mark their positions in it.
+            mask: an inpainting mask, whose white pixels are regenerated. The results then have the input
+                image's size, and its exact pixels outside the mask. The prompt may then also be a
+                description: see `prompt_kind`.
+            think: whether to generate a chain of thought before each image.
+            mask_image: an alias of `mask`, as in diffusers.
         """
         mask = mask_image if mask is None else mask
         if isinstance(image, list | tuple) and not image:
@@ -128,7 +133,8 @@ class Model:
         """Generate text, images or both. The result's `written[prompt][sample]` lists strings and images.
 
         Args:
-            mode: `picture`, `text`, `think` (chain of thought, then an image), or `interleaved` (both).
+            mode: the kind of output: `picture` (an image), `text`, `think` (a chain of thought, then an
+                image), or `interleaved` (text and images).
         """
         options, prompts, inputs = checked(options, mode == "text"), normalised(prompt), read_images(images)
         mask, count = _mask_of(mask, inputs), options.get("n") or 1
@@ -154,13 +160,15 @@ class Model:
         think: bool = False,
         **options: Unpack[Options],
     ) -> list[Path]:
-        """Batch generation: write a PNG per sample, and `metadata.jsonl`; return the PNGs' paths.
+        """Generate images for many prompts into a folder, and return the paths of the images.
 
-        An interrupted call resumes, also with more prompts, and gives the same bytes as a single run.
-        `progress` counts `images`.
+        The folder gets one PNG per sample, and `metadata.jsonl`. Calling again resumes an interrupted call,
+        even with prompts added at the end, and gives the same bytes as a single run. `progress` is called
+        with the unit `images`.
 
         Raises:
-            UserError: the folder has other files, or was started with other prompts, options or weights.
+            UserError: the folder has files that would be overwritten, or was started with other prompts,
+                options or weights.
         """
         options, texts, inputs = checked(options), normalised(prompts), read_images(images)
         if options.get("show_scales"):
@@ -178,7 +186,8 @@ class Model:
         made_by = task_of(texts[0]).made_by
         settings = {"n": count, "seed": seed, **made_by}
         settings["max_text"] = (options.get("max_text") or Ask.max_text) if think else None
-        settings["aspect"] = options.get("aspect") if inputs else None  # else the schedule says all
+        # Without input images, the recorded schedule already determines the aspect ratio.
+        settings["aspect"] = options.get("aspect") if inputs else None
         progress = options.get("progress") or (lambda *_: None)
         with OutputFolder(Path(folder).expanduser(), texts, count, seed).opened(settings) as output:
             for index, (text, first) in enumerate(_numbered(texts, count)):
@@ -195,11 +204,14 @@ class Model:
         mask: Image.Image | None = None,
         **options: Unpack[Options],
     ) -> Task:
-        """Prepare a request, for callers that batch or stream. It ignores `n`, `seed` and `progress`.
+        """Encode a dialogue and its options as a `Task`, for callers that do their own batching or streaming.
+
+        The options `n`, `seed` and `progress` are ignored.
 
         Args:
-            turns: user and assistant turns of texts and RGB or RGBA images; first and last are the user's.
-            mask: of the last image, in its size and in mode `1`.
+            turns: alternating user and assistant turns, which consist of strings and RGB or RGBA images. The
+                first and the last turn are the user's.
+            mask: an inpainting mask for the last image, in that image's size and in mode `1`.
         """
         if mode not in get_args(Mode):
             raise UserError(f"no mode {mode!r}", "mode", f"Modes: {', '.join(get_args(Mode))}")
@@ -242,7 +254,7 @@ class Model:
         inpaints: bool,
         options: Options,
     ) -> None:
-        """Say what the model does not know, and name an aspect ratio that it lacks."""
+        """Warn about words, tasks, input images and aspect ratios that the model cannot handle."""
         said = " ".join([*prompts, options.get("negative_prompt") or ""]).replace(IMAGE_MARK, " ")
         generator = replace(self._generator, schedules=self._level(options).schedules())
         of_images = cautions.of_images(self.trained, generator, images, mode, inpaints)
@@ -257,7 +269,7 @@ class Model:
 
 
 def _numbered(prompts: Iterable[str], samples: int) -> Iterable[tuple[str, int]]:
-    """Each prompt with the number of its first sample: a repeated prompt gets new ones."""
+    """Yield each prompt with the number of its first sample, so that a repeated prompt gets new samples."""
     seen = Counter[str]()
     for prompt in prompts:
         yield prompt, seen[prompt]
@@ -280,7 +292,7 @@ def _in_batches(task: Task, seeds: Sequence[int], whole: _Whole | None = None) -
 
 
 def _run(task_of: Callable[[str], Task], prompt: str, seeds: Sequence[int], index: int) -> list[Written]:
-    """The samples of one of many prompts; an error says which."""
+    """Generate the samples for one prompt of a list, and add the prompt's number to any `UserError`."""
     try:
         return _in_batches(task_of(prompt), seeds)
     except UserError as error:

@@ -1,4 +1,4 @@
-"""The keyword arguments that a `Model`'s methods share. Loads no torch."""
+"""Declare and validate the keyword arguments that the methods of `Model` share. Does not import torch."""
 
 from __future__ import annotations
 
@@ -14,52 +14,62 @@ from nextscale.jobs.generation.sampling_keywords import SamplingKeywords
 from nextscale.model.transformer.sampling_options import OPTIONS, TYPES
 
 MAX_IMAGE_BYTES = 50_000_000
-"""Of the file of an input image or a mask."""
+"""The maximum file size of an input image or a mask, in bytes."""
 
 PromptKind = Literal["instruction", "image", "region"]
 
 
 class Options(SamplingKeywords, total=False):
-    """Keyword arguments of generation. One that is omitted or None has its default; for sampling, the model's
-    own."""
+    """The keyword arguments of the generation methods of `Model`.
+
+    An option that is omitted or None has its default. The sampling options default to the model's own
+    settings.
+    """
 
     n: int | None
-    """Samples per prompt; default: 1."""
+    """The number of samples per prompt; default: 1."""
     seed: int | None
-    """Random seed; default: 0. A sample depends only on the seed, its prompt and its index, up to
-    rounding."""
+    """The random seed; default: 0.
+
+    Apart from rounding, a sample depends only on the seed, its prompt and its index.
+    """
     negative_prompt: str | None
-    """Replaces the empty prompt as the unconditional input of classifier-free guidance."""
+    """A prompt that replaces the empty prompt as the unconditional input of classifier-free guidance."""
     aspect: str | tuple[int, int] | None
-    """Aspect ratio, `"16:9"` or `(16, 9)`; the level's nearest is used. Default: the last input image's, else
-    1:1."""
+    """The aspect ratio of the images, such as `"16:9"` or `(16, 9)`.
+
+    The level's nearest aspect ratio is used. The default is that of the last input image, or 1:1 without one.
+    """
     level: str | None
-    """One of the model's resolution levels."""
+    """The name of the resolution level to generate at, which must be one of the model's levels."""
     max_text: int | None
-    """Maximum number of text tokens; default: 256."""
+    """The maximum number of text tokens to generate; default: 256."""
     max_images: int | None
-    """Maximum number of images in an interleaved document; default: 4."""
+    """The maximum number of images in an interleaved document; default: 4."""
     refine: bool | None
-    """Decode with the model's diffusion decoder."""
+    """Whether to decode images with the model's diffusion decoder instead of the tokenizer's decoder."""
     show_scales: bool | None
-    """Return each image as it was after every scale."""
+    """Whether to return the intermediate image after every scale, instead of only the final image."""
     prompt_kind: PromptKind | None
-    """With a mask: whether the prompt is an `instruction`, or describes the whole `image`, or only the masked
-    `region`. Default: guessed from its words."""
+    """The meaning of the prompt when a mask is given; by default, it is guessed from the prompt's words.
+
+    The prompt is an edit `instruction`, describes the whole `image`, or describes only the masked `region`.
+    """
     progress: Callable[[int, int, str], None] | None
-    """Called with the number done, the maximum, and the unit: `scales`, `tokens` or `refined`."""
+    """A callback that receives the number done, the maximum, and the unit: `scales`, `tokens` or `refined`.
+    """
     guidance_scale: float | None
-    """diffusers' name for `guidance`."""
+    """An alias of `guidance`, the classifier-free guidance scale, as in diffusers."""
     image_guidance_scale: float | None
-    """diffusers' name for `image_guidance`."""
+    """An alias of `image_guidance`, the guidance scale for input images, as in diffusers."""
     num_images_per_prompt: int | None
-    """diffusers' name for `n`."""
+    """An alias of `n`, the number of samples per prompt, as in diffusers."""
     generator: Any
     """A `torch.Generator`, whose initial seed becomes `seed`. Its state is neither used nor changed."""
     width: int | None
-    """With `height`, as in diffusers. It gives `aspect`; the size is the level's."""
+    """The image width, as in diffusers. With `height`, it only sets `aspect`; the level decides the size."""
     height: int | None
-    """See `width`."""
+    """The image height, as in diffusers. With `width`, it only sets `aspect`; the level decides the size."""
 
 
 _OF_DIFFUSERS = {
@@ -81,11 +91,14 @@ _OF_IMAGES = {"negative_prompt", "refine"} | {
 
 
 def checked(options: Mapping[str, Any], only_text: bool = False) -> Options:
-    """The options that are given, with plain numbers, and `aspect` as a pair.
+    """Validate generation options, and return those that are set.
+
+    Aliases from diffusers are replaced by our own names, numbers become plain Python numbers, and `aspect`
+    becomes a pair.
 
     Raises:
-        UserError: one is unknown, out of range, or about images where `only_text` is generated. Its `where`
-            is the option's name.
+        UserError: an option is unknown or out of range, or applies only to images although `only_text` is
+            set. The error's `where` is the option's name.
     """
     given = {}
     for name, value in _with_own_names(options).items():

@@ -1,4 +1,7 @@
-"""Memory that runs out: a batch is halved, and what cannot be made smaller is reported in one line."""
+"""Handle out-of-memory errors during generation.
+
+A batch that does not fit is halved and retried. Work that cannot be made smaller fails with a one-line error.
+"""
 
 from __future__ import annotations
 
@@ -24,17 +27,19 @@ _SMALLER_SAMPLE = "Set `skipped_scales` or a smaller `level`, give less input, o
 
 
 def within_memory(work: Callable[[], T], what: str, device: torch.device, fix: str = _SMALLER_IMAGE) -> T:
-    """The result of some work; `what` completes "not enough memory to".
+    """Call `work` and return its result, turning an out-of-memory failure into a short error for the user.
+
+    `what` completes the message "not enough memory to ...", and `fix` is the advice that follows it.
 
     Raises:
-        OutOfMemoryError: it does not fit.
+        OutOfMemoryError: the work does not fit in memory.
     """
     try:
         return work()
     except Exception as error:
         if not is_out_of_memory(error):
             raise
-    # Raised out here, it has no traceback of the work, which would keep its tensors alive.
+    # Raising outside the handler drops the original traceback, which would keep the work's tensors alive.
     raise OutOfMemoryError(f"not enough memory to {what}", str(device), fix)
 
 
@@ -46,10 +51,12 @@ def in_batches(
     device: torch.device,
     fix: str = _SMALLER_IMAGE,
 ) -> list[R]:
-    """A result for each item. Batches are halved until they fit, which changes only the rounding.
+    """Apply `work` to the items in batches of `size`, and return one result per item.
+
+    The batch size is halved whenever memory runs out, which changes the results only by rounding.
 
     Raises:
-        OutOfMemoryError: a single item does not fit.
+        OutOfMemoryError: a single item does not fit in memory.
     """
     results: list[R] = []
     while batch := items[len(results) : len(results) + size]:
@@ -70,7 +77,7 @@ def generate_within_memory(
     text: TextSampling | None = None,
     progress: Progress | None = None,
 ) -> list[tuple[Part, ...]]:
-    """As `generate`, but `in_batches`."""
+    """Generate a document for each request with the transformer, halving the batch if memory runs out."""
     work = partial(generate, model, sampling=sampling, text=text, progress=progress)
     device = model.lm_head.weight.device
     return in_batches(work, requests, len(requests), "generate one sample", device, _SMALLER_SAMPLE)

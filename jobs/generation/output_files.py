@@ -1,4 +1,7 @@
-"""Generated output as files: a sheet of pictures, or Markdown with its pictures next to it."""
+"""Define the types of generated output, and encode that output as files.
+
+Images become a PNG, or a contact sheet if there are several. Documents become Markdown with PNGs next to it.
+"""
 
 from __future__ import annotations
 
@@ -16,27 +19,34 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.media.encoding import encoded
 
 Written = Sequence[str | Image.Image]
-"""Texts and pictures, in order."""
+"""A generated sample or a dialogue turn: a sequence of strings and images, in order."""
 
 Mode = Literal["picture", "text", "think", "interleaved"]
-"""What to generate: only a picture; only text; text, then a picture; or both until the model ends."""
+"""The kind of output to generate.
+
+`picture` is one image, and `text` is only text. `think` is text followed by one image. `interleaved` is text
+and images until the model ends the document.
+"""
 
 IMAGE_MARK = "<image>"
-"""Marks the place of a picture in a prompt."""
+"""The placeholder that marks the position of an input image in a prompt."""
 
 PNG_KEY = "nextscale"
-"""PNG text chunk that states how a picture was made, as JSON."""
+"""The key of the PNG text chunk that stores a generated image's provenance as JSON."""
 
 
 class _SystemPrompt(str):
-    """The first text of a first question, if the chat template is to write it as a turn of its own."""
+    """A string that is marked as the system prompt, at the start of a dialogue's first turn.
+
+    The chat template writes it as a separate system turn.
+    """
 
     __slots__ = ()
 
 
 @dataclass(frozen=True)
 class Generation:
-    """The outputs for each prompt, one or more, and how they were made."""
+    """The result of a generation call: the prompts, one or more samples for each, and their provenance."""
 
     prompts: Sequence[str]
     written: Sequence[Sequence[Written]]
@@ -44,10 +54,12 @@ class Generation:
 
 
 def with_pictures(prompt: str, pictures: Sequence[Image.Image]) -> Written:
-    """A prompt with pictures in the places of its marks; those without a mark come first.
+    """Split a prompt at its `<image>` placeholders, and insert the images there.
+
+    If there are more images than placeholders, the first images go before the prompt.
 
     Raises:
-        UserError: it has more marks than pictures.
+        UserError: the prompt has more placeholders than there are images.
     """
     first, *pieces = (piece.strip() for piece in prompt.split(IMAGE_MARK))
     unmarked = len(pictures) - len(pieces)
@@ -61,21 +73,22 @@ def with_pictures(prompt: str, pictures: Sequence[Image.Image]) -> Written:
 
 
 def texts(written: Written) -> list[str]:
-    """The texts in an output."""
+    """Return the strings of a generated sample or a dialogue turn, without its images."""
     return [part for part in written if isinstance(part, str)]
 
 
 def images(written: Written) -> list[Image.Image]:
-    """The pictures in an output."""
+    """Return the images of a generated sample or a dialogue turn, without its text."""
     return [part for part in written if isinstance(part, Image.Image)]
 
 
 def sheet_png(generation: Generation) -> bytes:
-    """The picture if there is only one, else a sheet with a row of pictures for each prompt."""
+    """Encode the generated images as one PNG: a single image, or a contact sheet with a row per prompt."""
     rows = [[image for written in samples for image in images(written)] for samples in generation.written]
     if len(rows) == len(rows[0]) == 1:
         return png_bytes(rows[0][0], generation.made_by)
-    from nextscale.jobs.charts.sheets import SampleRow, sample_sheet  # loads matplotlib
+    # Imported here because it loads matplotlib.
+    from nextscale.jobs.charts.sheets import SampleRow, sample_sheet
 
     labelled = [
         SampleRow(prompt, row, [None] * len(row))
@@ -85,7 +98,10 @@ def sheet_png(generation: Generation) -> bytes:
 
 
 def markdown_files(generation: Generation, name: str) -> dict[str, bytes]:
-    """`<name>.md`, with every document under its prompt, and its pictures, `<name>-1.png` and so on."""
+    """Render generated documents as Markdown, and return the contents of the files by name.
+
+    `<name>.md` has every document under its prompt, and links to the images `<name>-1.png` and so on.
+    """
     files: dict[str, bytes] = {}
     lines: list[str] = []
     for prompt, samples in zip(generation.prompts, generation.written, strict=True):
@@ -102,7 +118,7 @@ def markdown_files(generation: Generation, name: str) -> dict[str, bytes]:
 
 
 def is_sheet(data: bytes) -> bool:
-    """Whether a file is a sheet of several generated pictures."""
+    """Return whether a file's PNG metadata shows that it is a contact sheet of several generated images."""
     with suppress(OSError, ValueError, SyntaxError), Image.open(io.BytesIO(data), formats=["PNG"]) as image:
         made_by = json.loads(str(image.info.get(PNG_KEY, "{}")))
         prompts = made_by.get("prompts") if isinstance(made_by, dict) else None
@@ -111,7 +127,7 @@ def is_sheet(data: bytes) -> bool:
 
 
 def png_bytes(image: Image.Image, made_by: Mapping[str, object]) -> bytes:
-    """Encode a picture as a PNG that states how it was made."""
+    """Encode an image as a PNG, with the provenance `made_by` stored as JSON in a text chunk."""
     info = PngInfo()
     info.add_itxt(PNG_KEY, json.dumps(dict(made_by), sort_keys=True, ensure_ascii=False))
     return encoded(image, "PNG", pnginfo=info)

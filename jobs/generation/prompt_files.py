@@ -1,4 +1,4 @@
-"""Read a user's file of prompts: one per line, JSON records, or a table with a column `prompt`."""
+"""Read a user's file of prompts: one prompt per line, JSON records, or a table with a `prompt` column."""
 
 from __future__ import annotations
 
@@ -28,13 +28,15 @@ _NOT_UTF8 = "not UTF-8, and the encoding cannot be detected"
 
 
 def read_prompt_file(path: Path) -> list[tuple[str, str | dict[str, Any]]]:
-    """Each prompt with its place, `file:line`: the text of a line, or a record with the key `prompt`.
+    """Read a file of prompts, and return a (`file:line`, prompt) pair for each.
+
+    A prompt is the text of a line. For JSON and tables, it is a record that has the text under `prompt`.
 
     Raises:
-        UserError: the file cannot be read; names the line.
+        UserError: the file cannot be read or parsed. The error names the line, if there is one.
     """
     try:
-        data = path.read_bytes()  # once, because it may be a pipe
+        data = path.read_bytes()  # read only once, because the path may be a pipe
 
         def opener(_uri: str) -> io.BytesIO:
             return io.BytesIO(data)
@@ -71,7 +73,8 @@ def _records(file: str, opener: Opener) -> Iterator[tuple[str, dict[str, Any]]]:
             continue
         place, too_deep = f"{file}:{number}", f"nested more than {MAX_DEPTH} levels deep"
         try:
-            record = json.loads(line, parse_constant=lambda _: None)  # tables write NaN into empty cells
+            # Tools that export tables write NaN for empty cells.
+            record = json.loads(line, parse_constant=lambda _: None)
         except RecursionError:
             raise UserError(too_deep, place, _FIX) from None
         except UnicodeDecodeError as error:
@@ -99,7 +102,10 @@ def _is_too_deep(record: dict[str, Any]) -> bool:
 
 
 def _rows(file: str, opener: Opener) -> list[tuple[str, dict[str, Any]]] | None:
-    """The rows of a table; None if it is only a prompt per line, with or without commas."""
+    """Read a delimited table as (`file:line`, record) pairs.
+
+    Return None if the file is really one prompt per line, with or without commas in the prompts.
+    """
     table = open_table(file, _COLUMNS, opener)
     column, rows = table.find(*_COLUMNS), list(table.rows())
     if column is None:

@@ -1,4 +1,4 @@
-"""A dialogue and its options, as requests to the transformer; and their results, as the user gets them."""
+"""Turn a dialogue and its options into requests for the transformer, and post-process the results."""
 
 from __future__ import annotations
 
@@ -29,10 +29,11 @@ from nextscale.model.transformer.writer import Request
 
 
 class Task:
-    """What `Model.prepare` returns. `run` generates its samples.
+    """One encoded prompt with its options, from which any number of samples can be generated.
 
-    A server instead batches the `request`s of tasks with equal `sampling` and `text_sampling`, decodes with
-    the `generator`, and passes each image through `finish`.
+    `Model.prepare` returns a task, and `run` generates its samples. A server does not call `run`. It batches
+    the `request`s of tasks that have equal `sampling` and `text_sampling`, decodes the results with
+    `generator`, and passes each image through `finish`.
     """
 
     def __init__(
@@ -65,13 +66,13 @@ class Task:
             "schedule": schedule.name,
             "sampling": self._settings.model_dump(),
         }
-        """What decides the result, besides the model, the prompt and the seed."""
+        """The provenance of the samples: the inputs and settings other than the model, prompt and seed."""
 
         prompt = " ".join(texts(turns[-1]))
         if kind != "instruction":
             turns = [texts(turns[-1])]
         turns = [[self._padded(part) for part in turn] for turn in turns]
-        # An instruction is no caption: "Remove the red circle." names what the image must not show.
+        # An edit instruction is not a caption: "Remove the red circle." names what the image must not show.
         self._caption = "" if any(map(images, turns)) or mode == "interleaved" else prompt
         limits = options.get("max_text") or Ask.max_text, options.get("max_images") or Ask.max_images
         self._request = self.generator.request(self.generator.read(turns, mode), 0, mode, *limits)
@@ -82,23 +83,26 @@ class Task:
             self.made_by |= {"mask": _hash(mask), "prompt_kind": options.get("prompt_kind")}
         try:
             self.positions = self._request.capacity(generator.transformer.config)
-            """The most that a sample can grow to."""
+            """The maximum sequence length that a sample can reach, including its context."""
         except ValueError as error:
             raise UserError(str(error), "prompt") from error
 
     def request(self, seed: int) -> Request:
-        """The request for one sample; `seed` is one of `sample_seeds`."""
+        """Return the transformer's request for one sample. `seed` comes from `sample_seeds`."""
         return replace(self._request, seed=seed)
 
     def finish(self, image: Image.Image) -> Image.Image:
-        """A decoded image in the frame of the last input image, and with its pixels outside the mask."""
+        """Crop a decoded image to the framing of the last input image, and restore the unmasked pixels.
+
+        The image is returned unchanged if the task has no input image, or if `aspect` was given.
+        """
         return self._frame.restore(image) if self._frame else image
 
     def run(self, seeds: Sequence[int], progress: Progress | None = None) -> list[Written]:
-        """One sample for each seed, generated in one batch.
+        """Generate one sample for each seed, in a single batch.
 
         Raises:
-            UserError: there is nothing to continue, or the model has diverged.
+            UserError: the context is empty, so there is nothing to continue, or the model has diverged.
         """
         requests = [self.request(seed) for seed in seeds]
         samples = self.generator.complete(requests, self._settings, self._caption, progress)
@@ -110,6 +114,7 @@ class Task:
         return Frame(part, nearest(self.generator.schedules, *part.size)).padded()
 
     def _avoid(self, negative: str, read: Sequence[Image.Image]) -> None:
+        """Use a negative prompt, after the input images `read`, as the unconditional input of guidance."""
         scales = len(self.generator.schedule.grids)
         weights = (self.sampling.branch_weights(scale, scales, False) for scale in range(1, scales + 1))
         if all(one.get("everything", 0) <= 1 for one in weights):
@@ -118,6 +123,7 @@ class Task:
         self.made_by["negative_prompt"] = negative
 
     def _inpaint(self) -> None:
+        """Make the request keep the input image's content outside the mask."""
         assert self._frame is not None
         image_1CHW = to_tensor([self._frame.padded()])
         mask_HW = torch.tensor(np.asarray(self._frame.padded_mask())) / 255
