@@ -1,4 +1,4 @@
-"""OpenAI's protocol for images and chat, over any `Models`. Loads no torch."""
+"""Implement OpenAI's image and chat endpoints on top of any `Models` backend. Does not import torch."""
 
 from __future__ import annotations
 
@@ -34,17 +34,19 @@ _LOG = logging.getLogger(__name__)
 _routes = APIRouter()
 
 _QUALITY = 95
-"""Of JPEG and WebP files, by default."""
+"""The default compression quality of JPEG and WebP responses."""
 
 
 def create_api(models: Models, store: Store | None = None, log: Callable[[str], None] = _LOG.info) -> FastAPI:
-    """The application to mount at /v1.
+    """Build the FastAPI application with the OpenAI-compatible routes, to be mounted at /v1.
 
     Args:
-        store: keeps the images behind URLs; by default in this process.
-        log: is told why requests were refused and how they were adjusted, which many clients do not show.
+        store: the storage for images that are returned as URLs. The default keeps them in this process.
+        log: a function that logs why requests were refused and how they were adjusted, because many clients
+            do not show this.
     """
-    api = FastAPI(title="nextscale", docs_url=None, redoc_url=None)  # both would load scripts from elsewhere
+    # Both documentation pages are disabled, because they would load scripts from other hosts.
+    api = FastAPI(title="nextscale", docs_url=None, redoc_url=None)
     api.state.models, api.state.store, api.state.log = models, store or MemoryStore(), log
     api.include_router(_routes)
     for kind in (UserError, RequestValidationError, HTTPException, RuntimeError):
@@ -54,7 +56,7 @@ def create_api(models: Models, store: Store | None = None, log: Callable[[str], 
 
 @_routes.get("/models")
 def list_models(request: Request) -> Json:
-    """The names that `model` accepts."""
+    """List the served models, whose names a request may give as `model`."""
     names = request.app.state.models.names()
     models = [{"id": name, "object": "model", "created": 0, "owned_by": "nextscale"} for name in names]
     return {"object": "list", "data": models}
@@ -62,7 +64,7 @@ def list_models(request: Request) -> Json:
 
 @_routes.get("/models/{name:path}")
 def find_model(request: Request, name: str) -> Json:
-    """One of them."""
+    """Return the entry of the served model with this name, or respond with 404 if there is none."""
     models: dict[str, Json] = {model["id"]: model for model in list_models(request)["data"]}
     if name not in models:
         raise HTTPException(404, f"model: there is no model called {name!r}. Models: {', '.join(models)}")
@@ -71,13 +73,13 @@ def find_model(request: Request, name: str) -> Json:
 
 @_routes.post("/images/generations")
 async def draw(request: Request, body: Drawing) -> Response:
-    """Draw pictures of a prompt."""
+    """Generate images from a text prompt."""
     return await _draw(request, body, body.order(with_pictures(body.prompt, [])), "image_generation")
 
 
 @_routes.post("/images/edits")
 async def edit(request: Request, body: Annotated[Editing, Form()]) -> Response:
-    """Draw pictures from a prompt and other pictures."""
+    """Edit the uploaded images according to a prompt, optionally only within a mask."""
     prompt, mask = await to_thread(body._inputs)
     order = replace(body.order(prompt), mask=mask, prompt_kind=body.prompt_kind)
     return await _draw(request, body, order, "image_edit")
@@ -86,7 +88,7 @@ async def edit(request: Request, body: Annotated[Editing, Form()]) -> Response:
 @_routes.get(ROUTE + "{name}")
 @_routes.head(ROUTE + "{name}", include_in_schema=False)
 async def _image_file(request: Request, name: str) -> Response:
-    """An image that was asked for as a URL."""
+    """Return the file of a generated image that was requested as a URL, or 404 if it has expired."""
     data = await request.app.state.store.get(name)
     if data is None:
         raise HTTPException(
@@ -98,7 +100,7 @@ async def _image_file(request: Request, name: str) -> Response:
 
 @_routes.post("/chat/completions")
 async def chat(request: Request, body: Chat) -> Response:
-    """Answer with text, pictures or both, as `modalities` says."""
+    """Answer a chat with text, images or both, as selected by `modalities`."""
     order = body.order(await to_thread(body.turns))
     accepted, events = await _place(request, body, order)
     head = {"id": f"chatcmpl-{uuid.uuid4().hex}", "created": int(time.time()), "model": accepted.model}
@@ -124,6 +126,7 @@ async def chat(request: Request, body: Chat) -> Response:
 
 
 async def _place(request: Request, body: Body, order: Order) -> tuple[Accepted, AsyncIterator[Event]]:
+    """Resolve the model's name, submit the order, and return its `Accepted` event and later events."""
     lines, asked = body.adjustments(), order.model
     if (
         asked
@@ -149,7 +152,7 @@ async def _in_size(event: Event, order: Order) -> Event:
 
 
 async def _whole(request: Request, order: Order, chunks: AsyncIterator[Json]) -> list[Json]:
-    """All chunks of an answer, unless the client leaves before."""
+    """Collect all chunks of a response that is not streamed, and abort if the client disconnects first."""
 
     async def watch() -> None:
         if (await request.receive())["type"] == "http.disconnect":
@@ -179,7 +182,10 @@ async def _draw(request: Request, body: Drawing, order: Order, kind: str) -> Res
 
 
 async def _with_url(request: Request, chunk: Json) -> Json:
-    """A finished image gets a URL, under the name by which the client has reached us."""
+    """Store the image of a `completed` event, and add its URL to the event. Other events are unchanged.
+
+    The URL uses the host name by which the client reached the server.
+    """
     if not chunk["type"].endswith(".completed"):
         return chunk
     name = await request.app.state.store.put(base64.b64decode(chunk["b64_json"]), chunk["output_format"])
@@ -190,7 +196,7 @@ async def _with_url(request: Request, chunk: Json) -> Json:
 async def _image_chunks(
     body: Drawing, accepted: Accepted, events: AsyncIterator[Event], kind: str
 ) -> AsyncIterator[Json]:
-    """OpenAI's events for unfinished and finished pictures."""
+    """Convert an order's events to OpenAI's `partial_image` and `completed` image events."""
     common: Json = {"background": "opaque", "quality": "auto", "output_format": body.output_format}
     common |= {"created_at": int(time.time()), "seed": body.seed, "unknown_words": accepted.unknown_words}
     common |= {"model": accepted.model, "adjustments": accepted.adjustments, "warnings": accepted.warnings}
@@ -236,7 +242,10 @@ def _image_usage(accepted: Accepted, written: int) -> Json:
 
 
 async def _chat_chunks(body: Chat, accepted: Accepted, events: AsyncIterator[Event]) -> AsyncIterator[Json]:
-    """OpenAI's chunks of an answer, and last its usage. Pictures come under `images`, as at OpenRouter."""
+    """Convert an order's events to OpenAI's chat chunks, followed by a chunk with the token usage.
+
+    Images are sent under `images`, as in OpenRouter's API.
+    """
 
     def chunk(sample: int, delta: Json, reason: str | None = None) -> Json:
         return {"choices": [{"index": sample, "delta": delta, "finish_reason": reason}]}
@@ -261,7 +270,7 @@ async def _chat_chunks(body: Chat, accepted: Accepted, events: AsyncIterator[Eve
 
 
 def _encode(picture: Picture, accepted: Accepted, output_format: str, quality: int = _QUALITY) -> str:
-    """A picture's file in base64. A PNG states how it was made."""
+    """Encode an image as a base64 file in the given format. A PNG includes the image's provenance."""
     if output_format == "png":
         return base64.b64encode(
             png_bytes(picture.image, {**accepted.made_by, "sample": picture.sample})
@@ -270,10 +279,11 @@ def _encode(picture: Picture, accepted: Accepted, output_format: str, quality: i
 
 
 class _Events(StreamingResponse):
-    """Server-sent events. However the response ends, so does its order."""
+    """A stream of server-sent events, which abandons its order when the response ends for any reason."""
 
     def __init__(self, request: Request, order: Order, chunks: AsyncIterator[Json]) -> None:
-        headers = {"Cache-Control": "no-cache", "X-Accel-Buffering": "no"}  # or nginx holds them back
+        # Without these headers, nginx would buffer the events.
+        headers = {"Cache-Control": "no-cache", "X-Accel-Buffering": "no"}
         super().__init__(self._lines(chunks), headers=headers, media_type="text/event-stream")
         self._request, self._order = request, order
 
@@ -288,17 +298,18 @@ class _Events(StreamingResponse):
             async for chunk in chunks:
                 name = f"event: {chunk['type']}\n" if "type" in chunk else ""
                 yield f"{name}data: {json.dumps(chunk)}\n\n"
-        except Exception as error:  # the status has been sent
+        except Exception as error:  # the HTTP status is already sent, so the error becomes an event
             yield f"data: {json.dumps(_explain(self._request, error)[0])}\n\n"
         yield "data: [DONE]\n\n"
 
 
 def _explain(request: Request, error: Exception) -> tuple[Json, int]:
-    """An error in OpenAI's form, and its status. It is also logged."""
+    """Log an error, and return its JSON body in OpenAI's format together with its HTTP status."""
     message, status = str(error), 400
     if isinstance(error, RequestValidationError):
         deepest = max(error.errors(), key=lambda found: len(found["loc"]))
-        path = [str(key) for key in deepest["loc"][1:] if "[" not in str(key)]  # without the names of types
+        # Leave out the type names that pydantic puts into the location of an error.
+        path = [str(key) for key in deepest["loc"][1:] if "[" not in str(key)]
         message = f"{'.'.join(path) or 'body'}: {deepest['msg']}"
     elif isinstance(error, HTTPException):
         message, status = error.detail, error.status_code
@@ -308,6 +319,7 @@ def _explain(request: Request, error: Exception) -> tuple[Json, int]:
         _LOG.error("a request failed", exc_info=error)
         status = 500
     kind = "server_error" if status >= 500 else "invalid_request_error"
-    message = message.encode(errors="replace").decode()  # it may quote half a surrogate pair
+    # The message may quote half a surrogate pair, which cannot be encoded.
+    message = message.encode(errors="replace").decode()
     request.app.state.log(f"answered {status} to {request.url.path}: {message}")
     return {"error": {"message": message, "type": kind, "param": None, "code": None}}, status

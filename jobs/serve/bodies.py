@@ -1,4 +1,8 @@
-"""The bodies of OpenAI's requests. Every parameter is applied, refused, or mapped with a note."""
+"""Define and validate the bodies of OpenAI-style requests, and convert them to orders.
+
+No parameter is silently dropped. Each is applied, is refused, or is reported as an adjustment in the
+response.
+"""
 
 from __future__ import annotations
 
@@ -24,17 +28,23 @@ from nextscale.model.transformer.sampling_options import DEFAULTS, OPTIONS, TYPE
 
 MAX_PICTURES = 16
 MAX_PIXELS = 64_000_000
-"""Of all pictures in a request together, and of all in its answer."""
+"""The maximum total number of pixels in a request's images, and separately in its response's images."""
 MAX_CHARACTERS = 200_000
 MAX_SIDE = 4096
-"""Pictures wait for the model at no more than this, the longest side of the paper's schedules."""
+"""The maximum image side in pixels, which is the longest side in the paper's schedules.
+
+Larger uploads are scaled down before they are queued, and a larger `size` is refused.
+"""
 
 _OF_ANY = ("temperature", "top_k", "top_p")
-"""The sampling options that a chat applies to its text, or to its image if it has no text."""
+"""The sampling options that a chat applies to its text, or to its image if it generates no text."""
 _OF_TEXT = tuple(name for name, option in OPTIONS.items() if option.for_text)
 _OF_IMAGES = tuple(name for name in OPTIONS if name not in (*_OF_ANY, *_OF_TEXT))
 _REFUSED_WITHOUT_IMAGES = ("guidance", "image_guidance", "final_temperature", "skipped_scales")
-"""A chat without images ignores the other options of images, because earlier releases accepted any name."""
+"""The image sampling options that a text-only chat refuses.
+
+The other image options are only ignored, because earlier releases accepted any parameter name.
+"""
 
 
 def _as_in_training(text: str) -> str:
@@ -49,7 +59,7 @@ Stop = Annotated[str, Field(min_length=1, max_length=100)]
 
 
 def _with_sampling_fields(body: type[BaseModel]) -> type[BaseModel]:
-    """Give the body a field for each sampling option. A field that is None keeps the model's default."""
+    """Add a field for each sampling option to a body class. None keeps the model's default."""
     fields: dict[str, Any] = {
         name: (TYPES[name] | None, Field(None, description=option.description, **option.bounds))
         for name, option in OPTIONS.items()
@@ -59,7 +69,7 @@ def _with_sampling_fields(body: type[BaseModel]) -> type[BaseModel]:
 
 @_with_sampling_fields
 class Body(BaseModel):
-    """What all requests have."""
+    """The fields that all request bodies share, including the sampling options."""
 
     model_config = ConfigDict(allow_inf_nan=False, extra="allow")
     _foreign: ClassVar[dict[str, Foreign]] = {}
@@ -71,7 +81,7 @@ class Body(BaseModel):
     stream: bool = False
     negative_prompt: Prompt = ""
     guidance_scale: Guidance | None = None
-    """diffusers' name for `guidance`."""
+    """An alias of `guidance`, the classifier-free guidance scale, as in diffusers."""
     # Type checkers must see the fields that were released as attributes. A new option needs no line here.
     guidance: Guidance | None = None
     image_guidance: float | None = None
@@ -84,26 +94,26 @@ class Body(BaseModel):
     @model_validator(mode="before")
     @classmethod
     def _given(cls, values: Any) -> Any:
-        """Clients send null for what they leave open."""
+        """Drop null fields and a seed of -1, which clients send to ask for the default."""
         if not isinstance(values, dict):
             return values
         given = {name: value for name, value in values.items() if value is not None}
-        if given.get("seed") in (-1, "-1"):  # as in vLLM
+        if given.get("seed") in (-1, "-1"):  # a random seed, as in vLLM
             del given["seed"]
         return given
 
     def adjustments(self) -> list[str]:
-        """A line for each parameter that is mapped, whatever the model.
+        """Return a note for each parameter of the request that the server ignores, independent of the model.
 
         Raises:
-            UserError: one can be neither applied nor mapped.
+            UserError: a parameter has a value that can be neither applied nor safely ignored.
         """
         if None not in (self.guidance, self.guidance_scale) and self.guidance != self.guidance_scale:
             raise UserError("is another name for guidance", "guidance_scale", "Give only one of them")
         return mapped(self.model_extra or {}, self._foreign, type(self).model_fields)
 
     def _given_of(self, *names: str) -> dict[str, Any]:
-        """Those of some sampling options that the request sets."""
+        """Return the values of those named sampling options that the request sets."""
         guidance = self.guidance if self.guidance_scale is None else self.guidance_scale
         values = dict(self) | {"guidance": guidance}
         return {name: values[name] for name in names if values[name] is not None}
@@ -121,7 +131,10 @@ class Body(BaseModel):
 
 
 class Drawing(Body):
-    """POST /v1/images/generations. From `think` on, the options are those of `nextscale generate`."""
+    """The body of POST /v1/images/generations, a text-to-image request.
+
+    `think` and the sampling options have the same meaning as in `nextscale generate`.
+    """
 
     _foreign = OF_IMAGES
 
@@ -129,12 +142,16 @@ class Drawing(Body):
     response_format: Literal["b64_json", "url"] = "b64_json"
     output_format: Literal["png", "jpeg", "webp"] = "png"
     output_compression: int | None = Field(default=None, ge=0, le=100)
-    """Despite its name, the quality of a JPEG or WebP file."""
+    """The quality of a JPEG or WebP file. Despite the name, a higher value means less compression."""
     partial_images: int = Field(default=0, ge=0, le=64)
     think: bool = False
 
     def adjustments(self) -> list[str]:
-        """As for `Body`."""
+        """Return a note for each ignored parameter, including `partial_images` without `stream`.
+
+        Raises:
+            UserError: a parameter cannot be ignored, such as `output_compression` for a PNG.
+        """
         if self.output_format == "png" and self.output_compression not in (None, 100):
             raise UserError("PNG is lossless", "output_compression", "Set output_format to jpeg or webp")
         lines = super().adjustments()
@@ -143,7 +160,7 @@ class Drawing(Body):
         return lines
 
     def order(self, prompt: Written) -> Order:
-        """The order, for the prompt with its pictures."""
+        """Build the generation order for this request. `prompt` is its text with any input images."""
         return self._order(
             [prompt],
             "think" if self.think else "picture",
@@ -154,7 +171,7 @@ class Drawing(Body):
 
 
 class Editing(Drawing):
-    """POST /v1/images/edits, a form."""
+    """The multipart form of POST /v1/images/edits, a request to edit or inpaint uploaded images."""
 
     image: list[UploadFile] = []
     several: list[UploadFile] = Field(default=[], alias="image[]")
@@ -162,13 +179,16 @@ class Editing(Drawing):
     prompt_kind: PromptKind | None = None
 
     def pictures(self) -> list[Image.Image]:
-        """The decoded uploads."""
+        """Decode the uploaded images. Raise `UserError` if there are none."""
         if not self.image and not self.several:
             raise UserError("is missing", "image", "Upload an image, or use /v1/images/generations")
         return _decode([upload.file.read() for upload in (*self.image, *self.several)])
 
     def _inputs(self) -> tuple[Written, Image.Image | None]:
-        """The prompt with its pictures, and the mask, which belongs to the first one as at OpenAI."""
+        """Return the prompt with the uploaded images inserted, and the decoded mask if there is one.
+
+        The mask applies to the first upload, as in OpenAI's API.
+        """
         pictures = self.pictures()
         if self.mask is None:
             return with_pictures(self.prompt, pictures), None
@@ -179,31 +199,34 @@ class Editing(Drawing):
             )
         if self.n * first.width * first.height > MAX_PIXELS:
             raise UserError(f"would give over {MAX_PIXELS:,} pixels", "n", "Ask for fewer")
-        # The model edits the last picture that it reads.
+        # The model edits the last image in its context, so the masked image goes last.
         return with_pictures(self.prompt, [*others, first]), _read_mask(self.mask.file.read(), first.size)
 
 
 class TextContent(BaseModel):
-    """A text in a message."""
+    """A text part of a chat message."""
 
     type: Literal["text"] = "text"
     text: str
 
 
 class ImageUrl(BaseModel):
-    """Where a picture is. Only `data:` URLs are read: others would let callers reach into our network."""
+    """The URL of an image in a chat message.
+
+    Only `data:` URLs are accepted, because fetching other URLs would let callers reach into our network.
+    """
 
     url: str
 
 
 class ImageContent(BaseModel):
-    """A picture in a message."""
+    """An image part of a chat message."""
 
     type: Literal["image_url"]
     image_url: ImageUrl
 
     def data(self) -> bytes:
-        """The picture's file."""
+        """Return the bytes of the image file in the base64 `data:` URL. Raise `UserError` for other URLs."""
         head, _, encoded = self.image_url.url.partition(",")
         fix = "Send it as data:image/png;base64,..."
         if not (head.startswith("data:") and head.endswith(";base64")):
@@ -218,21 +241,21 @@ Content = Annotated[TextContent | ImageContent, Field(discriminator="type")]
 
 
 class Message(BaseModel):
-    """A message."""
+    """One message of a chat, with its role and content."""
 
     role: Literal["system", "developer", "user", "assistant", "tool", "function"]
     content: str | Annotated[list[Content], Field(max_length=64)] | None = None
     images: list[ImageContent] | None = Field(default=None, max_length=MAX_PICTURES)
-    """What the model drew, as in its answers."""
+    """The images that the model generated for this message, in the format of the server's responses."""
 
     def parts(self) -> list[TextContent | ImageContent]:
-        """Its texts and pictures, in order."""
+        """Return the message's text and image parts in order, followed by its generated images."""
         content = [TextContent(text=self.content)] if isinstance(self.content, str) else self.content
         return [*(content or ()), *(self.images or ())]
 
 
 class Chat(Body):
-    """POST /v1/chat/completions."""
+    """The body of POST /v1/chat/completions, a chat request."""
 
     _foreign = OF_CHATS
 
@@ -245,10 +268,14 @@ class Chat(Body):
     stream_options: dict[Literal["include_usage", "include_obfuscation"], bool | None] = {}
     response_format: dict[Literal["type"], Literal["text"]] = {}
     verbatim: bool = False
-    """Whether the model reads the messages as they are, and not in the form that it was trained on."""
+    """Whether the model gets the messages unchanged, instead of rearranged into its training format."""
 
     def adjustments(self) -> list[str]:
-        """As for `Body`."""
+        """Return a note for each ignored parameter, including image options in a text-only chat.
+
+        Raises:
+            UserError: `modalities` is empty, or a parameter cannot be ignored.
+        """
         if not self.modalities:
             raise UserError("is empty", "modalities", "Ask for text, image or both")
         of_images = [
@@ -268,7 +295,7 @@ class Chat(Body):
         return lines
 
     def turns(self) -> list[Written]:
-        """Questions and answers in turn, with their pictures decoded."""
+        """Return the messages as alternating user and assistant turns, with their images decoded."""
         return verbatim(self._said)
 
     @cached_property
@@ -286,14 +313,15 @@ class Chat(Body):
         return [Said(message.role, list(map(read, message.parts()))) for message in self.messages]
 
     def order(self, turns: Sequence[Written]) -> Order:
-        """The order, for the turns of the messages."""
+        """Build the generation order for this chat, from its decoded turns and its sampling options."""
         mode: Mode = "text"
         if "image" in self.modalities:
             mode = "interleaved" if "text" in self.modalities else "picture"
         sampling, options = self._given_of(*_OF_TEXT), self._given_of(*_OF_ANY)
         if mode != "text":
             sampling |= self._given_of(*_OF_IMAGES)
-        if mode == "picture":  # there is no text that they could be meant for
+        # No text is generated, so the temperature, top_k and top_p must be meant for the image.
+        if mode == "picture":
             given = {name: one for name, one in options.items() if name != "top_p" or one < 1}
             sampling, options = sampling | given, {}
         return self._order(
@@ -308,7 +336,7 @@ class Chat(Body):
 
 
 def _decode(files: Sequence[bytes]) -> list[Image.Image]:
-    """Decode the pictures of a request; their sizes are checked before."""
+    """Decode the image files of a request, checking the limits on their number and pixels first."""
     if len(files) > MAX_PICTURES:
         raise UserError(f"{len(files)} images", "image", f"Send at most {MAX_PICTURES}")
     pictures, left = [], MAX_PIXELS
@@ -325,7 +353,10 @@ def _decode(files: Sequence[bytes]) -> list[Image.Image]:
 
 
 def _read_mask(data: bytes, size: tuple[int, int]) -> Image.Image:
-    """Set where a mask is transparent, as at OpenAI; if it is nowhere, where it is white."""
+    """Decode an uploaded inpainting mask to a binary image of the given size.
+
+    Transparent pixels are selected, as in OpenAI's API. If there are none, white pixels are selected.
+    """
     try:
         given = decode_rgba(data, MAX_PIXELS)
     except DecodeError as error:

@@ -1,8 +1,8 @@
-"""The messages of a chat as the turns that a model reads. Loads no torch.
+"""Convert chat messages to the dialogue turns that a model takes as input. Does not import torch.
 
-Training documents mostly have no system message and one question, and show their images before
-it. A model that has learnt from nothing else answers nonsense to any other form; docs/serving.md has
-the figures.
+Most training documents have no system message and only one question, with the images before the question. A
+model that was trained only on such documents answers with nonsense in any other format. docs/serving.md has
+the measurements.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from PIL import Image
 from nextscale.jobs.generation.output_files import Written, _SystemPrompt, images, texts
 
 _ATTACHMENTS = re.compile(r"\A<attached_files>.*?</attached_files>\s*", re.DOTALL)
-"""Open WebUI lists uploads in this way for its tools."""
+"""A pattern for the list of uploads that Open WebUI puts at the start of a message for its tools."""
 
 _PLAIN_DESCRIPTION = re.compile(
     r"(please,? |(can|could) you (please )?)?(tell me )?"
@@ -27,19 +27,22 @@ _PLAIN_DESCRIPTION = re.compile(
     r"( show)?(,? please)?[.?! ]*",
     re.IGNORECASE,
 )
-"""Questions that ask for a description and nothing else."""
+"""A pattern for questions that ask only for a description of the image."""
 
 
 @dataclass(frozen=True)
 class Said:
-    """A message with its images decoded."""
+    """A chat message whose images have been decoded."""
 
     role: str
     parts: Written
 
 
 def verbatim(messages: Sequence[Said]) -> list[Written]:
-    """Questions and answers in turn; whatever is not the assistant's belongs to a question."""
+    """Merge the messages into alternating user and assistant turns, without changing their content.
+
+    Every message that is not the assistant's, such as a system message, becomes part of a user turn.
+    """
     sides = groupby(messages, key=lambda message: message.role == "assistant")
     turns = [_joined([part for message in same for part in message.parts]) for _, same in sides]
     return [[], *turns] if messages and messages[0].role == "assistant" else turns
@@ -48,12 +51,13 @@ def verbatim(messages: Sequence[Said]) -> list[Written]:
 def as_trained(
     messages: Sequence[Said], converses: bool, describes: bool, has_system_turn: bool = False
 ) -> tuple[list[Written], list[str]]:
-    """The turns in the form of training documents, and a line for each change.
+    """Rearrange chat messages into the model's training format. Return the turns, and a note per change.
 
     Args:
-        converses: whether the model started from a chat model, and so can use instructions and earlier turns.
-        describes: whether the answer is to be text alone.
-        has_system_turn: whether its dialogues can begin with a turn for a system prompt.
+        converses: whether the model was initialised from a chat model, and so can use system instructions and
+            earlier turns.
+        describes: whether the answer is to be text only.
+        has_system_turn: whether the model's chat template can begin with a system turn.
     """
     notes: list[str] = []
     messages = [_without_attachments(message, notes) for message in messages]
@@ -68,7 +72,10 @@ def as_trained(
 
 
 def _system_prompt(messages: list[Said]) -> tuple[Written, list[Said]]:
-    """The system's text before the first question, if there are both, and the other messages."""
+    """Split the leading system prompt from the messages, and return both.
+
+    The returned prompt is empty unless there is system text that a user message follows.
+    """
     first = list(
         takewhile(lambda one: one.role in ("system", "developer") and not images(one.parts), messages)
     )
@@ -79,9 +86,10 @@ def _system_prompt(messages: list[Said]) -> tuple[Written, list[Said]]:
 
 
 def _last_question(messages: Sequence[Said], notes: list[str]) -> Written:
-    """The last question, with the latest images if it has none of its own."""
+    """Reduce a chat to its last user turn, adding the most recent images if that turn has none."""
     dialogue = [message for message in messages if message.role in ("user", "assistant")]
-    if not dialogue or dialogue[-1].role == "assistant":  # then the instruction is the question
+    # In this case, the final system or tool message serves as the question.
+    if not dialogue or dialogue[-1].role == "assistant":
         dialogue.append(messages[-1])
     if len(dialogue) < len(messages):
         notes.append("system and tool messages were left out: the model was trained without them")
@@ -103,7 +111,10 @@ def _without_attachments(message: Said, notes: list[str]) -> Said:
 
 
 def _images_first(question: Written, notes: list[str]) -> Written:
-    """Images with text between them stay in their places, because that text may refer to them."""
+    """Move the images of a user turn before its text, as in training.
+
+    If there is text between the images, they stay in place, because that text may refer to them.
+    """
     runs = [is_text for is_text, _ in groupby(question, lambda part: isinstance(part, str))]
     if runs.count(False) != 1 or not runs[0]:
         return question
@@ -116,7 +127,7 @@ def _asks_for_description(question: Written) -> bool:
 
 
 def _joined(parts: Written) -> Written:
-    """Make neighbouring texts the lines of one."""
+    """Join adjacent strings with line breaks, and drop empty strings."""
     joined: list[str | Image.Image] = []
     for is_text, same in groupby((part for part in parts if part != ""), lambda part: isinstance(part, str)):
         neighbours = list(same)

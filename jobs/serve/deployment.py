@@ -1,4 +1,7 @@
-"""A model on Ray Serve, which batches requests, limits their queue, replaces dead replicas and counts."""
+"""Deploy models on Ray Serve.
+
+Ray Serve batches the requests, limits their queue, replaces dead replicas and exports metrics.
+"""
 
 from __future__ import annotations
 
@@ -28,14 +31,14 @@ from nextscale.jobs.serve.shared_actor import Shared
 NAME = "nextscale"
 
 WAIT_SECONDS = 0.01
-"""How long a request waits for others to share a batch with."""
+"""The time in seconds that a request waits for other requests to share its batch."""
 
 _STARTED = Shared()
-"""Keeps the shared actor alive in the process that deploys."""
+"""A handle that keeps the replicas' shared actor alive for as long as the deploying process runs."""
 
 
 class Replica:
-    """One copy of the model, with the protocol before it."""
+    """A Ray Serve replica, which holds one copy of each served model and exposes the HTTP API."""
 
     def __init__(self, trained: Trained, serving: Serving) -> None:
         _listen_at_node_address()
@@ -44,7 +47,7 @@ class Replica:
         }
         self._default, self._token = trained.name, serving.token
         self._orders = 0
-        # Always the same thread: each one that runs the model keeps memory of its own.
+        # Always use the same thread, because every thread that runs the model retains its own memory.
         thread = ThreadPoolExecutor(1)
 
         async def write(orders: list[Order]) -> list[None]:
@@ -56,11 +59,11 @@ class Replica:
         self._batched = serve.batch(max_batch_size=serving.batch, batch_wait_timeout_s=WAIT_SECONDS)(write)
 
     def names(self) -> list[str]:
-        """The names of the models, the default first."""
+        """Return the names of the served models, with the default model first."""
         return list(self._engines)
 
     async def write(self, order: Order) -> None:
-        """Write an order with the next batch."""
+        """Add an order to the next batch, and wait until that batch has been generated."""
         self._orders += 1
         try:
             await self._batched(order)
@@ -68,7 +71,7 @@ class Replica:
             self._orders -= 1
 
     async def check_health(self) -> None:
-        """Fail, and so be replaced, after an error that has made the GPU useless to this process."""
+        """Raise if an earlier CUDA error has made the GPU unusable, so that Ray replaces this replica."""
         if torch.cuda.is_available():
             await asyncio.to_thread(torch.cuda.synchronize)
 
@@ -84,10 +87,10 @@ class Replica:
 
 
 def _listen_at_node_address() -> None:
-    """Bind the replica's gRPC port to the address of its node, which is loopback in a local Ray.
+    """Make Ray Serve bind the replica's gRPC port only to its node's address, which is loopback locally.
 
-    Ray Serve opens it on every interface once the replica is built, and has no setting for that. The port
-    takes pickled calls without a key.
+    By default, Ray Serve opens this port on every interface once the replica is built, and has no setting to
+    prevent that. The port accepts pickled calls without authentication.
     """
 
     def add_port(server: Any, address: str) -> Any:
@@ -98,14 +101,15 @@ def _listen_at_node_address() -> None:
 
 
 def deploy(trained: Trained, serving: Serving) -> str:
-    """Start serving, and wait until the model is loaded; return the address of Prometheus' metrics.
+    """Start serving, wait until the model is loaded, and return the URL of the Prometheus metrics.
 
     Raises:
-        UserError: there are more replicas than GPUs or cores, or the model cannot be loaded.
+        UserError: Ray Serve is already running, there are more replicas than GPUs or cores, or the model
+            cannot be loaded.
     """
     ensure_ray()
     if serve.status().proxies:
-        # It would keep its own address, which may be open to the whole network.
+        # A running Ray Serve would keep its listening address, which may be open to the whole network.
         raise UserError(
             "Ray Serve is already running on this cluster", "RAY_ADDRESS", "Stop it first: serve shutdown"
         )
@@ -118,7 +122,7 @@ def deploy(trained: Trained, serving: Serving) -> str:
         serve.ingress()(Replica),
         num_replicas=serving.replicas,
         ray_actor_options={"num_gpus": 1} if gpus else {"num_cpus": max(1, largest // serving.replicas)},
-        max_ongoing_requests=2 * serving.batch,  # the next batch gathers while one is written
+        max_ongoing_requests=2 * serving.batch,  # the next batch fills while the current one runs
         max_queued_requests=serving.queue,
     )
     _STARTED.start()
@@ -133,7 +137,10 @@ def deploy(trained: Trained, serving: Serving) -> str:
 
 
 def withdraw() -> None:
-    """Stop serving. On a cluster, the replicas would outlive the process that deployed them."""
+    """Remove the deployment, and shut down Ray Serve if it runs no other application.
+
+    On a cluster, the replicas would otherwise outlive the process that deployed them.
+    """
     if serve.status().applications.keys() <= {NAME}:
         serve.shutdown()
     else:

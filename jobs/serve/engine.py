@@ -1,4 +1,4 @@
-"""Write several orders in one batch, and tell each what is new after every step."""
+"""Generate the samples of several client requests in one batch, and stream new output after every step."""
 
 from __future__ import annotations
 
@@ -34,50 +34,53 @@ from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
 from nextscale.model.transformer.writer import Request, Writer, has_images
 
 USUAL_CONTEXT = 1024
-"""Positions besides one picture that each document of a full batch may have."""
+"""The number of positions, in addition to one image, that is budgeted for each sample of a full batch."""
 
 _ASK_FOR_LESS = (
     "Ask for a smaller `size`, set `skipped_scales`, or send less input; or serve with a lower --batch"
 )
 
 _Kind = tuple[SamplingOptions, TextSampling]
-"""What the documents of a batch have in common."""
+"""The image and text sampling options, which must be equal for all samples of a batch."""
 
 
 @dataclass(eq=False)
 class _Sample:
-    """A document of an order, and how much of it has been told."""
+    """One sample of a client's request, with a record of how much of it has been sent to the client."""
 
     order: Order
     task: Task
     number: int
     request: Request
     positions: int
-    """The most that it can grow to."""
+    """The maximum sequence length that the sample can reach, including its context."""
     characters: int = 0
     pictures: int = 0
     has_begun: bool = False
-    """Whether anything of it has been told."""
+    """Whether any text or image of this sample has been sent to the client."""
     ended: bool = False
 
 
 class Engine:
-    """A loaded model. Use it from one thread at a time."""
+    """A loaded model that generates the samples of client requests in batches. It is not thread-safe."""
 
     def __init__(self, trained: Trained, batch: int, dtype: str | None = None) -> None:
         self.trained, self._batch = trained, batch
         self._model = Model(trained, dtype=dtype)
         self._usual_tokens = nearest(trained.levels[trained.level].schedules(), 1, 1).tokens
-        # Only a chat model's tokenizer comes with markers of its own.
+        # Only a chat model's tokenizer has its own chat template.
         name = text_tokenizer_of(trained.text_tokenizer)
         markers = load_text(name).markers if name != BUILTIN else None
         self._converses = markers is not None
         self._has_system_turn = bool(markers and markers.system and self._model.transformer.config.dialogue)
         self.steps = 0
-        """How many scales and text tokens it has written, over all documents."""
+        """The total number of generation steps (scales and text tokens), summed over all samples."""
 
     def write(self, orders: Sequence[Order]) -> None:
-        """Write orders until they end or are abandoned. One that is invalid fails alone."""
+        """Generate the orders' samples in batches, until each order is finished or abandoned.
+
+        An invalid order receives its error without affecting the other orders.
+        """
         kinds: dict[_Kind, list[_Sample]] = defaultdict(list)
         for order in (order for order in orders if not order.abandoned):
             try:
@@ -96,7 +99,10 @@ class Engine:
                 waiting, most = again + waiting[len(batch) :], (len(batch) + 1) // 2 if again else most
 
     def _write_batch(self, batch: Sequence[_Sample], kind: _Kind) -> list[_Sample]:
-        """Write some samples. If memory runs out, return those that can start again in smaller batches."""
+        """Generate one batch of samples. If memory runs out, return the samples to retry in smaller batches.
+
+        A sample fails instead if it is alone in its batch, or if part of it has already been sent.
+        """
         model, requests = batch[0].task.generator.transformer, [sample.request for sample in batch]
         work = partial(generate, model, requests, *kind, watch=partial(self._tell, batch))
         again = []
@@ -110,17 +116,21 @@ class Engine:
                     sample.order.tell(_NoMemoryError(error.what, error.where, _ASK_FOR_LESS))
         except Exception as error:
             for sample in batch:
-                # Without its traceback, which would keep the cache of keys and values alive.
+                # Send a new error, because the original's traceback would keep the KV cache alive.
                 sample.order.tell(RuntimeError(f"{type(error).__name__}: {error}"))
         return again
 
     def _fitting(self, shortest_first: Sequence[_Sample]) -> list[_Sample]:
-        """The next batch. Every row of its cache is as long as the longest, so fewer long documents fit."""
+        """Return the samples for the next batch: as many of the shortest as fit in the KV cache budget.
+
+        Every row of the cache is as long as the longest sample, so fewer long samples fit.
+        """
         room = self._batch * (self._usual_tokens + USUAL_CONTEXT)
         first = enumerate(shortest_first, 1)
         return [sample for rows, sample in first if rows == 1 or rows * sample.positions <= room]
 
     def _accept(self, order: Order) -> tuple[_Kind, list[_Sample]]:
+        """Validate an order and send its `Accepted` event. Return its sampling options and samples."""
         turns, notes = order.turns, list[str]()
         if order.messages:
             turns, notes = as_trained(
@@ -150,7 +160,10 @@ class Engine:
         return kind, [_Sample(order, task, number, one, positions) for number, one in enumerate(requests)]
 
     def _prepare(self, order: Order, turns: Sequence[Written]) -> Task:
-        """With a single text token, so that only a prompt which is itself too long is refused."""
+        """Build the generation task for an order.
+
+        The task allows only one text token, so that it is refused only if the prompt itself is too long.
+        """
         given = [image.size for turn in turns for image in images(turn)]
         keeps_frame = order.mask or (given and order.size and not needs_padding(given[-1], order.size))
         options: Any = {
@@ -164,7 +177,7 @@ class Engine:
         return self._model.prepare(turns, order.mode, order.mask, **options)
 
     def _tell(self, samples: Sequence[_Sample], writers: Sequence[Writer]) -> None:
-        """Tell what the last step has added, and stop writing what nobody waits for."""
+        """Send each sample's new output to its client after a step, and stop abandoned samples."""
         stepped = {
             sample: writer for sample, writer in zip(samples, writers, strict=True) if not sample.ended
         }
@@ -188,7 +201,7 @@ class Engine:
         if ends := [text.index(stop) for stop in stops if stop in text]:
             text, writer.finished = text[: min(ends)], True
         if writer.ids and not writer.finished:
-            # Held back: the first bytes of a character, and what may become a stop.
+            # Hold back the bytes of an incomplete character, and text that may start a stop sequence.
             text = text.rstrip("\N{REPLACEMENT CHARACTER}")
             text = text[: max(0, len(text) - max(map(len, stops), default=0))]
         if new := text[sample.characters :]:
@@ -196,7 +209,10 @@ class Engine:
             sample.characters, sample.has_begun = len(text), True
 
     def _tell_pictures(self, writers: dict[_Sample, Writer]) -> None:
-        """Decode together those that are equally far."""
+        """Decode and send the finished images and the previews that are due.
+
+        Images with the same schedule and the same number of finished scales are decoded in one batch.
+        """
         due: dict[tuple[ScaleSchedule, int, bool], dict[_Sample, npt.NDArray[Any]]] = defaultdict(dict)
         for sample, writer in writers.items():
             finished = [part for part in writer.parts if isinstance(part, ImagePart)]
@@ -208,14 +224,15 @@ class Engine:
             pictures = next(iter(codes)).task.generator.pictures(list(codes.values()), scales)
             for sample, picture in zip(codes, pictures, strict=True):
                 framed = sample.task.finish(picture)
-                if not is_finished:  # with a mask it has the input's size, and many may wait for a client
+                # With a mask, a preview has the input's full size, and many may be queued for a slow client.
+                if not is_finished:
                     framed.thumbnail(picture.size)
                 sample.order.tell(Picture(sample.number, framed, is_finished))
                 sample.pictures, sample.has_begun = sample.pictures + is_finished, True
 
 
 def _adjustments(order: Order, task: Task, max_text: int) -> Iterator[str]:
-    """How a task differs from its order."""
+    """Yield a note for each way in which the prepared task departs from the client's request."""
     if max_text < order.max_text and order.mode != "picture":
         yield f"max_tokens: lowered to {max_text:,}, to fit the context length"
     if order.size and order.mode != "text":
@@ -229,5 +246,5 @@ def _adjustments(order: Order, task: Task, max_text: int) -> Iterator[str]:
 
 
 def _shown(scales: int, previews: int) -> set[int]:
-    """The scales after which an unfinished picture is shown: evenly spread, from the first on."""
+    """Return the scales after which a preview image is sent, spread evenly from the first scale on."""
     return {1 + number * (scales - 1) // previews for number in range(previews)}

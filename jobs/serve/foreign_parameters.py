@@ -1,8 +1,8 @@
-"""Parameters of OpenAI's and other servers for which our models have no setting.
+"""Handle the request parameters of OpenAI and other servers for which our models have no setting.
 
-None passes in silence. A value that describes what happens anyway is accepted. Another is mapped if the
-answer is still of use, and the reply says so; otherwise it is refused. Unknown parameters are named in the
-reply too, but not refused: clients of release 0.1.1 could send any.
+No such parameter is ignored silently. A value that describes what the server does anyway is accepted. Any
+other value is ignored with a note in the response if the answer is still useful, and is refused otherwise.
+Unknown parameters also get a note, but are not refused, because release 0.1.1 accepted any parameter.
 """
 
 from __future__ import annotations
@@ -16,22 +16,22 @@ from typing import Any
 from nextscale.infra.errors import UserError
 
 OPENAI_MODEL = re.compile(r"(openai/)?(dall-e|gpt-|chatgpt-|o\d)[\w.-]*")
-"""Names that clients send by default, or offer as their only choices."""
+"""A pattern for OpenAI's model names, which clients send by default or offer as their only choices."""
 
 
 @dataclass(frozen=True)
 class Foreign:
-    """How such a parameter is treated."""
+    """The rule for handling a parameter of another server's API that our models do not support."""
 
     met: tuple[Any, ...] = ()
-    """The values that are met anyway."""
+    """The values that the server satisfies anyway, and so accepts without a note."""
     mapped: str | None = None
-    """What the reply says about other values; None refuses them."""
+    """The note that the response gives for any other value. If None, other values are refused."""
 
 
 _IGNORED = "is not supported, and was ignored"
 _MOST_UNKNOWN = 16
-"""Of those that a reply names."""
+"""The maximum number of unknown parameters that a response lists."""
 
 _NOT_KEPT = Foreign((False, {}, ""), "requests are not stored")
 _NO_CACHE = Foreign((), "prompts are not cached")
@@ -69,13 +69,15 @@ OF_CHATS = _ANYWHERE | {
 
 
 def mapped(given: Mapping[str, Any], known: Mapping[str, Foreign], own: Collection[str]) -> list[str]:
-    """A line for each parameter that is mapped.
+    """Return a note for each unknown or unsupported parameter that the server ignores.
 
     Args:
-        given: the parameters of a request that are not among its `own`, which the model applies.
+        given: the request's extra parameters, which are not among the body's fields.
+        known: the rule for each known parameter of other servers.
+        own: the names of the body's fields, which are suggested for misspelt parameters.
 
     Raises:
-        UserError: one asks for what the model cannot do.
+        UserError: a parameter asks for something that the model cannot do.
     """
     lines = []
     for name in [name[:60] for name in given if name not in known][:_MOST_UNKNOWN]:

@@ -1,4 +1,7 @@
-"""What a request asks of a model, and the events in which the answer comes. Loads no torch."""
+"""Define `Order`, the server's internal form of a request, and the events that carry its response.
+
+This module does not import torch.
+"""
 
 from __future__ import annotations
 
@@ -15,31 +18,31 @@ from nextscale.jobs.serve.conversation import Said
 
 
 class _NoMemoryError(UserError):
-    """An order is valid, but the device has no room for it."""
+    """The error for a valid request that does not fit in the device's memory. The API answers with 503."""
 
 
 @dataclass(frozen=True)
 class Accepted:
-    """The first event: the order is valid."""
+    """The first event of a response, which confirms that the request is valid and carries its metadata."""
 
     model: str
     text_tokens: int
     image_tokens: int
-    """Both of what the model reads."""
+    """The number of image tokens in the model's input. `text_tokens` is the number of text tokens in it."""
     unknown_words: Sequence[str]
     made_by: Mapping[str, Any]
-    """All that is needed to draw the same again."""
+    """The provenance of the samples: everything that is needed to generate them again."""
     adjustments: Sequence[str] = ()
-    """A line for everything that is done otherwise than the order says."""
+    """A note for each way in which the server departs from the request."""
     warnings: Sequence[str] = ()
-    """Why the result may be nonsense."""
+    """Warnings that explain why the result may be nonsense."""
     reconstruction: Image.Image | None = None
-    """An input image that the tokenizer garbles, beside what the model sees of it."""
+    """An input image next to the tokenizer's reconstruction of it, if that reconstruction is poor."""
 
 
 @dataclass(frozen=True)
 class Text:
-    """The next characters of a sample."""
+    """An event that carries the next piece of a sample's generated text."""
 
     sample: int
     text: str
@@ -47,7 +50,7 @@ class Text:
 
 @dataclass(frozen=True)
 class Picture:
-    """A picture of a sample, as it is after a scale."""
+    """An event that carries a sample's generated image, either finished or as a preview after some scales."""
 
     sample: int
     image: Image.Image
@@ -56,12 +59,12 @@ class Picture:
 
 @dataclass(frozen=True)
 class Ended:
-    """The last event of a sample."""
+    """The last event of a sample, which carries the number of generated tokens."""
 
     sample: int
     tokens: int
     cut_off: bool
-    """Whether the text reached `max_text`."""
+    """Whether the text was cut off because it reached the limit `max_text`."""
 
 
 Event = Text | Picture | Ended
@@ -69,58 +72,68 @@ Event = Text | Picture | Ended
 
 @dataclass(eq=False, kw_only=True)
 class Order:
-    """Samples to write for one dialogue. Create it in the event loop; any thread may `tell`."""
+    """A client's request for samples from one dialogue, with the event queue that carries the response.
+
+    Create it in the event loop. Any thread may then call `tell`.
+    """
 
     model: str | None
     turns: Sequence[Written]
-    """Questions and answers in turn, from a question to a question."""
+    """The dialogue, as alternating user and assistant turns. The first and the last are the user's."""
     mode: Mode
     samples: int
     seed: int
     prompt: str = ""
-    """The last question as it was typed, with the marks of its pictures."""
+    """The last user prompt as it was typed, including its `<image>` placeholders."""
     size: tuple[int, int] | None = None
-    """Width and height of pictures; None: the model's level, in the shape of the last picture it reads.
-    If no level has it, the pictures come in the nearest shape, and the listener resizes them."""
+    """The requested width and height of the images.
+
+    None means the model's default level, with the aspect ratio of the last input image. If no level has the
+    requested size, images are generated at the nearest aspect ratio, and the API resizes them.
+    """
     sampling: Mapping[str, float] = field(default_factory=dict)
-    """Fields of `Sampling` that differ from the model's."""
+    """The fields of `Sampling` that the request sets, which override the model's defaults."""
     text_sampling: Mapping[str, Any] = field(default_factory=dict)
-    """The same for `TextSampling`."""
+    """The fields of `TextSampling` that the request sets, which override the defaults for text."""
     max_text: int = 256
     stop: Sequence[str] = ()
-    """The text ends before the first of these."""
+    """The stop sequences. The generated text ends before the first occurrence of any of them."""
     previews: int = 0
-    """How often an unfinished picture is shown; at most once for each scale."""
+    """The number of preview images to send during generation. At most one is sent per scale."""
     abandoned: bool = False
-    """Whether nobody listens any more."""
+    """Whether the client has stopped reading the response, so that generation can stop."""
     messages: Sequence[Said] = ()
-    """If given, the model reads these in the form that it was trained on, instead of `turns`."""
+    """The original chat messages. If given, they replace `turns`, in the model's training format."""
     negative_prompt: str = ""
     prompt_kind: str | None = None
-    """With a mask, as in `Options`."""
+    """The meaning of the prompt when there is a mask: `instruction`, `image` or `region`. See `Options`."""
     mask: Image.Image | None = None
-    """Of the last picture, in its size and in mode `1`: white is redrawn."""
+    """The inpainting mask for the last image, in its size and in mode `1`. White pixels are regenerated."""
 
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._told: asyncio.Queue[Accepted | Event | BaseException] = asyncio.Queue()
 
     def tell(self, event: Accepted | Event | BaseException) -> None:
-        """Pass an event to the listener, or the error that ends the order."""
+        """Queue an event for the client, or an error that ends the order. Any thread may call this."""
         if not self.abandoned:
             self._loop.call_soon_threadsafe(self._told.put_nowait, event)
 
     async def place(self, models: Models) -> tuple[Accepted, AsyncGenerator[Event, None]]:
-        """Wait until a model begins. The order is abandoned when the events are no longer read.
+        """Submit the order to the models, and wait until it is accepted.
+
+        Return the `Accepted` event, and a generator of the remaining events. The order is abandoned when that
+        generator is closed.
 
         Raises:
-            UserError: the model cannot do what is asked.
+            UserError: the model cannot fulfil the request.
         """
         events = self._listen(models)
         return await anext(events), events
 
     async def _listen(self, models: Models) -> AsyncGenerator[Any, None]:
-        self._writing = asyncio.create_task(self._write(models))  # the loop holds tasks only weakly
+        # Keep a reference, because the event loop holds its tasks only weakly.
+        self._writing = asyncio.create_task(self._write(models))
         try:
             left = self.samples
             while left:
@@ -140,10 +153,10 @@ class Order:
 
 
 class Models(Protocol):
-    """What writes orders."""
+    """The interface of the backend that generates the samples for client requests."""
 
     def names(self) -> list[str]:
-        """The models that orders may name; the first is the default."""
+        """Return the names of the models that a request may select. The first is the default."""
 
     async def write(self, order: Order) -> None:
-        """Tell an order its events, until it has ended or is abandoned."""
+        """Generate an order's samples and send it their events, until it is finished or abandoned."""

@@ -1,4 +1,7 @@
-"""Images in the size that a client asks for, from a model that has only a few. Loads no torch."""
+"""Deliver images in the size that a client requests, although a model generates only a few sizes.
+
+This module does not import torch.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +16,14 @@ from nextscale.model.scales import nearest
 Size = tuple[int, int]
 
 _MOST_CROPPED = 0.05
-"""Aspect ratios that differ by less, as a log ratio, are cropped; others would lose content."""
+"""The largest difference between aspect ratios, as a log ratio, that is resolved by cropping.
+
+Larger differences are padded, because cropping would lose content.
+"""
 
 
 def level_for(trained: Trained, size: Size | None) -> str:
-    """A level that has exactly this size, or else the model's own."""
+    """Return the name of a resolution level that generates exactly this size, or else the default level."""
     if size is None:
         return trained.level
     for name in (trained.level, *trained.levels):
@@ -28,13 +34,17 @@ def level_for(trained: Trained, size: Size | None) -> str:
 
 
 def resizing(own: Size, asked: Size) -> str:
-    """What `resized` does, in words."""
+    """Return the response's note on how an image was resized from the size `own` to the size `asked`."""
     how = "scaled and padded" if needs_padding(own, asked) else "scaled"
     return "size: generated at {}x{}, then {} to {}x{}".format(*own, how, *asked)
 
 
 def resized(image: Image.Image, size: Size | None) -> Image.Image:
-    """An RGB image in a size; another aspect ratio is padded with the median colour of its border."""
+    """Resize an RGB image to `size`.
+
+    If the aspect ratios differ slightly, the image is cropped. If they differ more, it is padded with the
+    median colour of its border.
+    """
     if size is None or size == image.size:
         return image
     if not needs_padding(image.size, size):
@@ -48,5 +58,5 @@ def resized(image: Image.Image, size: Size | None) -> Image.Image:
 
 
 def needs_padding(own: Size, asked: Size) -> bool:
-    """Whether two sizes have clearly different aspect ratios."""
+    """Return whether the aspect ratios of two sizes differ too much for cropping, by over about 5%."""
     return abs(math.log(own[0] * asked[1] / (own[1] * asked[0]))) > _MOST_CROPPED

@@ -1,4 +1,4 @@
-"""A model to generate with, and how it is served."""
+"""Describe a trained model that is to be loaded for generation, and the options for serving it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from nextscale.jobs.extract.settings import FrameLevel
 
 @dataclass(frozen=True)
 class Trained:
-    """A model, and how to sample from it."""
+    """A description of a trained model: its weight folders, resolution levels and default sampling."""
 
     name: str
     transformer: str
@@ -21,11 +21,11 @@ class Trained:
     text_tokenizer: str
     sampling: Sampling
     words: list[str] | None = None
-    """Those that it was trained on, if they are few."""
+    """The vocabulary of the model's training texts, if it is known, for warnings about unknown words."""
     refiner: Refiner | None = None
-    """Its diffusion decoder, if it has one."""
+    """The model's diffusion decoder, if it has one."""
     families: list[str] | None = None
-    """The families (task types) that it was trained on, if they are known."""
+    """The data families (task types) that the model was trained on, if they are known."""
 
 
 @dataclass(frozen=True)
@@ -34,14 +34,14 @@ class Serving:
 
     port: int
     replicas: int
-    """Copies of the model, each on a GPU of its own if there are any."""
+    """The number of copies of the model. Each copy gets its own GPU if the cluster has GPUs."""
     batch: int
-    """Documents that go through a model together."""
+    """The maximum number of samples that a model generates in one batch."""
     queue: int
-    """Requests that may wait for a replica; more are refused with 503."""
+    """The maximum number of requests that may wait for a replica. Further requests get status 503."""
     token: str | None
-    """With one, the server listens on every interface."""
+    """The access token that clients must send. With a token, the server listens on every interface."""
     others: tuple[Trained, ...] = ()
-    """Further models, for requests that name them."""
+    """Additional models to serve, which a request can select by name."""
     dtype: str | None = None
-    """Of the models; None: by the device."""
+    """The name of the models' dtype. If None, it is chosen to suit the device."""
