@@ -112,7 +112,7 @@ class OutputFolder:
             if changed := [key for key in now | before if now.get(key) != before.get(key)]:
                 named = ", ".join(_change(key, before.get(key), now.get(key)) for key in changed)
                 what = f"was started with other settings ({named})"
-                raise UserError(what, str(self._path), f"Use the same ones, {_ANOTHER}")
+                raise UserError(what, str(self._path), f"Use the same settings, {_ANOTHER}")
         else:
             storage.publish_bytes(str(file), (json.dumps(settings, indent=2, sort_keys=True) + "\n").encode())
 
@@ -129,7 +129,7 @@ class OutputFolder:
         whole = lines[: self._listed * self._samples]
         if self._listed > len(self._prompts):
             what = f"has the images of {self._listed:,} prompts, but only {len(self._prompts):,} are given"
-            raise UserError(what, str(self._path), f"Give them all, {_ANOTHER}")
+            raise UserError(what, str(self._path), f"Give all the prompts, {_ANOTHER}")
         for number, (line, path) in enumerate(zip(whole, self.paths(), strict=False)):
             try:
                 row = json.loads(line)

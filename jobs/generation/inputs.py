@@ -79,7 +79,7 @@ def read_image(image: object, name: str = "image") -> Image.Image:
     except DecodeError as error:
         raise UserError(f"not a usable image: {error.detail}", name, "Check the file") from error
     if 0 in found.size:
-        raise UserError(f"has {found.width}x{found.height} pixels", name, "Give a larger one")
+        raise UserError(f"has {found.width}x{found.height} pixels", name, "Give a larger image")
     return found.convert("RGB") if found.getchannel("A").getextrema()[0] == 255 else found
 
 
@@ -103,7 +103,7 @@ def _from_array(given: Any, name: str) -> Image.Image:
         or not pixels.size
         or pixels.dtype.kind not in "buif"
     ):
-        what = f"an array of {pixels.dtype} with shape {tuple(given.shape)} is no image"
+        what = f"an array of {pixels.dtype} with shape {tuple(given.shape)} is not an image"
         raise UserError(what, name, "Give [height, width, 3] or [3, height, width]; for several, a list")
     low, high = float(pixels.min()), float(pixels.max())
     least, most = (0, 255) if pixels.dtype.kind in "ui" else (-1 if low < 0 else 0, 1)

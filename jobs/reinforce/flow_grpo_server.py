@@ -67,10 +67,14 @@ def _answer(scorer: Scorer, asked: dict[str, Any]) -> dict[str, Any]:
 def main() -> None:
     """Load the scorer named on the command line, and serve it until interrupted."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("scorer", help="its name in flow_grpo: pickscore, imagereward, geneval, ocr, ...")
+    parser.add_argument(
+        "scorer", help="the name of a flow_grpo scorer: pickscore, imagereward, geneval, ocr, ..."
+    )
     parser.add_argument("--device", default="cuda" if torch.cuda.is_available() else "cpu")
     parser.add_argument(
-        "--host", default="127.0.0.1", help="anyone who reaches this address can send requests"
+        "--host",
+        default="127.0.0.1",
+        help="the address to listen on; anyone who reaches it can send requests",
     )
     parser.add_argument("--port", type=int, default=9000)
     options = parser.parse_args()

@@ -301,7 +301,7 @@ class Chat(Body):
     @cached_property
     def _said(self) -> list[Said]:
         if self.messages[-1].role == "assistant":
-            raise UserError("the last one is the assistant's", "messages", "End with a question")
+            raise UserError("the last message is the assistant's", "messages", "End with a question")
         parts = [part for message in self.messages for part in message.parts()]
         if sum(len(part.text) for part in parts if isinstance(part, TextContent)) > MAX_CHARACTERS:
             raise UserError(f"exceed {MAX_CHARACTERS:,} characters", "messages", "Remove the oldest")

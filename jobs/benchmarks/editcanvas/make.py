@@ -153,4 +153,4 @@ def _nothing_made(rows: Sequence[dict[str, Any]], settings: CanvasSamples) -> Us
     what = f"no sample can be made ({', '.join(f'{reason} {number:,}' for reason, number in reasons[:4])})"
     example = printable(f"{first['source']}: {first.get('detail') or cause}")
     fix = _FIXES.get(cause, "Check the images and the model")
-    return UserError(f"{what}, for example of {example}", settings.images, fix)
+    return UserError(f"{what}; for example, {example}", settings.images, fix)
