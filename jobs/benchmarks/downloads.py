@@ -46,10 +46,10 @@ def require_downloaded(settings: PromptSettings | CanvasPromptSettings, with_dat
         fix = "The paper's samples are not published; replace `dataset` with `make`, as in docs/benchmarks.md"
         raise UserError("the samples of editcanvas have not been built yet", dataset, fix)
     if settings.kind not in DATASETS or Path(dataset).expanduser().exists() or not is_hub_name(dataset):
-        raise dataset_missing(settings.kind, dataset)
+        raise missing_dataset_error(settings.kind, dataset)
 
 
-def dataset_missing(kind: str, dataset: str, why: str = "") -> UserError:
+def missing_dataset_error(kind: str, dataset: str, why: str = "") -> UserError:
     """Build the error that says how to download a benchmark's missing dataset of input images."""
     fix = f"Download it as described at https://github.com/{_REPOSITORIES[kind]}"
     if kind in DATASETS:

@@ -72,7 +72,10 @@ def run(spec: JobSpec[LmmsSettings], report: Reporter) -> Manifest:
     output, benchmark = Output(spec.output), spec.settings.benchmark
     receipts = output.receipts()
     if pending := [task for task in benchmark.tasks if task not in receipts]:
-        with TemporaryDirectory() as folder, _served(_Answers(spec, Path(folder), report)) as model:
+        with (
+            TemporaryDirectory() as folder,
+            _serve_locally(_CachingBackend(spec, Path(folder), report)) as model,
+        ):
             for task in pending:
                 report.log(f"lmms-eval runs {task}")
                 receipts[task] = output.finish_unit(
@@ -199,7 +202,7 @@ def _run_task(benchmark: LmmsEval, task: str, model: str, folder: Path, output: 
 
 
 @dataclass
-class _Answers:
+class _CachingBackend:
     """The server backend that answers lmms-eval's questions with the model, and caches the answers.
 
     Each question is answered alone and with the recipe's seed, so the order of the questions changes nothing.
@@ -269,7 +272,7 @@ class _InThread:
 
 
 @contextmanager
-def _served(answers: _Answers) -> Iterator[str]:
+def _serve_locally(answers: _CachingBackend) -> Iterator[str]:
     """Run the API on a free local port during the block, and yield the `model_args` for lmms-eval."""
     server = uvicorn.Server(uvicorn.Config(Guard(create_api(answers)), log_config=None, access_log=False))
     with socket.create_server(("127.0.0.1", 0)) as listener:

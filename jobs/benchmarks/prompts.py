@@ -22,7 +22,7 @@ from nextscale.infra.manifest import FileEntry, Manifest, Output, digest
 from nextscale.infra.plugins.host import Host
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.section import Section, is_none
-from nextscale.jobs.benchmarks.downloads import dataset_missing, require_downloaded
+from nextscale.jobs.benchmarks.downloads import missing_dataset_error, require_downloaded
 from nextscale.jobs.benchmarks.editcanvas.cases import read_cases
 from nextscale.jobs.benchmarks.plugin_prompts import prompt_row
 from nextscale.jobs.benchmarks.scorers import Query, ask_once
@@ -38,7 +38,7 @@ from nextscale.jobs.media.images import DecodeError, decode_reduced
 
 FILE = "data/prompts.json"
 
-_MOST_OWN = 100_000
+_MAX_PLUGIN_PROMPTS = 100_000
 """The maximum number of prompts that are read from a plug-in, whose generator might never end."""
 
 
@@ -72,7 +72,7 @@ def run(
     every, cases, taken, files = list[Case](), list[Case](), Counter[str](), dict[str, FileEntry]()
     left_out = Counter[str]()
     if isinstance(settings, PluginPromptSettings):
-        read, where, protocol = _read_own(settings), settings.plugin.target, None
+        read, where, protocol = _read_plugin_cases(settings), settings.plugin.target, None
     else:
         where = str(settings.dataset or spec.asset)
         read, protocol = _read(spec, left_out), None if settings.protocol == "original" else settings.protocol
@@ -118,7 +118,7 @@ def _read(spec: JobSpec[Any], left_out: Counter[str]) -> Iterator[tuple[Case, Se
             read = suite.protocols.get(settings.protocol, suite).read
             yield from read(Path(settings.repository or "").expanduser(), settings.dataset or "")
     except (HfHubHTTPError, LocalEntryNotFoundError) as error:
-        raise dataset_missing(settings.kind, settings.dataset, "the hub does not provide it") from error
+        raise missing_dataset_error(settings.kind, settings.dataset, "the hub does not provide it") from error
     except (OSError, ValueError, LookupError, TypeError, SyntaxError) as error:
         what = f"cannot be read as {settings.kind} ({type(error).__name__}: {one_line(error)})"
         places = (settings.repository, getattr(settings, "subject_repository", None), settings.dataset)
@@ -133,7 +133,7 @@ def _require_samples(cases: Sequence[Case], left_out: Counter[str], asset: str) 
         raise UserError(f"no sample is left ({why})", asset, page if left_out else "Add some to `dataset`")
 
 
-def _read_own(settings: PluginPromptSettings) -> Iterator[tuple[Case, Sequence[bytes]]]:
+def _read_plugin_cases(settings: PluginPromptSettings) -> Iterator[tuple[Case, Sequence[bytes]]]:
     """Yield the cases of a user's plug-in benchmark, each with its input images.
 
     The plug-in is loaded even if the recipe lists the prompts, so that a broken one fails before any
@@ -147,8 +147,8 @@ def _read_own(settings: PluginPromptSettings) -> Iterator[tuple[Case, Sequence[b
                 raise UserError("has no method `prompts`", target, "Add one, or list `prompts` in the recipe")
             rows = host.stream(check=prompt_row, method="prompts")
         for number, (row, files) in enumerate(rows):
-            if number == _MOST_OWN:
-                raise UserError(f"has over {_MOST_OWN:,} prompts", target, "Return fewer")
+            if number == _MAX_PLUGIN_PROMPTS:
+                raise UserError(f"has over {_MAX_PLUGIN_PROMPTS:,} prompts", target, "Return fewer")
             questions, group = [Question(text=row["prompt"], facts=row)], row.get("group", OVERALL)
             yield Case(id=f"{number:05d}", group=group, prompt=row["prompt"], questions=questions), files
     if number < 0:

@@ -43,7 +43,7 @@ from nextscale.jobs.benchmarks.suite import Question, load_suite
 from nextscale.jobs.fingerprints.places import as_compared, content_of
 from nextscale.jobs.media.encoding import message_part
 from nextscale.jobs.media.images import decode
-from nextscale.jobs.reinforce.judge_plugin import judged
+from nextscale.jobs.reinforce.judge_plugin import score_with_plugin
 from nextscale.jobs.reinforce.settings import ObjectsReward
 from nextscale.jobs.runtime.ahead import Load, ahead
 from nextscale.jobs.scenes.find import find_shapes
@@ -77,7 +77,7 @@ _SHORTEST_ECHO = 400
 Shorter copies are accepted, because a rubric may list the answers that it allows.
 """
 
-_NO_PART_OF_AN_ANSWER = {*SPEED_ONLY, "round", "attempts", "python"}
+_NOT_IN_IDENTITY = {*SPEED_ONLY, "round", "attempts", "python"}
 
 
 @dataclass(frozen=True)
@@ -110,7 +110,7 @@ Keep = Callable[[Query, Answer, str], None]
 
 def identity(scorer: ScorerSettings | PluginScorer) -> dict[str, Any]:
     """Return the scorer's settings that affect its answers, leaving out those that only affect speed."""
-    return as_compared(scorer, dict.fromkeys(_NO_PART_OF_AN_ANSWER, True))
+    return as_compared(scorer, dict.fromkeys(_NOT_IN_IDENTITY, True))
 
 
 def ask_once(
@@ -245,7 +245,9 @@ def _ask_plugin(scorer: PluginScorer, queries: Sequence[Query], pending: Sequenc
             if unanswered.isdisjoint(query.key for query in batch):
                 continue
             shown, question = [query.images() for query in batch], batch[0].question
-            values = judged(host, [one[-1] for one in shown], question.text, question.facts, shown[0][:-1])
+            values = score_with_plugin(
+                host, [one[-1] for one in shown], question.text, question.facts, shown[0][:-1]
+            )
             for query, value in zip(batch, values, strict=True):
                 if isinstance(value, PluginError):
                     answer = Answer(problem=value.detail)
@@ -306,7 +308,7 @@ def _ask_official(
 
 
 @dataclass(frozen=True)
-class _AsPublished(Request[Answer]):
+class _OfficialRequest(Request[Answer]):
     """A request to a judge in the form that the official scripts use: rubric, then images, and no schema."""
 
     query: Query
@@ -342,7 +344,7 @@ async def _ask_judge(settings: Judge, queries: Sequence[Query], keep: Keep) -> N
     async def ask_in_turn() -> None:
         for query in left:
             reply = await client.ask(
-                _AsPublished(vlm.Question(query.key, "", Answer), query.question.text, {}, "", query)
+                _OfficialRequest(vlm.Question(query.key, "", Answer), query.question.text, {}, "", query)
             )
             keep(query, reply.answer or Answer(problem=reply.problem), reply.model)
             watch.count(reply)

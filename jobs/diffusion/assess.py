@@ -101,7 +101,7 @@ def run(spec: JobSpec[DiffusionEvaluationSettings], report: Reporter) -> Manifes
         cases, counts = _held_out(spec, comparison, UPSCALE[stages[-1]], report)
         for name in [name for name in units if name not in receipts]:
             drawn: list[Image.Image] = []
-            for picture in _draw(spec, comparison, cases, *units[name]):
+            for picture in _reconstruct(spec, comparison, cases, *units[name]):
                 drawn.append(picture)
                 report.progress(len(drawn), len(cases), f"images of {name}")
             pngs = enumerate(map(encode_png, drawn[:SHOWN]))
@@ -113,7 +113,7 @@ def run(spec: JobSpec[DiffusionEvaluationSettings], report: Reporter) -> Manifes
     rows = [{"decoder": name} | receipts[name].metadata for name in units]
     quality = output.publish_table("data/quality.parquet", pa.Table.from_pylist(rows, QUALITY_SCHEMA))
     originals = [case.picture for case in cases[:SHOWN]]
-    shown = {name: _published(output, receipts[name], originals) for name in units}
+    shown = {name: _load_examples(output, receipts[name], originals) for name in units}
     grid = reconstruction_grid(originals, shown, title="Held-out images, decoded from the same codes")
     report.picture("reconstructions", output.picture("reconstructions", grid))
     published = [quality, *(file for name in units for file in receipts[name].files)]
@@ -162,8 +162,8 @@ class Comparison:
             original = fit_to(case.picture, enlarged(case.schedule, picture.width // case.schedule.width))
             original_13HW, drawn_13HW = (to_tensor([one]).to(self.device) for one in (original, picture))
             metrics.update(original_13HW, drawn_13HW, case.codes_1N)
-            found["detail"].append(_detail(picture))
-            found["true detail"].append(_detail(original))
+            found["detail"].append(_sharpness(picture))
+            found["true detail"].append(_sharpness(original))
             if case.truth:
                 found["right"].append(verify(picture, case.truth).passed)
             if case.text:
@@ -183,7 +183,7 @@ class Comparison:
         return "".join(filter(str.isalnum, self._recognise(picture).text.casefold()))
 
 
-def _detail(picture: Image.Image) -> float:
+def _sharpness(picture: Image.Image) -> float:
     """Return an image's sharpness: the standard deviation of the Laplacian of its luminance.
 
     Blur lowers this value, and noise raises it.
@@ -232,7 +232,7 @@ def _held_out(
     )
 
 
-def _draw(
+def _reconstruct(
     spec: JobSpec[DiffusionEvaluationSettings],
     comparison: Comparison,
     cases: Sequence[Case],
@@ -252,7 +252,7 @@ def _draw(
     return comparison.refined(cases, decoder, how.sampling)
 
 
-def _published(output: Output, receipt: Receipt, originals: Sequence[Image.Image]) -> list[Image.Image]:
+def _load_examples(output: Output, receipt: Receipt, originals: Sequence[Image.Image]) -> list[Image.Image]:
     """Load a decoder's stored example images, and enlarge them to the originals' size without smoothing."""
     pictures = (
         Image.open(io.BytesIO(storage.read_bytes(storage.join(output.uri, f.path)))) for f in receipt.files

@@ -67,7 +67,7 @@ class TrainingPictures:
         """A mapping from each schedule of the decoder's output to the tokenizer's schedule for its codes."""
         self._sizes, self._forgotten = list(by_size), set(settings.forgotten)
         found = find_documents(
-            task.inputs["t2i/captioned"], lambda one: (caption_of(one), self._unwanted(one))
+            task.inputs["t2i/captioned"], lambda one: (caption_of(one), self._exclusion_reason(one))
         )
         refs = [ref for ref, _ in found]
         self.captions = [caption for _, (caption, _) in found]
@@ -85,7 +85,7 @@ class TrainingPictures:
         self.pictures = Pictures(refs, device)
         self.order = BatchOrder(to_buckets(refs, kept, self._sizes, settings.stage.batch_size), task.seed)
 
-    def _unwanted(self, document: Document) -> str | None:
+    def _exclusion_reason(self, document: Document) -> str | None:
         """Return the reason to exclude a document (`forgotten`, `synthetic` or `real`), or None."""
         if format_id(document.sample_id) in self._forgotten:
             return "forgotten"

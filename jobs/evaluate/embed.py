@@ -62,7 +62,7 @@ class _Thumbnails:
 
 
 @dataclass
-class Embedded:
+class JudgeEmbeddings:
     """The embeddings of all image sets, and the judges that failed to load.
 
     Each judge is identified by the name of the setting that selects it, such as `metrics.encoder`.
@@ -83,14 +83,14 @@ def embed(
     output: Output,
     report: Reporter,
     runner: Runner,
-) -> Embedded:
+) -> JudgeEmbeddings:
     """Embed the image sets and prompts with each judge, reusing the units that earlier runs finished.
 
     A judge is loaded only if it has work left. A judge that cannot be loaded is listed in `failures`.
     """
     sources: dict[str, Sequence[Any]] = {**sets, PROMPTS: prompts}
     units = {judge: _units(judge, sets, len(prompts)) for judge in (PIXELS, *settings.judges)}
-    receipts, found = output.receipts(), Embedded()
+    receipts, found = output.receipts(), JudgeEmbeddings()
     pending, judges = defaultdict(list), dict[str, Any]()
     for judge, own in units.items():
         left = [unit for unit in own if _name(judge, *unit) not in receipts]

@@ -18,7 +18,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.evaluate.metrics_table import HELD_OUT, OWN, REAL, RECONSTRUCTED, SHUFFLED, TRAINING
-from nextscale.jobs.evaluate.real_images import Real, Split
+from nextscale.jobs.evaluate.real_images import RealImage, Split
 from nextscale.jobs.evaluate.settings import LEAST_IMAGES, MetricsSettings, Sampling
 from nextscale.jobs.generation.device import device_of
 from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
@@ -49,7 +49,7 @@ class Item:
 Sets = dict[str, list[Item]]
 
 
-def schedule_of(settings: MetricsSettings) -> ScaleSchedule:
+def square_schedule(settings: MetricsSettings) -> ScaleSchedule:
     """Return the scale schedule for generated images: the level's schedule that is closest to square."""
     return nearest(settings.level.schedules(), 1, 1)
 
@@ -62,7 +62,7 @@ def make_sets(spec: JobSpec[MetricsSettings], split: Split, report: Reporter) ->
     Raises:
         UserError: an input folder holds no model, or the model has diverged.
     """
-    settings, schedule = spec.settings, schedule_of(spec.settings)
+    settings, schedule = spec.settings, square_schedule(spec.settings)
     size = schedule.width, schedule.height
     held_out = split.held_out[: len(split.training)]
     count = len(held_out) if len(held_out) >= LEAST_IMAGES else settings.metrics.samples
@@ -83,7 +83,7 @@ def make_sets(spec: JobSpec[MetricsSettings], split: Split, report: Reporter) ->
     # Take the prompts from the later images. The first images are the reference for the distances, and should
     # not share their captions with the generated images.
     prompted = split.training[: 2 * count][-count:]
-    made: dict[str, tuple[list[Real], Callable[..., list[Image.Image]]]] = {
+    made: dict[str, tuple[list[RealImage], Callable[..., list[Image.Image]]]] = {
         HELD_OUT: (held_out, sample),
         TRAINING: (prompted, sample),
         RECONSTRUCTED: (held_out, _reconstruct),
@@ -100,10 +100,12 @@ def make_sets(spec: JobSpec[MetricsSettings], split: Split, report: Reporter) ->
                 read = partial(_read, spec.output, file.path, size)
                 sets[name].append(Item(real.caption, read, real.sample_id, file.path))
             report.progress(done := done + len(batch), total, "images generated")
-    sets[OWN] = list(_own(spec, size))
+    sets[OWN] = list(_own_prompt_items(spec, size))
     for name, reals in {REAL: held_out, SEARCHED: split.training}.items():
         sets[name] = [Item(one.caption, partial(one.load, schedule), one.sample_id) for one in reals]
-    sets[SHUFFLED] = [Item(one.caption, partial(_shuffled, one, schedule), one.sample_id) for one in prompted]
+    sets[SHUFFLED] = [
+        Item(one.caption, partial(_shuffle_pixels, one, schedule), one.sample_id) for one in prompted
+    ]
     return {name: items for name, items in sets.items() if items}, receipts
 
 
@@ -112,7 +114,7 @@ def _key(spec: JobSpec[MetricsSettings], pattern: str) -> str:
 
 
 def _generate(
-    generator: Generator, reals: Sequence[Real], sampling: Sampling, seed: int
+    generator: Generator, reals: Sequence[RealImage], sampling: Sampling, seed: int
 ) -> list[Image.Image]:
     """Generate one image from each real image's caption.
 
@@ -136,7 +138,7 @@ def _generate(
 
 
 @torch.no_grad()
-def _reconstruct(generator: Generator, reals: Sequence[Real]) -> list[Image.Image]:
+def _reconstruct(generator: Generator, reals: Sequence[RealImage]) -> list[Image.Image]:
     tokenizer, schedule, found = generator.tokenizer, generator.schedule, []
     for real in reals:  # one at a time, because large images take gigabytes
         pixels_13HW = to_tensor([real.load(schedule)]).to(tokenizer.code_use.device)
@@ -145,7 +147,7 @@ def _reconstruct(generator: Generator, reals: Sequence[Real]) -> list[Image.Imag
 
 
 def _publish(
-    output: Output, unit: str, name: str, reals: Sequence[Real], made: Sequence[Image.Image]
+    output: Output, unit: str, name: str, reals: Sequence[RealImage], made: Sequence[Image.Image]
 ) -> Receipt:
     files = tuple(
         output.publish(f"data/{name}/{real.sample_id}.png", png_bytes(image, {"prompt": real.caption}))
@@ -156,7 +158,7 @@ def _publish(
     )
 
 
-def _own(spec: JobSpec[MetricsSettings], size: tuple[int, int]) -> Iterator[Item]:
+def _own_prompt_items(spec: JobSpec[MetricsSettings], size: tuple[int, int]) -> Iterator[Item]:
     """Yield the images that the `fixed_prompts` evaluation generated with the stage's final weights."""
     for folder in spec.inputs.get(_key(spec, "evaluation/{}/fixed_prompts"), ()):
         for row in read_table(storage.join(folder, "data/scores.parquet")).to_pylist():
@@ -168,7 +170,7 @@ def _read(folder: str, path: str, size: tuple[int, int]) -> Image.Image:
     return fit(Image.open(io.BytesIO(storage.read_bytes(storage.join(folder, path)))).convert("RGB"), *size)
 
 
-def _shuffled(real: Real, schedule: ScaleSchedule) -> Image.Image:
+def _shuffle_pixels(real: RealImage, schedule: ScaleSchedule) -> Image.Image:
     """Return a real image with its pixels shuffled: a chance baseline that keeps only the colours."""
     pixels_HW3 = np.asarray(real.load(schedule))
     mixed = np.random.default_rng(int(real.sample_id, 16)).permutation(pixels_HW3.reshape(-1, 3))

@@ -24,8 +24,8 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import UNAVAILABLE, Manifest, Output, digest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.evaluate.embed import PIXELS, PROMPTS, Embedded, embed
-from nextscale.jobs.evaluate.image_sets import SEARCHED, Sets, make_sets, schedule_of
+from nextscale.jobs.evaluate.embed import PIXELS, PROMPTS, JudgeEmbeddings, embed
+from nextscale.jobs.evaluate.image_sets import SEARCHED, Sets, make_sets, square_schedule
 from nextscale.jobs.evaluate.metrics_table import CHANCE, OWN, REAL, SHUFFLED, TRAINING, as_markdown
 from nextscale.jobs.evaluate.real_images import Split, read_split
 from nextscale.jobs.evaluate.scores import find_copies, frechet_distance, precision_recall, prompt_agreement
@@ -44,7 +44,7 @@ IMAGES_SCHEMA = pa.schema(
     ]
 )
 
-_AMONG = 100
+_MAX_RETRIEVAL_PROMPTS = 100
 """The maximum number of candidate prompts for each image in the retrieval accuracy."""
 
 _SUMMARIES: dict[str, Callable[[list[float]], float]] = {
@@ -77,13 +77,13 @@ def run(spec: JobSpec[MetricsSettings], report: Reporter) -> Manifest:
         judged = embed(sets, list(prompts.values()), settings, output, report, Runner.of(spec))
         rows = _score_images(sets, list(prompts), judged.embeddings)
         scores = _score_sets(rows, judged.embeddings)
-    schedule = schedule_of(settings)
+    schedule = square_schedule(settings)
     figures = {
         "scores": scores,
-        "missing": list(_missing(split, sets, judged, settings)),
+        "missing": list(_explain_missing(split, sets, judged, settings)),
         UNAVAILABLE: list(judged.failures),
         "size": f"{schedule.width}x{schedule.height}",
-        "among": min(_AMONG, len(prompts)),
+        "among": min(_MAX_RETRIEVAL_PROMPTS, len(prompts)),
         "searched": len(split.training),
         "trained": split.trained,
         **_judges(settings, judged),
@@ -100,14 +100,16 @@ def run(spec: JobSpec[MetricsSettings], report: Reporter) -> Manifest:
     return commit(spec, files, sum((receipt.counts for receipt in receipts), Counts()), figures)
 
 
-def _plain(prompt: str) -> str:
+def _normalise_prompt(prompt: str) -> str:
     """Normalise a prompt's case, spaces and final punctuation, so that `A bear.` equals `a  bear`."""
     return re.sub(r"\s+", " ", prompt.casefold()).strip(" .!")
 
 
 def _distinct_prompts(sets: Sets) -> dict[str, str]:
     """Return the distinct prompts of the scored sets, by their normalised form, in pseudo-random order."""
-    found = {_plain(one.prompt): one.prompt for name in sets if name != SEARCHED for one in sets[name]}
+    found = {
+        _normalise_prompt(one.prompt): one.prompt for name in sets if name != SEARCHED for one in sets[name]
+    }
     return {plain: found[plain] for plain in sorted(found, key=digest)}
 
 
@@ -124,8 +126,8 @@ def _score_images(sets: Sets, prompts: list[str], embeddings: Mapping[str, Mappi
             for one in sets[name]
         ]
         if name in texts:
-            own_N = torch.tensor([numbers[_plain(one.prompt)] for one in sets[name]])
-            agreement = prompt_agreement(texts[name], texts[PROMPTS], own_N, _AMONG)
+            own_N = torch.tensor([numbers[_normalise_prompt(one.prompt)] for one in sets[name]])
+            agreement = prompt_agreement(texts[name], texts[PROMPTS], own_N, _MAX_RETRIEVAL_PROMPTS)
             for row, cosine, picked in zip(own, *agreement, strict=True):
                 row.update(cosine=float(cosine), picked=float(picked) if len(prompts) > 1 else None)
         for space, found in spaces.items() if SEARCHED in sets else ():
@@ -162,11 +164,13 @@ def _score_sets(rows: Rows, embeddings: Mapping[str, Mapping[str, Tensor]]) -> d
         # The chance level is the mean cosine between each image and all prompts except its own.
         every = float(functional.normalize(texts[name]).mean(0) @ texts[PROMPTS].sum(0))
         scores[CHANCE]["cosine"] = (every - scores[name]["cosine"]) / (count - 1)
-        scores[CHANCE]["picked"] = 1 / min(_AMONG, count)
+        scores[CHANCE]["picked"] = 1 / min(_MAX_RETRIEVAL_PROMPTS, count)
     return dict(scores)
 
 
-def _missing(split: Split, sets: Sets, judged: Embedded, settings: MetricsSettings) -> Iterator[str]:
+def _explain_missing(
+    split: Split, sets: Sets, judged: JudgeEmbeddings, settings: MetricsSettings
+) -> Iterator[str]:
     """Yield a message for each metric that could not be computed, with the reason and the remedy."""
     for judge, error in judged.failures.items():
         yield f"Missing: {_SCORES_OF[judge]}. {str(error).rstrip('.')}. The next run tries again."
@@ -191,7 +195,7 @@ def _missing(split: Split, sets: Sets, judged: Embedded, settings: MetricsSettin
         yield f"Missing: {_OF_SETS} of held-out images. {needed}, not {held_out}. {hold_more}"
 
 
-def _judges(settings: MetricsSettings, judged: Embedded) -> dict[str, str]:
+def _judges(settings: MetricsSettings, judged: JudgeEmbeddings) -> dict[str, str]:
     """Describe each judge that was used by its name and input resolution.
 
     Absolute paths are cut to their last part, because the description ends up in the model card.

@@ -153,8 +153,8 @@ def model_card(
         version=__version__,
         recipe=recipe.name,
         sources=sorted({f"`{source.kind}`" for source in recipe.sources.given().values()}),
-        start=_named(_start(recipe)),
-        base=_named(base),
+        start=_format_model_name(_start(recipe)),
+        base=_format_model_name(base),
         autoencoder=autoencoder,
         inputs=_INPUTS[recipe.model.input_features],
         prompt=shlex.quote(prompts[0]) if isinstance(prompts, list) and prompts else f'"{example}"',
@@ -166,7 +166,7 @@ def model_card(
         trainings=[_row(training) for training in settings.trainings],
         side=math.isqrt(settings.levels[settings.level].pixels),
         refines=settings.refinement is not None,
-        backbone=_named(getattr(settings.refinement.backbone, "pretrained", None))
+        backbone=_format_model_name(getattr(settings.refinement.backbone, "pretrained", None))
         if settings.refinement
         else "",
         words=len(settings.words or ()),
@@ -182,7 +182,7 @@ def _start(recipe: Recipe) -> str | None:
     return first.start_from or recipe.model.pretrained
 
 
-def _named(name: str | None) -> str:
+def _format_model_name(name: str | None) -> str:
     """Format the name of a model for the card, shortening an absolute path that others could not use."""
     if not name:
         return ""

@@ -40,7 +40,7 @@ It is followed by `<drop>|<level>/data/<tar>.parquet#<id>`.
 
 
 @dataclass(frozen=True)
-class Real:
+class RealImage:
     """A reference to a curated real image: its caption, and the position of its bytes in a tar."""
 
     sample_id: str
@@ -71,8 +71,8 @@ class Split:
     Each list is in random order, except that the training images of the latest stage come first.
     """
 
-    held_out: list[Real]
-    training: list[Real]
+    held_out: list[RealImage]
+    training: list[RealImage]
     trained: int
     """The total number of training images. It is a lower bound if large stages use different images."""
 
@@ -86,9 +86,9 @@ def read_split(spec: JobSpec[MetricsSettings], report: Reporter) -> Split:
     settings, salt = spec.settings, make_salt(spec.seed, "metrics")
     packs = [spec.inputs[f"packs/{stage}"][0] for stage in settings.trained_on]
     rows = (_still_held_out(one, spec) for one in _rows(packs[:1], "reason", "held_out"))
-    held_out, _ = _draw(rows, settings.metrics.samples, salt)
+    held_out, _ = _sample_rows(rows, settings.metrics.samples, salt)
     most = max(settings.metrics.searched, settings.metrics.samples)
-    stages = [_draw(_rows([folder], "status", "kept"), most, salt) for folder in packs]
+    stages = [_sample_rows(_rows([folder], "status", "kept"), most, salt) for folder in packs]
     training = {id_: source for drawn, _ in stages for id_, source in drawn.items()}
     chosen = list(training)[:most]
     found = _find(held_out | {id_: training[id_] for id_ in chosen}, spec.inputs["t2i/captioned"], report)
@@ -117,7 +117,7 @@ def _still_held_out(rows: pa.Table, spec: JobSpec[MetricsSettings]) -> pa.Table:
     return rows.filter(_held_out(origins, spec.settings.held_out, spec.seed) > 0)
 
 
-def _draw(tables: Iterable[pa.Table], most: int, salt: int) -> tuple[dict[str, str], int]:
+def _sample_rows(tables: Iterable[pa.Table], most: int, salt: int) -> tuple[dict[str, str], int]:
     """Sample up to `most` random rows. Return their sources by sample id, and the total number of rows."""
     drawn, count = None, 0
     for table in tables:
@@ -128,7 +128,7 @@ def _draw(tables: Iterable[pa.Table], most: int, salt: int) -> tuple[dict[str, s
     return {format_id(row["sample_id"]): row["source"] for row in rows}, count
 
 
-def _find(sources: dict[str, str], captioned: Sequence[str], report: Reporter) -> dict[str, Real]:
+def _find(sources: dict[str, str], captioned: Sequence[str], report: Reporter) -> dict[str, RealImage]:
     """Look up the caption and the tar position of each image in its drop's curated output."""
     folders = dict(zip((one.partition for one in _read_manifests(captioned)), captioned, strict=True))
     by_folder: defaultdict[str, dict[int, str]] = defaultdict(dict)
@@ -140,7 +140,7 @@ def _find(sources: dict[str, str], captioned: Sequence[str], report: Reporter) -
     for number, (folder, tars) in enumerate(by_folder.items(), 1):
         for ref, document in documents_in(folder, set(tars), sorted(set(tars.values()))):
             id_, pixels = format_id(ref.sample_id), ref.width * ref.height
-            found[id_] = Real(id_, caption_of(document), ref.tar, ref.offset, ref.bytes, pixels)
+            found[id_] = RealImage(id_, caption_of(document), ref.tar, ref.offset, ref.bytes, pixels)
         for lost in (one for one in tars if format_id(one) not in found):
             what = f"the tar is damaged (it lacks {format_id(lost)})"
             raise UserError(what, storage.join(folder, tars[lost]), "Remove its folder and run again")

@@ -88,7 +88,7 @@ def run(spec: JobSpec[EvaluateSettings], report: Reporter) -> Manifest:
         UserError: an input folder holds no model, or the model has diverged.
     """
     output = Output(spec.output)
-    cases = cases_of(spec.settings.evaluation.prompts, spec.seed, spec.inputs.get("t2i/captioned", ()))
+    cases = build_cases(spec.settings.evaluation.prompts, spec.seed, spec.inputs.get("t2i/captioned", ()))
     followed = cases[:: math.ceil(len(cases) / FOLLOWED)]
     earlier = _sample_earlier(spec, output, followed, report)
     receipts = _sample(spec, output, cases, report)
@@ -109,7 +109,7 @@ def run(spec: JobSpec[EvaluateSettings], report: Reporter) -> Manifest:
     return commit(spec, files, sum((receipt.counts for receipt in receipts), Counts()), summary)
 
 
-def cases_of(prompts: Prompts, seed: int, captioned: Sequence[str]) -> list[Case]:
+def build_cases(prompts: Prompts, seed: int, captioned: Sequence[str]) -> list[Case]:
     """Expand the setting `evaluation.prompts` into numbered prompts, with their ground truth if known.
 
     `captioned` lists the output folders of `t2i/captioned`, which `prompts: captions` reads.
@@ -140,7 +140,7 @@ def _sample(
     if pending := [case for case in cases if case.name not in receipts]:
         generator, samples = _load(spec), spec.settings.evaluation.samples_per_prompt
         for number, case in enumerate(pending, len(cases) - len(pending) + 1):
-            drawn = _draw(case, generator, spec, output, case.name, samples)
+            drawn = _generate_and_score(case, generator, spec, output, case.name, samples)
             receipts[case.name] = _finish(output, case.name, [drawn])
             report.progress(number, len(cases), "prompts")
     return [receipts[case.name] for case in cases]
@@ -161,7 +161,10 @@ def _sample_earlier(
         if name not in receipts:
             generator = generator or _load(spec)
             overwrite(generator.transformer, read_checkpoint(checkpoint, step))
-            made = [_draw(case, generator, spec, output, f"{name}/{case.name}", 1, step) for case in cases]
+            made = [
+                _generate_and_score(case, generator, spec, output, f"{name}/{case.name}", 1, step)
+                for case in cases
+            ]
             receipts[name] = _finish(output, name, made)
         found.append(receipts[name])
     return found
@@ -176,7 +179,7 @@ def _load(spec: JobSpec[EvaluateSettings]) -> Generator:
     return generator.refining(Refiner.among(spec.inputs, spec.settings.refinement))
 
 
-def _draw(
+def _generate_and_score(
     case: Case,
     generator: Generator,
     spec: JobSpec[EvaluateSettings],

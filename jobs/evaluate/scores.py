@@ -30,7 +30,7 @@ def frechet_distance(first_ND: Tensor, second_MD: Tensor) -> float:
     Raises:
         ValueError: a set has fewer than two images, or values that are not finite.
     """
-    first_ND, second_MD = _checked(first_ND, 2), _checked(second_MD, 2)
+    first_ND, second_MD = _validate_embeddings(first_ND, 2), _validate_embeddings(second_MD, 2)
     means = (first_ND.mean(0) - second_MD.mean(0)).square().sum()
     first, second = _covariance_root(first_ND), _covariance_root(second_MD)
     # tr sqrt(A'A B'B) is the sum of the singular values of AB', which avoids the root of a singular matrix.
@@ -48,8 +48,13 @@ def precision_recall(generated_ND: Tensor, real_MD: Tensor, neighbours: int = 3)
     Raises:
         ValueError: a set has no more images than `neighbours`, or values that are not finite.
     """
-    generated_ND, real_MD = _checked(generated_ND, neighbours + 1), _checked(real_MD, neighbours + 1)
-    return _share_among(generated_ND, real_MD, neighbours), _share_among(real_MD, generated_ND, neighbours)
+    generated_ND, real_MD = (
+        _validate_embeddings(generated_ND, neighbours + 1),
+        _validate_embeddings(real_MD, neighbours + 1),
+    )
+    return _fraction_in_manifold(generated_ND, real_MD, neighbours), _fraction_in_manifold(
+        real_MD, generated_ND, neighbours
+    )
 
 
 def nearest_neighbours(queries_ND: Tensor, others_MD: Tensor, count: int = 1) -> tuple[Tensor, Tensor]:
@@ -60,7 +65,7 @@ def nearest_neighbours(queries_ND: Tensor, others_MD: Tensor, count: int = 1) ->
     Raises:
         ValueError: there are no queries, too few others, or values that are not finite.
     """
-    parts = _distances(_checked(queries_ND, 1), _checked(others_MD, count))
+    parts = _distances(_validate_embeddings(queries_ND, 1), _validate_embeddings(others_MD, count))
     found = [part.topk(count, largest=False) for part in parts]
     return torch.cat([one.values for one in found]), torch.cat([one.indices for one in found])
 
@@ -81,7 +86,9 @@ def prompt_agreement(
     Raises:
         ValueError: there are no images or no prompts, or values that are not finite.
     """
-    images_ND, prompts_PD = (functional.normalize(_checked(one, 1)) for one in (images_ND, prompts_PD))
+    images_ND, prompts_PD = (
+        functional.normalize(_validate_embeddings(one, 1)) for one in (images_ND, prompts_PD)
+    )
     count, at_once = len(prompts_PD), max(1, _PAIRS_AT_ONCE // len(prompts_PD))
     rows_NK = (own_N.cpu()[:, None] + torch.arange(min(among or count, count))) % count
     parts = zip(torch.split(images_ND, at_once), torch.split(rows_NK, at_once), strict=True)
@@ -108,7 +115,7 @@ def find_copies(queries_ND: Tensor, others_MD: Tensor) -> tuple[Tensor, Tensor, 
     return nearest_N, rows_NK[:, 0], is_same_N | (nearest_N < distances_NK[:, 1:].mean(1) / 2)
 
 
-def _checked(embeddings_ND: Tensor, least: int) -> Tensor:
+def _validate_embeddings(embeddings_ND: Tensor, least: int) -> Tensor:
     if len(embeddings_ND) < least:
         raise ValueError(f"at least {least} embeddings are needed, not {len(embeddings_ND)}")
     if not embeddings_ND.isfinite().all():
@@ -123,7 +130,7 @@ def _covariance_root(embeddings_ND: Tensor) -> Tensor:
     return root
 
 
-def _share_among(queries_ND: Tensor, others_MD: Tensor, neighbours: int) -> float:
+def _fraction_in_manifold(queries_ND: Tensor, others_MD: Tensor, neighbours: int) -> float:
     """Return the fraction of queries inside the k-nearest-neighbour manifold of the other set."""
     # Ask for one more neighbour, because each image's nearest neighbour is itself.
     radii_M = nearest_neighbours(others_MD, others_MD, neighbours + 1)[0][:, -1]

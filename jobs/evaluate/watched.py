@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.evaluate.run import cases_of
+from nextscale.jobs.evaluate.run import build_cases
 from nextscale.jobs.generation.device import tokenizer_dtype
 from nextscale.jobs.generation.generator import Generator, sample_seeds
 from nextscale.jobs.generation.output_files import png_bytes
@@ -44,7 +44,7 @@ class _Sampler:
         tokenizer = load_tokenizer(self.tokenizer, weight.device, tokenizer_dtype(weight.dtype))
         text, schedules = load_text(self.text_tokenizer), previews.level.schedules()
         generator = Generator(model, tokenizer, text, schedules, nearest(schedules, 1, 1), "training")
-        cases = cases_of(previews.evaluation.prompts, previews.seed, previews.captioned)
+        cases = build_cases(previews.evaluation.prompts, previews.seed, previews.captioned)
         samples = {}
         for case in cases[:: math.ceil(len(cases) / PROMPTS)]:
             seeds = sample_seeds(previews.seed, case.prompt, 1)

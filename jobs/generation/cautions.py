@@ -40,7 +40,7 @@ class GarbledImage(Notice):
         """The input image and the tokenizer's reconstruction of it, side by side."""
 
 
-def of_words(trained: Trained, prompt: str) -> Iterator[Notice]:
+def check_prompt_words(trained: Trained, prompt: str) -> Iterator[Notice]:
     """Yield a warning if the prompt has words that the model was not trained on.
 
     The warning lists the words, and suggests a shipped model that knows them, if there is one.
@@ -52,11 +52,13 @@ def of_words(trained: Trained, prompt: str) -> Iterator[Notice]:
         )
         named = textwrap.shorten(", ".join(repr(one[:30]) for one in unknown), 200, placeholder=" and more")
         yield Notice(
-            ". ".join([f"the model was not trained on {named}", known, *other_models(prompt, unknown)])
+            ". ".join(
+                [f"the model was not trained on {named}", known, *suggest_shipped_models(prompt, unknown)]
+            )
         )
 
 
-def other_models(prompt: str, unknown: Sequence[str]) -> list[str]:
+def suggest_shipped_models(prompt: str, unknown: Sequence[str]) -> list[str]:
     """Return a sentence that suggests the shipped models that know the most words of the prompt.
 
     The sentence is returned in a list. The list is empty unless a shipped model knows more than half of the
@@ -66,7 +68,7 @@ def other_models(prompt: str, unknown: Sequence[str]) -> list[str]:
         unknown: the words of the prompt that the current model was not trained on.
     """
     lacking = {
-        name: unknown_words(prompt, _words_of(name)) for name in shipped_models() if find_shipped(name)
+        name: unknown_words(prompt, _known_words(name)) for name in shipped_models() if find_shipped(name)
     }
     fewest = min(map(len, lacking.values()))
     # Every model knows words such as "a" and "of", which say nothing about a prompt's subject.
@@ -120,5 +122,5 @@ def _reconstruct(tokenizer: ImageTokenizer, image_1CHW: Tensor, schedule: ScaleS
 
 
 @cache
-def _words_of(shipped: str) -> frozenset[str]:
+def _known_words(shipped: str) -> frozenset[str]:
     return frozenset(read_exported(str(shipped_models()[shipped])).words or ())

@@ -71,7 +71,7 @@ def tokenizer_dtype(transformer: torch.dtype) -> torch.dtype:
     return torch.float32 if transformer == torch.float16 else transformer
 
 
-def to_fit(device: torch.device, dtype: torch.dtype) -> str:
+def memory_advice(device: torch.device, dtype: torch.dtype) -> str:
     """Return the advice for an error message about model weights that do not fit in the device's memory."""
     other = "Set `device` to a GPU" if device.type == "cpu" else "Set `device` to a larger GPU or to cpu"
     half = "bfloat16" if device.type == "cpu" else "float16"

@@ -23,7 +23,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.diffusion.settings import Denoising, Refiner
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.formats.sequences import LINE_BREAK
-from nextscale.jobs.generation.device import choose_device, choose_dtype, to_fit, tokenizer_dtype
+from nextscale.jobs.generation.device import choose_device, choose_dtype, memory_advice, tokenizer_dtype
 from nextscale.jobs.generation.out_of_memory import generate_within_memory, in_batches, within_memory
 from nextscale.jobs.generation.output_files import (
     Generation,
@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 PIXELS_AT_ONCE = 2**20
 """The maximum number of pixels that are decoded in one batch. A 1024x1024 image takes about 5 GiB in fp32."""
 
-_UNREFINED = "Leave out `refine`, or free memory and run again"
+_REFINE_MEMORY_ADVICE = "Leave out `refine`, or free memory and run again"
 
 
 @dataclass(frozen=True)
@@ -132,7 +132,9 @@ class Generator:
             transformer = load_transformer(checkpoint, device, dtype)
             return transformer, load_tokenizer(tokenizer, device, tokenizer_dtype(dtype))
 
-        transformer, image_tokenizer = within_memory(load, "load the model", device, to_fit(device, dtype))
+        transformer, image_tokenizer = within_memory(
+            load, "load the model", device, memory_advice(device, dtype)
+        )
         text = load_text(text_tokenizer)
         # A pretrained model's embedding may have far more rows than its text tokenizer has ids.
         require_match(checkpoint, transformer.config, text, image_tokenizer.config.codebook_size, math.inf)
@@ -158,7 +160,7 @@ class Generator:
 
         how = refiner.refinement
         load = partial(DiffusionDecoder.load, refiner.weights, how.backbone, str(self._device))
-        decoder = within_memory(load, "load the diffusion decoder", self._device, _UNREFINED)
+        decoder = within_memory(load, "load the diffusion decoder", self._device, _REFINE_MEMORY_ADVICE)
         return replace(self, diffusion=decoder, denoising=how.sampling)
 
     def sample(
@@ -210,9 +212,9 @@ class Generator:
         except ValueError as error:
             raise UserError(str(error), "generate", "Change the prompt or the options") from error
         seeds = [request.seed for request in requests]
-        return self.decode(documents, self._refined(documents, caption, seeds, progress))
+        return self.decode(documents, self._refine_images(documents, caption, seeds, progress))
 
-    def _refined(
+    def _refine_images(
         self,
         documents: Sequence[Sequence[Part]],
         caption: str,
@@ -233,7 +235,9 @@ class Generator:
             codes_1N = torch.tensor(part.targets[None], device=self._device).long()
             features = self.tokenizer.code_features(codes_1N, self.schedule, part.scales)
             refine = partial(self.diffusion.draw, features, self.schedule, caption, seed, self.denoising)
-            pictures += to_images(within_memory(refine, "refine an image", self._device, _UNREFINED))
+            pictures += to_images(
+                within_memory(refine, "refine an image", self._device, _REFINE_MEMORY_ADVICE)
+            )
             if progress:
                 progress(len(pictures), len(wanted), "refined")
         return pictures
@@ -295,7 +299,7 @@ class Generator:
                 if isinstance(part, str):
                     parts.append(TextPart(self.text.encode(space + part), loss=False))
                 else:
-                    parts.append(self._read(part))
+                    parts.append(self._encode_image(part))
                 space = ""
             text_follows = number + 1 < len(turns) or mode in ("text", "think")
             if markers:
@@ -305,7 +309,7 @@ class Generator:
                 parts.append(TextPart(self.text.encode(LINE_BREAK), loss=False))
         return tuple(parts)
 
-    def _read(self, image: Image.Image) -> ImagePart:
+    def _encode_image(self, image: Image.Image) -> ImagePart:
         """Encode an input image to codes, using the level's schedule with the nearest aspect ratio."""
         schedule = nearest(self.schedules, *image.size)
         pixels_BCHW = to_tensor([fit_to(image, schedule)])
@@ -423,7 +427,7 @@ def generate(
     generator = Generator.load(checkpoint, tokenizer, level, text_tokenizer, aspect, show_scales)
     generator = generator.refining(refiner)
     seeds = {ask.prompt: sample_seeds(seed, ask.prompt, samples) for ask in asks}
-    whole = _Whole(progress, len(asks)) if progress else None
+    whole = _TotalProgress(progress, len(asks)) if progress else None
     written = []
     for ask in asks:
         written.append(generator.write(ask, seeds[ask.prompt], sampling, whole))
@@ -443,7 +447,7 @@ def generate(
 
 
 @dataclass
-class _Whole:
+class _TotalProgress:
     """A progress callback that sums the progress of consecutive batches, and reports it as one total."""
 
     progress: Progress

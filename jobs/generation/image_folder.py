@@ -44,9 +44,9 @@ class OutputFolder:
                 prompts, is in use, or cannot be written.
         """
         try:
-            self._require_ours()
+            self._require_no_foreign_files()
             with show_life(self._path / _LOCK):
-                self._keep_settings(json.loads(json.dumps(settings)))
+                self._write_or_check_settings(json.loads(json.dumps(settings)))
                 self._read_metadata()
                 self._remove_unlisted()
                 yield self
@@ -87,7 +87,7 @@ class OutputFolder:
     def _paths_of(self, index: int) -> list[Path]:
         return [self._path / f"{index:06d}-{sample:02d}.png" for sample in range(self._samples)]
 
-    def _require_ours(self) -> None:
+    def _require_no_foreign_files(self) -> None:
         if self._path.exists() and not self._path.is_dir():
             raise UserError("is a file", str(self._path), "Use the name of a folder")
         is_new = self._path.is_dir() and not (self._path / _SETTINGS).exists()
@@ -100,17 +100,17 @@ class OutputFolder:
         yield self._path / METADATA
         yield from self._path.glob(f"{'[0-9]' * 6}-[0-9]*[0-9].png")
 
-    def _keep_settings(self, settings: dict[str, Any]) -> None:
+    def _write_or_check_settings(self, settings: dict[str, Any]) -> None:
         """Write the settings to a new folder, or check that they match those of its existing output."""
         file = self._path / _SETTINGS
         if any(path.exists() for path in self._own_files()):
             try:
-                before = _flat(json.loads(file.read_bytes()))
+                before = _flatten_settings(json.loads(file.read_bytes()))
             except (ValueError, AttributeError) as error:
                 raise UserError("is damaged", str(file), f"Empty the folder, {_ANOTHER}") from error
-            now = _flat(settings)
+            now = _flatten_settings(settings)
             if changed := [key for key in now | before if now.get(key) != before.get(key)]:
-                named = ", ".join(_change(key, before.get(key), now.get(key)) for key in changed)
+                named = ", ".join(_describe_change(key, before.get(key), now.get(key)) for key in changed)
                 what = f"was started with other settings ({named})"
                 raise UserError(what, str(self._path), f"Use the same settings, {_ANOTHER}")
         else:
@@ -153,11 +153,11 @@ class OutputFolder:
             path.unlink(missing_ok=True)
 
 
-def _flat(settings: Mapping[str, Any]) -> dict[str, Any]:
+def _flatten_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     others = {key: value for key, value in settings.items() if key != "sampling"}
     return {**others, **settings.get("sampling", {})}
 
 
-def _change(key: str, before: Any, now: Any) -> str:
+def _describe_change(key: str, before: Any, now: Any) -> str:
     is_hash = key in ("model", "tokenizer", "images", "mask")
     return key if is_hash else f"{key} {json.dumps(before)}, now {json.dumps(now)}"

@@ -51,7 +51,7 @@ class Frame:
 
     def padded(self) -> Image.Image:
         """Return the RGB canvas: the resized image, padded with the median colour of its border."""
-        image = on_white(self.image)
+        image = composite_on_white(self.image)
         return self._on_canvas(image, border_colour(image), Image.Resampling.LANCZOS)
 
     def padded_mask(self) -> Image.Image:
@@ -65,22 +65,25 @@ class Frame:
         With a mask, return a copy of the original image in which only the masked region is replaced.
         """
         zoom = generated.width / self.schedule.width  # a diffusion decoder may upsample
-        left, top, right, bottom = (round(at * zoom) for at in self._place)
+        left, top, right, bottom = (round(at * zoom) for at in self._canvas_box)
         cropped = generated.crop((left, top, right, bottom))
         if self.mask is None:
             return cropped
-        restored, resized = self.image.copy(), cropped.resize(_size(self._shown), Image.Resampling.LANCZOS)
-        restored.paste(resized.convert(restored.mode), self._shown[:2], self.mask.crop(self._shown))
+        restored, resized = (
+            self.image.copy(),
+            cropped.resize(_size(self._source_box), Image.Resampling.LANCZOS),
+        )
+        restored.paste(resized.convert(restored.mode), self._source_box[:2], self.mask.crop(self._source_box))
         return restored
 
     @property
-    def _shown(self) -> Box:
+    def _source_box(self) -> Box:
         return self.window or (0, 0, *self.image.size)
 
     @property
-    def _place(self) -> Box:
+    def _canvas_box(self) -> Box:
         """The box on the canvas that the resized image, or its window, occupies."""
-        width, height = _size(self._shown)
+        width, height = _size(self._source_box)
         scale = min(self.schedule.width / width, self.schedule.height / height)
         width, height = max(1, round(width * scale)), max(1, round(height * scale))
         left, top = (self.schedule.width - width) // 2, (self.schedule.height - height) // 2
@@ -89,10 +92,10 @@ class Frame:
     def _on_canvas(
         self, image: Image.Image, colour: int | tuple[int, ...], resampling: Image.Resampling
     ) -> Image.Image:
-        shown = Image.new(image.mode, _size(self._shown), colour)
-        shown.paste(image, (-self._shown[0], -self._shown[1]))
+        shown = Image.new(image.mode, _size(self._source_box), colour)
+        shown.paste(image, (-self._source_box[0], -self._source_box[1]))
         canvas = Image.new(image.mode, (self.schedule.width, self.schedule.height), colour)
-        canvas.paste(shown.resize(_size(self._place), resampling), self._place[:2])
+        canvas.paste(shown.resize(_size(self._canvas_box), resampling), self._canvas_box[:2])
         return canvas
 
 
@@ -107,7 +110,7 @@ def border_colour(image: Image.Image) -> tuple[int, ...]:
     return tuple(map(int, np.median(border_PC, axis=0)))
 
 
-def on_white(image: Image.Image) -> Image.Image:
+def composite_on_white(image: Image.Image) -> Image.Image:
     """Convert an RGB or RGBA image to RGB, compositing transparency over white as in training."""
     if image.mode == "RGB":
         return image

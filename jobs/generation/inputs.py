@@ -28,7 +28,7 @@ ImageInput = Image.Image | str | os.PathLike[str] | bytes | _Array
 
 _CHANNELS = (1, 3, 4)
 _HALF = 128
-_GREY = 16
+_GREY_TOLERANCE = 16
 """The largest difference between the channels of a pixel, out of 255, at which it still counts as grey."""
 
 
@@ -135,7 +135,7 @@ def read_mask(mask: ImageInput, image: Image.Image) -> Image.Image:
     if abs(given.width * image.height - given.height * image.width) > 2 * max(*given.size, *image.size):
         sizes = f"{given.width}x{given.height} is stretched to the image's {image.width}x{image.height}"
         warn(Notice(f"the mask has a different aspect ratio: its {sizes}"))
-    found = _selected(given, image).resize(image.size, Image.Resampling.NEAREST)
+    found = _selected_pixels(given, image).resize(image.size, Image.Resampling.NEAREST)
     if found.getbbox() is None:
         raise UserError(
             "no part of it is white", "mask", "Paint the region to regenerate white, and the rest black"
@@ -143,7 +143,7 @@ def read_mask(mask: ImageInput, image: Image.Image) -> Image.Image:
     return found
 
 
-def _selected(mask: Image.Image, image: Image.Image) -> Image.Image:
+def _selected_pixels(mask: Image.Image, image: Image.Image) -> Image.Image:
     """Return the pixels that a user's mask selects, as a binary image.
 
     White pixels are selected. If the mask is a partly erased copy of the image, or a partly erased black
@@ -154,7 +154,7 @@ def _selected(mask: Image.Image, image: Image.Image) -> Image.Image:
     white_HW = visible_HW & (grey_HW >= _HALF)
     if not visible_HW.all():
         pixels_PC = np.asarray(mask.convert("RGB"))[visible_HW]
-        is_painted = white_HW.any() and np.ptp(pixels_PC, axis=1).max() <= _GREY
+        is_painted = white_HW.any() and np.ptp(pixels_PC, axis=1).max() <= _GREY_TOLERANCE
         # White strokes on a white image also match the image, but cover less than half of it.
         may_be_copy = mask.size == image.size and visible_HW.mean() > 0.5
         is_copy = may_be_copy and np.array_equal(pixels_PC, np.asarray(image.convert("RGB"))[visible_HW])

@@ -17,7 +17,7 @@ from PIL import Image
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.generation import cautions, output_files
-from nextscale.jobs.generation.generator import Ask, Generator, _Whole, refined_by, sample_seeds
+from nextscale.jobs.generation.generator import Ask, Generator, _TotalProgress, refined_by, sample_seeds
 from nextscale.jobs.generation.image_folder import OutputFolder
 from nextscale.jobs.generation.inputs import ImageInput, normalised, read_images, read_mask
 from nextscale.jobs.generation.options import Options, checked
@@ -140,9 +140,9 @@ class Model:
         mask, count = _mask_of(mask, inputs), options.get("n") or 1
         self._warn(prompts, inputs, mode, mask is not None, options)
         batches = len(prompts) * math.ceil(count / _BATCH)
-        whole = _Whole(progress, batches) if (progress := options.get("progress")) else None
+        whole = _TotalProgress(progress, batches) if (progress := options.get("progress")) else None
         written, seeds, made_by = [], dict[str, list[int]](), dict[str, Any]()
-        for text, first in _numbered(prompts, count):
+        for text, first in _with_first_sample_numbers(prompts, count):
             task = self.prepare([with_pictures(text, inputs)], mode, mask, **options)
             new = sample_seeds(options.get("seed") or 0, text, count, first)
             written.append(_in_batches(task, new, whole))
@@ -190,7 +190,7 @@ class Model:
         settings["aspect"] = options.get("aspect") if inputs else None
         progress = options.get("progress") or (lambda *_: None)
         with OutputFolder(Path(folder).expanduser(), texts, count, seed).opened(settings) as output:
-            for index, (text, first) in enumerate(_numbered(texts, count)):
+            for index, (text, first) in enumerate(_with_first_sample_numbers(texts, count)):
                 if not output.has(index):
                     seeds = sample_seeds(seed, text, count, first)
                     output.add(index, _run(task_of, text, seeds, index), first, made_by)
@@ -216,7 +216,7 @@ class Model:
         if mode not in get_args(Mode):
             raise UserError(f"no mode {mode!r}", "mode", f"Modes: {', '.join(get_args(Mode))}")
         options = checked(options, mode == "text")
-        generator = self._refining if options.get("refine") else self._generator
+        generator = self._refining_generator if options.get("refine") else self._generator
         generator = replace(generator, schedules=self._level(options).schedules())
         task = Task(generator, self.trained.sampling, turns, mode, mask, options)
         task.made_by |= self._hashes | (self._refined_by if options.get("refine") else {})
@@ -236,7 +236,7 @@ class Model:
         }
 
     @cached_property
-    def _refining(self) -> Generator:
+    def _refining_generator(self) -> Generator:
         if self.trained.refiner is None:
             fix = "Give its recipe a section `diffusion`, as in docs/diffusion.md, and run it"
             raise UserError(f"the model {self.trained.name} has no trained diffusion decoder", "refine", fix)
@@ -258,7 +258,7 @@ class Model:
         said = " ".join([*prompts, options.get("negative_prompt") or ""]).replace(IMAGE_MARK, " ")
         generator = replace(self._generator, schedules=self._level(options).schedules())
         of_images = cautions.of_images(self.trained, generator, images, mode, inpaints)
-        for notice in (*of_images, *cautions.of_words(self.trained, said)):
+        for notice in (*of_images, *cautions.check_prompt_words(self.trained, said)):
             warn(notice)
         if isinstance(aspect := options.get("aspect"), tuple):
             (width, height), size = aspect, nearest(self._level(options).schedules(), *aspect)
@@ -268,7 +268,7 @@ class Model:
                 )
 
 
-def _numbered(prompts: Iterable[str], samples: int) -> Iterable[tuple[str, int]]:
+def _with_first_sample_numbers(prompts: Iterable[str], samples: int) -> Iterable[tuple[str, int]]:
     """Yield each prompt with the number of its first sample, so that a repeated prompt gets new samples."""
     seen = Counter[str]()
     for prompt in prompts:
@@ -282,7 +282,7 @@ def _mask_of(mask: ImageInput | None, images: Sequence[Image.Image]) -> Image.Im
     return None if mask is None else read_mask(mask, images[-1])
 
 
-def _in_batches(task: Task, seeds: Sequence[int], whole: _Whole | None = None) -> list[Written]:
+def _in_batches(task: Task, seeds: Sequence[int], whole: _TotalProgress | None = None) -> list[Written]:
     samples: list[Written] = []
     for start in range(0, len(seeds), _BATCH):
         samples += task.run(seeds[start : start + _BATCH], whole)

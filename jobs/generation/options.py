@@ -72,7 +72,7 @@ class Options(SamplingKeywords, total=False):
     """The image height, as in diffusers. With `width`, it only sets `aspect`; the level decides the size."""
 
 
-_OF_DIFFUSERS = {
+_DIFFUSERS_ALIASES = {
     "guidance_scale": "guidance",
     "image_guidance_scale": "image_guidance",
     "num_images_per_prompt": "n",
@@ -84,8 +84,8 @@ _WITHOUT_COUNTERPART = {
     "strength": "An edit follows its instruction; `image_guidance` keeps it nearer to the image",
     "output_type": "The results are PIL images",
 }
-_LEAST_WHOLE = {"n": 1, "seed": 0, "max_text": 1, "max_images": 1}
-_OF_IMAGES = {"negative_prompt", "refine"} | {
+_INTEGER_MINIMUMS = {"n": 1, "seed": 0, "max_text": 1, "max_images": 1}
+_IMAGE_OPTIONS = {"negative_prompt", "refine"} | {
     name for name, option in OPTIONS.items() if not option.for_text and name != "temperature"
 }
 
@@ -101,7 +101,7 @@ def checked(options: Mapping[str, Any], only_text: bool = False) -> Options:
             set. The error's `where` is the option's name.
     """
     given = {}
-    for name, value in _with_own_names(options).items():
+    for name, value in _resolve_aliases(options).items():
         if name in _WITHOUT_COUNTERPART:
             raise UserError("no such option", name, _WITHOUT_COUNTERPART[name])
         if name not in Options.__annotations__:
@@ -110,15 +110,15 @@ def checked(options: Mapping[str, Any], only_text: bool = False) -> Options:
             raise UserError("no such option", name, f"Did you mean {close[0]!r}?" if close else known)
         if value is None or (name, value) in (("refine", False), ("negative_prompt", "")):
             continue
-        given[name] = _value(name, value)
-        if only_text and name in _OF_IMAGES:
+        given[name] = _validate_value(name, value)
+        if only_text and name in _IMAGE_OPTIONS:
             raise UserError("applies only to images", name, "Leave it out: text has only a temperature")
     if only_text and "temperature" in given:
         given["text_temperature"] = given.pop("temperature")
     return cast(Options, given)
 
 
-def _with_own_names(options: Mapping[str, Any]) -> dict[str, Any]:
+def _resolve_aliases(options: Mapping[str, Any]) -> dict[str, Any]:
     found = dict(options)
     if (height := found.pop("height", None)) is not None or found.get("width") is not None:
         found["width"] = (found.get("width") or height, height or found["width"])
@@ -128,7 +128,7 @@ def _with_own_names(options: Mapping[str, Any]) -> dict[str, Any]:
                 f"cannot be a {type(generator).__name__}", "generator", "Give one torch.Generator"
             )
         found["generator"] = generator.initial_seed()
-    for theirs, ours in _OF_DIFFUSERS.items():
+    for theirs, ours in _DIFFUSERS_ALIASES.items():
         if (value := found.pop(theirs, None)) is not None:
             if found.get(ours) is not None:
                 raise UserError(f"means the same as `{ours}`", theirs, "Give only one of them")
@@ -136,10 +136,12 @@ def _with_own_names(options: Mapping[str, Any]) -> dict[str, Any]:
     return found
 
 
-def _value(name: str, value: Any) -> Any:
-    if name in _LEAST_WHOLE:
-        if not isinstance(value, numbers.Integral) or int(value) < _LEAST_WHOLE[name]:
-            raise UserError(f"cannot be {value!r}", name, f"Give a whole number from {_LEAST_WHOLE[name]}")
+def _validate_value(name: str, value: Any) -> Any:
+    if name in _INTEGER_MINIMUMS:
+        if not isinstance(value, numbers.Integral) or int(value) < _INTEGER_MINIMUMS[name]:
+            raise UserError(
+                f"cannot be {value!r}", name, f"Give a whole number from {_INTEGER_MINIMUMS[name]}"
+            )
         return int(value)
     if name in OPTIONS:
         return _sampling_value(name, value)
@@ -147,7 +149,7 @@ def _value(name: str, value: Any) -> Any:
         raise UserError(f"cannot be {value!r}", name, "Give a string")
     if name == "prompt_kind" and value not in get_args(PromptKind):
         raise UserError(f"cannot be {value!r}", name, f"Use one of {', '.join(get_args(PromptKind))}")
-    return _aspect(value) if name == "aspect" else value
+    return _parse_aspect(value) if name == "aspect" else value
 
 
 def _sampling_value(name: str, value: Any) -> Any:
@@ -163,7 +165,7 @@ def _sampling_value(name: str, value: Any) -> Any:
     return TYPES[name](value)
 
 
-def _aspect(value: Any) -> tuple[int, int]:
+def _parse_aspect(value: Any) -> tuple[int, int]:
     text = ":".join(map(str, value)) if isinstance(value, tuple | list) else str(value)
     if (found := re.fullmatch(r"([1-9][0-9]{0,4})[:x]([1-9][0-9]{0,4})", text)) is None:
         raise UserError(f"no aspect ratio {value!r}", "aspect", "Write width:height, such as 16:9")

@@ -15,7 +15,7 @@ from PIL import Image
 from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generation.generator import Ask, Generator, of_images
-from nextscale.jobs.generation.input_frame import Frame, on_white
+from nextscale.jobs.generation.input_frame import Frame, composite_on_white
 from nextscale.jobs.generation.inputs import normalised
 from nextscale.jobs.generation.mask_prompts import guess_kind
 from nextscale.jobs.generation.options import Options
@@ -62,7 +62,7 @@ class Task:
         _require_skippable(self.sampling.skipped_scales, len(schedule.grids), mode, options)
         self.made_by: dict[str, Any] = {
             "mode": mode,
-            "images": [_hash(on_white(image)) for image in images(turns[-1])],
+            "images": [_hash(composite_on_white(image)) for image in images(turns[-1])],
             "schedule": schedule.name,
             "sampling": self._settings.model_dump(),
         }
@@ -71,13 +71,13 @@ class Task:
         prompt = " ".join(texts(turns[-1]))
         if kind != "instruction":
             turns = [texts(turns[-1])]
-        turns = [[self._padded(part) for part in turn] for turn in turns]
+        turns = [[self._pad_if_image(part) for part in turn] for turn in turns]
         # An edit instruction is not a caption: "Remove the red circle." names what the image must not show.
         self._caption = "" if any(map(images, turns)) or mode == "interleaved" else prompt
         limits = options.get("max_text") or Ask.max_text, options.get("max_images") or Ask.max_images
         self._request = self.generator.request(self.generator.read(turns, mode), 0, mode, *limits)
         if negative := normalised(options.get("negative_prompt") or "")[0]:
-            self._avoid(negative, [image for turn in turns for image in images(turn)])
+            self._set_negative_prompt(negative, [image for turn in turns for image in images(turn)])
         if mask is not None:
             self._inpaint()
             self.made_by |= {"mask": _hash(mask), "prompt_kind": options.get("prompt_kind")}
@@ -108,12 +108,12 @@ class Task:
         samples = self.generator.complete(requests, self._settings, self._caption, progress)
         return [[part if isinstance(part, str) else self.finish(part) for part in one] for one in samples]
 
-    def _padded(self, part: str | Image.Image) -> str | Image.Image:
+    def _pad_if_image(self, part: str | Image.Image) -> str | Image.Image:
         if isinstance(part, str):
             return part
         return Frame(part, nearest(self.generator.schedules, *part.size)).padded()
 
-    def _avoid(self, negative: str, read: Sequence[Image.Image]) -> None:
+    def _set_negative_prompt(self, negative: str, read: Sequence[Image.Image]) -> None:
         """Use a negative prompt, after the input images `read`, as the unconditional input of guidance."""
         scales = len(self.generator.schedule.grids)
         weights = (self.sampling.branch_weights(scale, scales, False) for scale in range(1, scales + 1))

@@ -160,7 +160,7 @@ class _Pool:
                 ray.get(loaded)
                 return request(actor)
             except (RayTaskError, RayActorError, OutOfMemoryError, GetTimeoutError) as error:
-                why = _why(error)
+                why = _describe_failure(error)
                 timeouts -= isinstance(error, GetTimeoutError)
                 ray.kill(actor)
                 if self._closed:
@@ -196,7 +196,7 @@ class _Pool:
             ray.kill(actor)
 
 
-def _why(error: Exception) -> str:
+def _describe_failure(error: Exception) -> str:
     """Describe an actor's failure for the log. Re-raise errors that a new actor would also run into."""
     if not isinstance(error, RayTaskError):
         return "timed out" if isinstance(error, GetTimeoutError) else "died"

@@ -51,7 +51,7 @@ def addresses(section: Reinforcement, vlm: VlmSettings) -> dict[str, str]:
     return {name: re.sub(r"//[^/]*@", "//", url) for name, url in urls.items() if url}
 
 
-def note_asked(output: str, now: dict[str, str]) -> None:
+def record_judge_urls(output: str, now: dict[str, str]) -> None:
     """Add the reward models' current URLs to the record `judges.json` in a training's output folder."""
     before = read_asked(output)
     asked = {name: list(dict.fromkeys([*before.get(name, ()), url])) for name, url in now.items()}

@@ -11,7 +11,7 @@ from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.infra.plugins.return_values import number
 
 
-def judged(
+def score_with_plugin(
     host: Host,
     images: Sequence[Image.Image],
     prompt: str,

@@ -30,7 +30,7 @@ from nextscale.jobs.curate.pictures.embedders import OpenClip
 from nextscale.jobs.curate.understanding.read import Recogniser
 from nextscale.jobs.generation.output_files import png_bytes
 from nextscale.jobs.reinforce.detector import Detector
-from nextscale.jobs.reinforce.judge_plugin import judged
+from nextscale.jobs.reinforce.judge_plugin import score_with_plugin
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture
 from nextscale.jobs.reinforce.settings import (
     AnyReward,
@@ -257,18 +257,18 @@ class TextJudge(Judge):
 
     def knows(self, prompt: Prompt, /) -> bool:
         """Return whether the prompt contains text in quotation marks."""
-        return bool(_quoted(prompt.text))
+        return bool(_quoted_letters(prompt.text))
 
     def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
         """Score each image by how similar its OCR text is to the quoted text (Ratcliff-Obershelp)."""
-        wanted = _quoted(prompt.text)
+        wanted = _quoted_letters(prompt.text)
         return [
             Score(SequenceMatcher(None, wanted, _letters(found.text), autojunk=False).ratio(), found.boxes)
             for found in map(self._read, pictures)
         ]
 
 
-def _quoted(prompt: str) -> str:
+def _quoted_letters(prompt: str) -> str:
     return _letters("".join(straight or curly for straight, curly in _QUOTED.findall(prompt)))
 
 
@@ -325,7 +325,7 @@ class _PluginJudge(Judge):
         conditions = [open_picture(image) for image in prompt.images]
         return [
             Score(math.nan, problem=one.detail) if isinstance(one, PluginError) else Score(one)
-            for one in judged(self._host, pictures, prompt.text, _metadata(prompt), conditions)
+            for one in score_with_plugin(self._host, pictures, prompt.text, _metadata(prompt), conditions)
         ]
 
 

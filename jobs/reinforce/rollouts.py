@@ -22,7 +22,7 @@ from nextscale.jobs.generation.generator import Ask, Generator
 from nextscale.jobs.generation.output_files import IMAGE_MARK
 from nextscale.jobs.reinforce.actors import Actors, publish
 from nextscale.jobs.reinforce.groups import Group, Order, Panel, draw, order_of, record, recorded
-from nextscale.jobs.reinforce.judge_identity import addresses, identity, note_asked
+from nextscale.jobs.reinforce.judge_identity import addresses, identity, record_judge_urls
 from nextscale.jobs.reinforce.policy import Weights, snapshot, trained, with_weights
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture, read_prompts
 from nextscale.jobs.reinforce.rewards import Judge, open_judge, score, try_judge
@@ -81,7 +81,7 @@ class Rollouts:
         self._require_scales()
         prompts = read_prompts(self._task.settings, self._task.seed)
         for prompt in prompts:
-            self._require_room(prompt)
+            self._require_prompt_fits(prompt)
         usable: set[int] = set()
         for name, reward in self._section.rewards.items():
             ask = self._actors.try_judge if self._actors else partial(try_judge, self._judges[name])
@@ -90,7 +90,7 @@ class Rollouts:
             for line in lines:
                 self._world.log(line)
             usable |= {number for number, knows in enumerate(known) if knows and reward.weight}
-        note_asked(self._task.output, addresses(self._section, self._task.settings.vlm))
+        record_judge_urls(self._task.output, addresses(self._section, self._task.settings.vlm))
         if len(usable) < len(prompts):
             self._world.log(f"{len(prompts) - len(usable)} prompts are skipped: no reward can score them")
         return [prompts[number] for number in sorted(usable)]
@@ -101,7 +101,7 @@ class Rollouts:
             what = f"would skip some of the {self._section.scales} scales that are trained"
             raise UserError(what, "reinforcement.sampling.skipped_scales", f"Give at most {most}")
 
-    def _require_room(self, prompt: Prompt) -> None:
+    def _require_prompt_fits(self, prompt: Prompt) -> None:
         """Check that a prompt fits in the context and has enough images, so that it cannot fail at its step.
 
         The check uses blank codes, and encodes no image.
@@ -137,7 +137,10 @@ class Rollouts:
             found = world.on_first(partial(self._from_actors, number))[mine]
         else:
             with with_weights(model, self._weights[version]) if lag else nullcontext():
-                found = [self._once(order, version, self._draw) for order in self._orders(number, mine)]
+                found = [
+                    self._load_or_create_group(order, version, self._draw)
+                    for order in self._orders(number, mine)
+                ]
         self._weights.pop(number - lag, None)
         return found
 
@@ -169,11 +172,12 @@ class Rollouts:
                 self.sync_seconds += time.monotonic() - start
                 make = partial(self._actors.group, weights=weights)
                 self._ordered[ahead] = [
-                    self._threads.submit(self._once, order, version, make) for order in self._orders(ahead)
+                    self._threads.submit(self._load_or_create_group, order, version, make)
+                    for order in self._orders(ahead)
                 ]
         return [group.result() for group in self._ordered.pop(number)]
 
-    def _once(self, order: Order, version: int, make: Callable[[Order], Group]) -> Group:
+    def _load_or_create_group(self, order: Order, version: int, make: Callable[[Order], Group]) -> Group:
         """Return the stored group for an order. If there is none, create it with `make` and store it."""
         if group := recorded(self._task.output, order):
             return group

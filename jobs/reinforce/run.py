@@ -232,11 +232,13 @@ class _Trainer:
         with adapted(self._generator.transformer):
             reports, norm = self._engine.update(batches, max(1.0, codes), rate, most_norm)
         self._seconds = {"update": time.monotonic() - start}
-        row = {"step": step + 1, "learning_rate": rate, "gradient_norm": norm} | self._learnt(reports, codes)
+        row = {"step": step + 1, "learning_rate": rate, "gradient_norm": norm} | self._update_metrics(
+            reports, codes
+        )
         if step % section.updates:
             return row
         groups = sorted(chain(*self._world.gather(data)), key=lambda group: group.order.name)
-        self._watch(groups)
+        self._monitor_round(groups)
         row |= measure(groups, section)
         if not codes and row["pictures_unjudged"] < row["pictures"]:
             self._world.log(f"step {step + 1} updates no weights: within each group, all rewards are equal")
@@ -276,7 +278,7 @@ class _Trainer:
             batch.mask_BP,
         )
 
-    def _learnt(self, reports: Sequence[PolicyLoss], codes: float) -> Row:
+    def _update_metrics(self, reports: Sequence[PolicyLoss], codes: float) -> Row:
         """Return an update's loss, clipped fraction, entropy and KL per trained code, over all workers.
 
         The result also has the largest log importance ratio.
@@ -292,7 +294,7 @@ class _Trainer:
         row = {"loss": loss, "clipped": clipped, "entropy": entropy, "max_log_ratio": float(log_ratios.max())}
         return row if self._reference is None else row | {"kl": kl}
 
-    def _watch(self, groups: Sequence[Group]) -> None:
+    def _monitor_round(self, groups: Sequence[Group]) -> None:
         """Log a round's problems, add up its timings, and check that the reward models still answer.
 
         Raises:

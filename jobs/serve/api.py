@@ -26,7 +26,7 @@ from nextscale.jobs.serve.bodies import Body, Chat, Drawing, Editing
 from nextscale.jobs.serve.foreign_parameters import OPENAI_MODEL
 from nextscale.jobs.serve.image_store import ROUTE, SECONDS, MemoryStore, Store
 from nextscale.jobs.serve.order import Accepted, Ended, Event, Models, Order, Picture, Text, _NoMemoryError
-from nextscale.jobs.serve.resize import resized
+from nextscale.jobs.serve.resize import resize_to
 
 Json = dict[str, Any]
 
@@ -50,7 +50,7 @@ def create_api(models: Models, store: Store | None = None, log: Callable[[str], 
     api.state.models, api.state.store, api.state.log = models, store or MemoryStore(), log
     api.include_router(_routes)
     for kind in (UserError, RequestValidationError, HTTPException, RuntimeError):
-        api.add_exception_handler(kind, lambda request, error: JSONResponse(*_explain(request, error)))
+        api.add_exception_handler(kind, lambda request, error: JSONResponse(*_error_response(request, error)))
     return api
 
 
@@ -74,7 +74,9 @@ def find_model(request: Request, name: str) -> Json:
 @_routes.post("/images/generations")
 async def draw(request: Request, body: Drawing) -> Response:
     """Generate images from a text prompt."""
-    return await _draw(request, body, body.order(with_pictures(body.prompt, [])), "image_generation")
+    return await _respond_with_images(
+        request, body, body.order(with_pictures(body.prompt, [])), "image_generation"
+    )
 
 
 @_routes.post("/images/edits")
@@ -82,7 +84,7 @@ async def edit(request: Request, body: Annotated[Editing, Form()]) -> Response:
     """Edit the uploaded images according to a prompt, optionally only within a mask."""
     prompt, mask = await to_thread(body._inputs)
     order = replace(body.order(prompt), mask=mask, prompt_kind=body.prompt_kind)
-    return await _draw(request, body, order, "image_edit")
+    return await _respond_with_images(request, body, order, "image_edit")
 
 
 @_routes.get(ROUTE + "{name}")
@@ -102,7 +104,7 @@ async def _image_file(request: Request, name: str) -> Response:
 async def chat(request: Request, body: Chat) -> Response:
     """Answer a chat with text, images or both, as selected by `modalities`."""
     order = body.order(await to_thread(body.turns))
-    accepted, events = await _place(request, body, order)
+    accepted, events = await _submit_order(request, body, order)
     head = {"id": f"chatcmpl-{uuid.uuid4().hex}", "created": int(time.time()), "model": accepted.model}
     head |= {"system_fingerprint": accepted.made_by["model"], "seed": body.seed}
     head |= {"adjustments": accepted.adjustments, "warnings": accepted.warnings}
@@ -112,7 +114,7 @@ async def chat(request: Request, body: Chat) -> Response:
         with_usage = body.stream_options.get("include_usage")
         sent = (head | chunk async for chunk in chunks if chunk["choices"] or with_usage)
         return _Events(request, order, sent)
-    *deltas, last = await _whole(request, order, chunks)
+    *deltas, last = await _collect_chunks(request, order, chunks)
     choices: list[Json] = [
         {"index": n, "message": {"role": "assistant", "content": ""}} for n in range(body.n)
     ]
@@ -125,7 +127,7 @@ async def chat(request: Request, body: Chat) -> Response:
     return JSONResponse(head | last | {"object": "chat.completion", "choices": choices})
 
 
-async def _place(request: Request, body: Body, order: Order) -> tuple[Accepted, AsyncIterator[Event]]:
+async def _submit_order(request: Request, body: Body, order: Order) -> tuple[Accepted, AsyncIterator[Event]]:
     """Resolve the model's name, submit the order, and return its `Accepted` event and later events."""
     lines, asked = body.adjustments(), order.model
     if (
@@ -142,16 +144,16 @@ async def _place(request: Request, body: Body, order: Order) -> tuple[Accepted, 
     lines += accepted.adjustments
     for line in lines:
         request.app.state.log(f"adjusted {line}")
-    return replace(accepted, adjustments=lines), (await _in_size(one, order) async for one in events)
+    return replace(accepted, adjustments=lines), (await _resize_event(one, order) async for one in events)
 
 
-async def _in_size(event: Event, order: Order) -> Event:
+async def _resize_event(event: Event, order: Order) -> Event:
     if isinstance(event, Picture) and order.size:
-        return replace(event, image=await to_thread(resized, event.image, order.size))
+        return replace(event, image=await to_thread(resize_to, event.image, order.size))
     return event
 
 
-async def _whole(request: Request, order: Order, chunks: AsyncIterator[Json]) -> list[Json]:
+async def _collect_chunks(request: Request, order: Order, chunks: AsyncIterator[Json]) -> list[Json]:
     """Collect all chunks of a response that is not streamed, and abort if the client disconnects first."""
 
     async def watch() -> None:
@@ -166,14 +168,14 @@ async def _whole(request: Request, order: Order, chunks: AsyncIterator[Json]) ->
         order.abandoned = True
 
 
-async def _draw(request: Request, body: Drawing, order: Order, kind: str) -> Response:
-    accepted, events = await _place(request, body, order)
+async def _respond_with_images(request: Request, body: Drawing, order: Order, kind: str) -> Response:
+    accepted, events = await _submit_order(request, body, order)
     chunks = _image_chunks(body, accepted, events, kind)
     if body.response_format == "url":
         chunks = (await _with_url(request, chunk) async for chunk in chunks)
     if body.stream:
         return _Events(request, order, chunks)
-    finished = sorted(await _whole(request, order, chunks), key=lambda chunk: chunk["index"])
+    finished = sorted(await _collect_chunks(request, order, chunks), key=lambda chunk: chunk["index"])
     data = [{name: chunk[name] for name in (body.response_format, "revised_prompt")} for chunk in finished]
     usage = _image_usage(accepted, sum(chunk["usage"]["output_tokens"] for chunk in finished))
     names = ("size", "output_format", "background", "model", "seed", "unknown_words", "adjustments")
@@ -299,11 +301,11 @@ class _Events(StreamingResponse):
                 name = f"event: {chunk['type']}\n" if "type" in chunk else ""
                 yield f"{name}data: {json.dumps(chunk)}\n\n"
         except Exception as error:  # the HTTP status is already sent, so the error becomes an event
-            yield f"data: {json.dumps(_explain(self._request, error)[0])}\n\n"
+            yield f"data: {json.dumps(_error_response(self._request, error)[0])}\n\n"
         yield "data: [DONE]\n\n"
 
 
-def _explain(request: Request, error: Exception) -> tuple[Json, int]:
+def _error_response(request: Request, error: Exception) -> tuple[Json, int]:
     """Log an error, and return its JSON body in OpenAI's format together with its HTTP status."""
     message, status = str(error), 400
     if isinstance(error, RequestValidationError):

@@ -22,7 +22,12 @@ from nextscale.jobs.generation.options import PromptKind
 from nextscale.jobs.generation.output_files import IMAGE_MARK, Mode, Written, with_pictures
 from nextscale.jobs.media.images import DecodeError, decode, decode_rgba
 from nextscale.jobs.serve.conversation import Said, verbatim
-from nextscale.jobs.serve.foreign_parameters import OF_CHATS, OF_IMAGES, Foreign, mapped
+from nextscale.jobs.serve.foreign_parameters import (
+    CHAT_PARAMETER_RULES,
+    IMAGE_PARAMETER_RULES,
+    ParameterRule,
+    mapped,
+)
 from nextscale.jobs.serve.order import Order
 from nextscale.model.transformer.sampling_options import DEFAULTS, OPTIONS, TYPES
 
@@ -36,10 +41,10 @@ MAX_SIDE = 4096
 Larger uploads are scaled down before they are queued, and a larger `size` is refused.
 """
 
-_OF_ANY = ("temperature", "top_k", "top_p")
+_SHARED_OPTIONS = ("temperature", "top_k", "top_p")
 """The sampling options that a chat applies to its text, or to its image if it generates no text."""
-_OF_TEXT = tuple(name for name, option in OPTIONS.items() if option.for_text)
-_OF_IMAGES = tuple(name for name in OPTIONS if name not in (*_OF_ANY, *_OF_TEXT))
+_TEXT_OPTIONS = tuple(name for name, option in OPTIONS.items() if option.for_text)
+_IMAGE_OPTIONS = tuple(name for name in OPTIONS if name not in (*_SHARED_OPTIONS, *_TEXT_OPTIONS))
 _REFUSED_WITHOUT_IMAGES = ("guidance", "image_guidance", "final_temperature", "skipped_scales")
 """The image sampling options that a text-only chat refuses.
 
@@ -47,12 +52,12 @@ The other image options are only ignored, because earlier releases accepted any 
 """
 
 
-def _as_in_training(text: str) -> str:
+def _normalise_prompt(text: str) -> str:
     (prompt,) = normalised(text)
     return prompt
 
 
-Prompt = Annotated[str, Field(max_length=MAX_CHARACTERS), AfterValidator(_as_in_training)]
+Prompt = Annotated[str, Field(max_length=MAX_CHARACTERS), AfterValidator(_normalise_prompt)]
 Guidance = Annotated[float, Field(**OPTIONS["guidance"].bounds)]
 Temperature = Annotated[float, Field(**OPTIONS["temperature"].bounds)]
 Stop = Annotated[str, Field(min_length=1, max_length=100)]
@@ -72,7 +77,7 @@ class Body(BaseModel):
     """The fields that all request bodies share, including the sampling options."""
 
     model_config = ConfigDict(allow_inf_nan=False, extra="allow")
-    _foreign: ClassVar[dict[str, Foreign]] = {}
+    _foreign: ClassVar[dict[str, ParameterRule]] = {}
 
     model: str | None = None
     n: int = Field(default=1, ge=1, le=16)
@@ -112,7 +117,7 @@ class Body(BaseModel):
             raise UserError("is another name for guidance", "guidance_scale", "Give only one of them")
         return mapped(self.model_extra or {}, self._foreign, type(self).model_fields)
 
-    def _given_of(self, *names: str) -> dict[str, Any]:
+    def _given_options(self, *names: str) -> dict[str, Any]:
         """Return the values of those named sampling options that the request sets."""
         guidance = self.guidance if self.guidance_scale is None else self.guidance_scale
         values = dict(self) | {"guidance": guidance}
@@ -136,7 +141,7 @@ class Drawing(Body):
     `think` and the sampling options have the same meaning as in `nextscale generate`.
     """
 
-    _foreign = OF_IMAGES
+    _foreign = IMAGE_PARAMETER_RULES
 
     prompt: Prompt
     response_format: Literal["b64_json", "url"] = "b64_json"
@@ -164,7 +169,7 @@ class Drawing(Body):
         return self._order(
             [prompt],
             "think" if self.think else "picture",
-            sampling=self._given_of(*OPTIONS),
+            sampling=self._given_options(*OPTIONS),
             previews=self.partial_images if self.stream else 0,
             prompt=self.prompt,
         )
@@ -257,7 +262,7 @@ class Message(BaseModel):
 class Chat(Body):
     """The body of POST /v1/chat/completions, a chat request."""
 
-    _foreign = OF_CHATS
+    _foreign = CHAT_PARAMETER_RULES
 
     messages: list[Message] = Field(min_length=1, max_length=1000)
     modalities: frozenset[Literal["text", "image"]] = frozenset({"text"})
@@ -279,7 +284,7 @@ class Chat(Body):
         if not self.modalities:
             raise UserError("is empty", "modalities", "Ask for text, image or both")
         of_images = [
-            *self._given_of(*_REFUSED_WITHOUT_IMAGES),
+            *self._given_options(*_REFUSED_WITHOUT_IMAGES),
             *["negative_prompt"] * bool(self.negative_prompt),
         ]
         if of_images and "image" not in self.modalities:
@@ -288,7 +293,11 @@ class Chat(Body):
             )
         lines = super().adjustments()
         if "image" not in self.modalities:
-            ignored = [name for name, value in self._given_of(*_OF_IMAGES).items() if value != DEFAULTS[name]]
+            ignored = [
+                name
+                for name, value in self._given_options(*_IMAGE_OPTIONS).items()
+                if value != DEFAULTS[name]
+            ]
             lines += [f"{name}: applies only to images, and was ignored" for name in ignored]
         if self.stream_options.get("include_obfuscation"):
             lines.append("stream_options: chunks are not padded")
@@ -296,10 +305,10 @@ class Chat(Body):
 
     def turns(self) -> list[Written]:
         """Return the messages as alternating user and assistant turns, with their images decoded."""
-        return verbatim(self._said)
+        return verbatim(self._decoded_messages)
 
     @cached_property
-    def _said(self) -> list[Said]:
+    def _decoded_messages(self) -> list[Said]:
         if self.messages[-1].role == "assistant":
             raise UserError("the last message is the assistant's", "messages", "End with a question")
         parts = [part for message in self.messages for part in message.parts()]
@@ -308,7 +317,7 @@ class Chat(Body):
         pictures = iter(_decode([part.data() for part in parts if isinstance(part, ImageContent)]))
 
         def read(part: TextContent | ImageContent) -> str | Image.Image:
-            return _as_in_training(part.text) if isinstance(part, TextContent) else next(pictures)
+            return _normalise_prompt(part.text) if isinstance(part, TextContent) else next(pictures)
 
         return [Said(message.role, list(map(read, message.parts()))) for message in self.messages]
 
@@ -317,9 +326,9 @@ class Chat(Body):
         mode: Mode = "text"
         if "image" in self.modalities:
             mode = "interleaved" if "text" in self.modalities else "picture"
-        sampling, options = self._given_of(*_OF_TEXT), self._given_of(*_OF_ANY)
+        sampling, options = self._given_options(*_TEXT_OPTIONS), self._given_options(*_SHARED_OPTIONS)
         if mode != "text":
-            sampling |= self._given_of(*_OF_IMAGES)
+            sampling |= self._given_options(*_IMAGE_OPTIONS)
         # No text is generated, so the temperature, top_k and top_p must be meant for the image.
         if mode == "picture":
             given = {name: one for name, one in options.items() if name != "top_p" or one < 1}
@@ -327,7 +336,7 @@ class Chat(Body):
         return self._order(
             turns,
             mode,
-            messages=() if self.verbatim else self._said,
+            messages=() if self.verbatim else self._decoded_messages,
             sampling=sampling,
             text_sampling=options,
             max_text=self.max_completion_tokens or self.max_tokens,

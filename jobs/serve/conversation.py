@@ -44,7 +44,7 @@ def verbatim(messages: Sequence[Said]) -> list[Written]:
     Every message that is not the assistant's, such as a system message, becomes part of a user turn.
     """
     sides = groupby(messages, key=lambda message: message.role == "assistant")
-    turns = [_joined([part for message in same for part in message.parts]) for _, same in sides]
+    turns = [_join_texts([part for message in same for part in message.parts]) for _, same in sides]
     return [[], *turns] if messages and messages[0].role == "assistant" else turns
 
 
@@ -79,8 +79,8 @@ def _system_prompt(messages: list[Said]) -> tuple[Written, list[Said]]:
     first = list(
         takewhile(lambda one: one.role in ("system", "developer") and not images(one.parts), messages)
     )
-    rest, prompt = messages[len(first) :], _joined([part for one in first for part in one.parts])
-    if prompt and rest and rest[0].role == "user" and _joined(rest[0].parts):
+    rest, prompt = messages[len(first) :], _join_texts([part for one in first for part in one.parts])
+    if prompt and rest and rest[0].role == "user" and _join_texts(rest[0].parts):
         return [_SystemPrompt(prompt[0])], rest
     return [], messages
 
@@ -119,14 +119,14 @@ def _images_first(question: Written, notes: list[str]) -> Written:
     if runs.count(False) != 1 or not runs[0]:
         return question
     notes.append("images were moved before their question, as in training")
-    return _joined([*images(question), *texts(question)])
+    return _join_texts([*images(question), *texts(question)])
 
 
 def _asks_for_description(question: Written) -> bool:
     return len(images(question)) == 1 and bool(_PLAIN_DESCRIPTION.fullmatch(" ".join(texts(question))))
 
 
-def _joined(parts: Written) -> Written:
+def _join_texts(parts: Written) -> Written:
     """Join adjacent strings with line breaks, and drop empty strings."""
     joined: list[str | Image.Image] = []
     for is_text, same in groupby((part for part in parts if part != ""), lambda part: isinstance(part, str)):

@@ -24,7 +24,7 @@ from nextscale.jobs.models.load import load_text
 from nextscale.jobs.models.resolve import text_tokenizer_of
 from nextscale.jobs.serve.conversation import as_trained
 from nextscale.jobs.serve.order import Accepted, Ended, Order, Picture, Text, _NoMemoryError
-from nextscale.jobs.serve.resize import level_for, needs_padding, resizing
+from nextscale.jobs.serve.resize import describe_resize, level_for, needs_padding
 from nextscale.jobs.serve.settings import Trained
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.text import BUILTIN
@@ -40,7 +40,7 @@ _ASK_FOR_LESS = (
     "Ask for a smaller `size`, set `skipped_scales`, or send less input; or serve with a lower --batch"
 )
 
-_Kind = tuple[SamplingOptions, TextSampling]
+_BatchKey = tuple[SamplingOptions, TextSampling]
 """The image and text sampling options, which must be equal for all samples of a batch."""
 
 
@@ -81,7 +81,7 @@ class Engine:
 
         An invalid order receives its error without affecting the other orders.
         """
-        kinds: dict[_Kind, list[_Sample]] = defaultdict(list)
+        kinds: dict[_BatchKey, list[_Sample]] = defaultdict(list)
         for order in (order for order in orders if not order.abandoned):
             try:
                 kind, samples = self._accept(order)
@@ -94,17 +94,17 @@ class Engine:
             waiting.sort(key=lambda sample: sample.positions)
             most = self._batch
             while waiting := [sample for sample in waiting if not sample.order.abandoned]:
-                batch = self._fitting(waiting[:most])
+                batch = self._next_batch(waiting[:most])
                 again = self._write_batch(batch, kind)
                 waiting, most = again + waiting[len(batch) :], (len(batch) + 1) // 2 if again else most
 
-    def _write_batch(self, batch: Sequence[_Sample], kind: _Kind) -> list[_Sample]:
+    def _write_batch(self, batch: Sequence[_Sample], kind: _BatchKey) -> list[_Sample]:
         """Generate one batch of samples. If memory runs out, return the samples to retry in smaller batches.
 
         A sample fails instead if it is alone in its batch, or if part of it has already been sent.
         """
         model, requests = batch[0].task.generator.transformer, [sample.request for sample in batch]
-        work = partial(generate, model, requests, *kind, watch=partial(self._tell, batch))
+        work = partial(generate, model, requests, *kind, watch=partial(self._send_progress, batch))
         again = []
         try:
             within_memory(work, "generate this sample", self._model.device)
@@ -120,7 +120,7 @@ class Engine:
                 sample.order.tell(RuntimeError(f"{type(error).__name__}: {error}"))
         return again
 
-    def _fitting(self, shortest_first: Sequence[_Sample]) -> list[_Sample]:
+    def _next_batch(self, shortest_first: Sequence[_Sample]) -> list[_Sample]:
         """Return the samples for the next batch: as many of the shortest as fit in the KV cache budget.
 
         Every row of the cache is as long as the longest sample, so fewer long samples fit.
@@ -129,7 +129,7 @@ class Engine:
         first = enumerate(shortest_first, 1)
         return [sample for rows, sample in first if rows == 1 or rows * sample.positions <= room]
 
-    def _accept(self, order: Order) -> tuple[_Kind, list[_Sample]]:
+    def _accept(self, order: Order) -> tuple[_BatchKey, list[_Sample]]:
         """Validate an order and send its `Accepted` event. Return its sampling options and samples."""
         turns, notes = order.turns, list[str]()
         if order.messages:
@@ -152,7 +152,7 @@ class Engine:
         unknown = unknown_words(said := f"{words} {order.negative_prompt}", self.trained.words)
         given, inpaints = images(turns[-1]), order.mask is not None
         notices = list(cautions.of_images(self.trained, task.generator, given, order.mode, inpaints))
-        warnings = [*map(str, notices), *(cautions.other_models(said, unknown) if unknown else ())]
+        warnings = [*map(str, notices), *(cautions.suggest_shipped_models(said, unknown) if unknown else ())]
         picture = next((one.picture for one in notices if isinstance(one, cautions.GarbledImage)), None)
         kind = task.sampling, replace(task.text_sampling, **order.text_sampling)
         made_by = task.made_by | {"prompt": prompt, "seed": order.seed}
@@ -176,7 +176,7 @@ class Engine:
         }
         return self._model.prepare(turns, order.mode, order.mask, **options)
 
-    def _tell(self, samples: Sequence[_Sample], writers: Sequence[Writer]) -> None:
+    def _send_progress(self, samples: Sequence[_Sample], writers: Sequence[Writer]) -> None:
         """Send each sample's new output to its client after a step, and stop abandoned samples."""
         stepped = {
             sample: writer for sample, writer in zip(samples, writers, strict=True) if not sample.ended
@@ -184,8 +184,8 @@ class Engine:
         self.steps += len(stepped)
         for sample, writer in stepped.items():
             writer.finished |= sample.order.abandoned
-            self._tell_text(sample, writer)
-        self._tell_pictures({one: writer for one, writer in stepped.items() if not one.order.abandoned})
+            self._send_text(sample, writer)
+        self._send_images({one: writer for one, writer in stepped.items() if not one.order.abandoned})
         for sample, writer in stepped.items():
             if writer.finished:
                 sample.ended = True
@@ -193,7 +193,7 @@ class Engine:
                 codes = sum(sum(part.schedule.lengths[: part.scales]) for part in made)
                 sample.order.tell(Ended(sample.number, writer.tokens_done + codes, not writer.text_left))
 
-    def _tell_text(self, sample: _Sample, writer: Writer) -> None:
+    def _send_text(self, sample: _Sample, writer: Writer) -> None:
         pieces = [*(part.ids for part in writer.parts if isinstance(part, TextPart)), writer.ids]
         decode = sample.task.generator.decode_text
         text = "\n".join(decode(ids, not n) for n, ids in enumerate(pieces) if len(ids))
@@ -208,7 +208,7 @@ class Engine:
             sample.order.tell(Text(sample.number, new))
             sample.characters, sample.has_begun = len(text), True
 
-    def _tell_pictures(self, writers: dict[_Sample, Writer]) -> None:
+    def _send_images(self, writers: dict[_Sample, Writer]) -> None:
         """Decode and send the finished images and the previews that are due.
 
         Images with the same schedule and the same number of finished scales are decoded in one batch.
@@ -218,7 +218,9 @@ class Engine:
             finished = [part for part in writer.parts if isinstance(part, ImagePart)]
             for part in finished[sample.pictures :]:
                 due[part.schedule, writer.scales, True][sample] = part.targets
-            if (image := writer.image) and image.scale - 1 in _shown(writer.scales, sample.order.previews):
+            if (image := writer.image) and image.scale - 1 in _preview_scales(
+                writer.scales, sample.order.previews
+            ):
                 due[image.schedule, image.scale - 1, False][sample] = image.codes_N.numpy()
         for (_, scales, is_finished), codes in due.items():
             pictures = next(iter(codes)).task.generator.pictures(list(codes.values()), scales)
@@ -239,12 +241,12 @@ def _adjustments(order: Order, task: Task, max_text: int) -> Iterator[str]:
         schedule = task.generator.schedule
         own = (order.mask or task.finish(Image.new("RGB", (schedule.width, schedule.height)))).size
         if own != order.size:
-            yield resizing(own, order.size)
+            yield describe_resize(own, order.size)
     reads_images = order.mode == "interleaved" or has_images(task.request(0).context)
     if "image_guidance" in order.sampling and not reads_images:
         yield "image_guidance: has no effect without an input image"
 
 
-def _shown(scales: int, previews: int) -> set[int]:
+def _preview_scales(scales: int, previews: int) -> set[int]:
     """Return the scales after which a preview image is sent, spread evenly from the first scale on."""
     return {1 + number * (scales - 1) // previews for number in range(previews)}

@@ -20,7 +20,7 @@ OPENAI_MODEL = re.compile(r"(openai/)?(dall-e|gpt-|chatgpt-|o\d)[\w.-]*")
 
 
 @dataclass(frozen=True)
-class Foreign:
+class ParameterRule:
     """The rule for handling a parameter of another server's API that our models do not support."""
 
     met: tuple[Any, ...] = ()
@@ -30,45 +30,45 @@ class Foreign:
 
 
 _IGNORED = "is not supported, and was ignored"
-_MOST_UNKNOWN = 16
+_MAX_UNKNOWN_LISTED = 16
 """The maximum number of unknown parameters that a response lists."""
 
-_NOT_KEPT = Foreign((False, {}, ""), "requests are not stored")
-_NO_CACHE = Foreign((), "prompts are not cached")
-_NO_TOOLS = Foreign(([],), "the model calls no tools, and answered without them")
+_NOT_KEPT = ParameterRule((False, {}, ""), "requests are not stored")
+_NO_CACHE = ParameterRule((), "prompts are not cached")
+_NO_TOOLS = ParameterRule(([],), "the model calls no tools, and answered without them")
 
-_ANYWHERE = {
+_COMMON_RULES = {
     **dict.fromkeys(("user", "safety_identifier", "metadata", "store"), _NOT_KEPT),
-    "service_tier": Foreign(("auto", "default"), "all requests wait in one queue"),
+    "service_tier": ParameterRule(("auto", "default"), "all requests wait in one queue"),
 }
 
-OF_IMAGES = _ANYWHERE | {
-    "quality": Foreign(("auto", "standard"), "the model's only quality was used"),
-    "style": Foreign((), "the model's only style was used"),
-    "input_fidelity": Foreign((), "input images were read at the model's only resolution"),
-    "moderation": Foreign(("auto", "low"), _IGNORED),
-    "background": Foreign(("auto", "opaque")),
+IMAGE_PARAMETER_RULES = _COMMON_RULES | {
+    "quality": ParameterRule(("auto", "standard"), "the model's only quality was used"),
+    "style": ParameterRule((), "the model's only style was used"),
+    "input_fidelity": ParameterRule((), "input images were read at the model's only resolution"),
+    "moderation": ParameterRule(("auto", "low"), _IGNORED),
+    "background": ParameterRule(("auto", "opaque")),
 }
 
-OF_CHATS = _ANYWHERE | {
+CHAT_PARAMETER_RULES = _COMMON_RULES | {
     **dict.fromkeys(("tools", "functions"), _NO_TOOLS),
-    **dict.fromkeys(("tool_choice", "function_call"), Foreign(("auto", "none"))),
-    "parallel_tool_calls": Foreign((True, False)),
+    **dict.fromkeys(("tool_choice", "function_call"), ParameterRule(("auto", "none"))),
+    "parallel_tool_calls": ParameterRule((True, False)),
     **dict.fromkeys(("prompt_cache_key", "prompt_cache_options", "prompt_cache_retention"), _NO_CACHE),
-    "prediction": Foreign((), "the answer was generated in full"),
-    "reasoning_effort": Foreign(("none",), "the model answered without reasoning first"),
-    "verbosity": Foreign(("medium",), "the model's only verbosity was used"),
+    "prediction": ParameterRule((), "the answer was generated in full"),
+    "reasoning_effort": ParameterRule(("none",), "the model answered without reasoning first"),
+    "verbosity": ParameterRule(("medium",), "the model's only verbosity was used"),
     **dict.fromkeys(
-        ("frequency_penalty", "presence_penalty", "min_p", "top_logprobs"), Foreign((0,), _IGNORED)
+        ("frequency_penalty", "presence_penalty", "min_p", "top_logprobs"), ParameterRule((0,), _IGNORED)
     ),
-    **dict.fromkeys(("repetition_penalty", "repeat_penalty"), Foreign((1,), _IGNORED)),
-    "logit_bias": Foreign(({},), _IGNORED),
-    "audio": Foreign(({},)),
-    "logprobs": Foreign((False,)),
+    **dict.fromkeys(("repetition_penalty", "repeat_penalty"), ParameterRule((1,), _IGNORED)),
+    "logit_bias": ParameterRule(({},), _IGNORED),
+    "audio": ParameterRule(({},)),
+    "logprobs": ParameterRule((False,)),
 }
 
 
-def mapped(given: Mapping[str, Any], known: Mapping[str, Foreign], own: Collection[str]) -> list[str]:
+def mapped(given: Mapping[str, Any], known: Mapping[str, ParameterRule], own: Collection[str]) -> list[str]:
     """Return a note for each unknown or unsupported parameter that the server ignores.
 
     Args:
@@ -80,7 +80,7 @@ def mapped(given: Mapping[str, Any], known: Mapping[str, Foreign], own: Collecti
         UserError: a parameter asks for something that the model cannot do.
     """
     lines = []
-    for name in [name[:60] for name in given if name not in known][:_MOST_UNKNOWN]:
+    for name in [name[:60] for name in given if name not in known][:_MAX_UNKNOWN_LISTED]:
         close = get_close_matches(name, own, 1, 0.8)
         lines.append(f"{name}: {_IGNORED}" + (f"; did you mean {close[0]}?" if close else ""))
     for name, value in given.items():

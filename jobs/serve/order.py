@@ -112,12 +112,12 @@ class Order:
 
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._told: asyncio.Queue[Accepted | Event | BaseException] = asyncio.Queue()
+        self._events: asyncio.Queue[Accepted | Event | BaseException] = asyncio.Queue()
 
     def tell(self, event: Accepted | Event | BaseException) -> None:
         """Queue an event for the client, or an error that ends the order. Any thread may call this."""
         if not self.abandoned:
-            self._loop.call_soon_threadsafe(self._told.put_nowait, event)
+            self._loop.call_soon_threadsafe(self._events.put_nowait, event)
 
     async def place(self, models: Models) -> tuple[Accepted, AsyncGenerator[Event, None]]:
         """Submit the order to the models, and wait until it is accepted.
@@ -137,7 +137,7 @@ class Order:
         try:
             left = self.samples
             while left:
-                event = await self._told.get()
+                event = await self._events.get()
                 if isinstance(event, BaseException):
                     raise event
                 left -= isinstance(event, Ended)

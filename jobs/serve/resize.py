@@ -15,7 +15,7 @@ from nextscale.model.scales import nearest
 
 Size = tuple[int, int]
 
-_MOST_CROPPED = 0.05
+_MAX_CROPPED_LOG_RATIO = 0.05
 """The largest difference between aspect ratios, as a log ratio, that is resolved by cropping.
 
 Larger differences are padded, because cropping would lose content.
@@ -33,13 +33,13 @@ def level_for(trained: Trained, size: Size | None) -> str:
     return trained.level
 
 
-def resizing(own: Size, asked: Size) -> str:
+def describe_resize(own: Size, asked: Size) -> str:
     """Return the response's note on how an image was resized from the size `own` to the size `asked`."""
     how = "scaled and padded" if needs_padding(own, asked) else "scaled"
     return "size: generated at {}x{}, then {} to {}x{}".format(*own, how, *asked)
 
 
-def resized(image: Image.Image, size: Size | None) -> Image.Image:
+def resize_to(image: Image.Image, size: Size | None) -> Image.Image:
     """Resize an RGB image to `size`.
 
     If the aspect ratios differ slightly, the image is cropped. If they differ more, it is padded with the
@@ -59,4 +59,4 @@ def resized(image: Image.Image, size: Size | None) -> Image.Image:
 
 def needs_padding(own: Size, asked: Size) -> bool:
     """Return whether the aspect ratios of two sizes differ too much for cropping, by over about 5%."""
-    return abs(math.log(own[0] * asked[1] / (own[1] * asked[0]))) > _MOST_CROPPED
+    return abs(math.log(own[0] * asked[1] / (own[1] * asked[0]))) > _MAX_CROPPED_LOG_RATIO

@@ -30,7 +30,7 @@ def images_in(row: dict[str, Any], folder: Path) -> list[bytes]:
             name is taken as that image's id instead.
     """
     values = list(_leaves(row))
-    embedded = [data for value in values for data in _embedded(value)]
+    embedded = [data for value in values for data in _embedded_images(value)]
     named = []
     for value in values:
         is_link = isinstance(value, PurePosixPath)
@@ -54,14 +54,14 @@ def _leaves(value: Any) -> Iterator[Any]:
         yield value
 
 
-def _embedded(value: Any) -> list[bytes]:
+def _embedded_images(value: Any) -> list[bytes]:
     if isinstance(value, bytes):
         is_text = value.isascii()  # no image file is pure ASCII
-        return (is_text and _embedded(value.decode())) or ([value] if value else [])
+        return (is_text and _embedded_images(value.decode())) or ([value] if value else [])
     texts = _BASE64.findall(value) if isinstance(value, str) else ()
-    return [_decoded("".join(text.split())) for text in texts]
+    return [_decode_base64("".join(text.split())) for text in texts]
 
 
-def _decoded(text: str) -> bytes:
+def _decode_base64(text: str) -> bytes:
     """Decode standard or URL-safe base64 that may lack its padding, or may have been truncated."""
     return base64.urlsafe_b64decode(text + ("A==" if len(text) % 4 == 1 else "=="))

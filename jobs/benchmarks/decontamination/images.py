@@ -37,7 +37,7 @@ def reduced(data: bytes) -> Image.Image:
     return decode_reduced(data, SCORE_SIDE, sys.maxsize)[0]
 
 
-def look_of(image: Image.Image) -> dict[str, Any]:
+def compute_signature(image: Image.Image) -> dict[str, Any]:
     """Compute an RGB image's perceptual signature for duplicate detection, as the values of `FIELDS`."""
     measures = measure(image)
     return {name: measures[name] for name in COLUMNS}
@@ -45,7 +45,7 @@ def look_of(image: Image.Image) -> dict[str, Any]:
 
 def looks_of(images: Iterable[Image.Image]) -> Looks:
     """Compute the perceptual signatures of several RGB images, for duplicate detection."""
-    return Looks.of(pa.Table.from_pylist(list(map(look_of, images)), pa.schema(FIELDS)))
+    return Looks.of(pa.Table.from_pylist(list(map(compute_signature, images)), pa.schema(FIELDS)))
 
 
 def original_of(known: Looks, looks: Looks, one: int, max_distance: int) -> int | None:

@@ -19,7 +19,7 @@ from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.terminal_text import printable
 from nextscale.jobs.benchmarks.decontamination.image_cells import MissingImageError, images_in
-from nextscale.jobs.benchmarks.decontamination.images import FIELDS, look_of
+from nextscale.jobs.benchmarks.decontamination.images import FIELDS, compute_signature
 from nextscale.jobs.benchmarks.decontamination.settings import Dataset, IndexSettings
 from nextscale.jobs.benchmarks.prompts import read_prompts
 from nextscale.jobs.benchmarks.suite import _dataset_folder, dataset_rows
@@ -45,7 +45,7 @@ def run(spec: JobSpec[IndexSettings], report: Reporter) -> Manifest:
     """
     dataset, rows, items = spec.settings.dataset, list[dict[str, Any]](), 0
     where = dataset.path if dataset else spec.asset
-    for item, prompt, files in _of_dataset(dataset) if dataset else _of_prompts(spec):
+    for item, prompt, files in _items_from_dataset(dataset) if dataset else _items_from_prompts(spec):
         items += 1
         rows += [{"item": item, "prompt": prompt}] if prompt else []
         for data in files:
@@ -54,7 +54,7 @@ def run(spec: JobSpec[IndexSettings], report: Reporter) -> Manifest:
             except DecodeError as error:
                 what = f"an image of {item} cannot be used: {error.detail}"
                 raise UserError(what, where, "Download it again") from error
-            rows += [{"item": item} | look_of(one) for one in (image, ImageOps.mirror(image))]
+            rows += [{"item": item} | compute_signature(one) for one in (image, ImageOps.mirror(image))]
     if not rows:
         raise UserError("has no prompts and no images", where, "Specify a dataset in Parquet or Arrow files")
     report.progress(items, items, "items")
@@ -64,13 +64,13 @@ def run(spec: JobSpec[IndexSettings], report: Reporter) -> Manifest:
     return commit(spec, [file], Counts(total=items, kept=items), figures)
 
 
-def _of_prompts(spec: JobSpec[IndexSettings]) -> Iterator[_Item]:
+def _items_from_prompts(spec: JobSpec[IndexSettings]) -> Iterator[_Item]:
     ((folder,),) = spec.inputs.values()
     for case in read_prompts(folder).cases:
         yield case.id, case.prompt, [storage.read_bytes(storage.join(folder, one)) for one in case.pictures]
 
 
-def _of_dataset(dataset: Dataset) -> Iterator[_Item]:
+def _items_from_dataset(dataset: Dataset) -> Iterator[_Item]:
     column, number, has_images = dataset.text_column, -1, False
     try:
         folder = _dataset_folder(dataset.path)

@@ -37,10 +37,10 @@ _WITH_LOOKS = families_with_records("image")
 
 def run(spec: JobSpec[PerRecordSettings], report: Reporter) -> Manifest:
     """Compare every measured record with the benchmarks, and write the overlap scores as a catalogue."""
-    return _score(spec, report, _measured(spec), _Matcher)
+    return _score(spec, report, _measures_folder(spec), _Matcher)
 
 
-def _measured(spec: JobSpec[Any]) -> str:
+def _measures_folder(spec: JobSpec[Any]) -> str:
     return only_input(spec, next(key for key in spec.inputs if not key.startswith(INDEX)))
 
 
@@ -74,13 +74,16 @@ class _Matcher(Caller):
                 yield item.row, error
                 continue
             if copy is not None:
-                yield item.row, (1.0, _named(self._images, copy, "image"))
+                yield item.row, (1.0, _describe_match(self._images, copy, "image"))
                 continue
             share, number = self._texts.best(item.text)
-            yield item.row, (share, None if number is None else _named(self._prompts, number, "prompt"))
+            yield (
+                item.row,
+                (share, None if number is None else _describe_match(self._prompts, number, "prompt")),
+            )
 
     def _stored_copies(self, part: ShardRows) -> dict[str, int | None]:
-        uri = storage.join(_measured(self._spec), f"data/{part.shard.name}{SUFFIX}")
+        uri = storage.join(_measures_folder(self._spec), f"data/{part.shard.name}{SUFFIX}")
         table = read_table(uri, ["source", *COLUMNS])
         table = table.filter(table["perceptual_hash"].is_valid())
         return dict(zip(table["source"].to_pylist(), self._copies(Looks.of(table)), strict=True))
@@ -103,5 +106,5 @@ def _index(spec: JobSpec[Any], key: str) -> pa.Table:
     return table.append_column("benchmark", pa.array([key.removeprefix(INDEX)] * len(table), pa.string()))
 
 
-def _named(index: pa.Table, row: int, what: str) -> str:
+def _describe_match(index: pa.Table, row: int, what: str) -> str:
     return f"{index['benchmark'][row].as_py()}: {what} of {index['item'][row].as_py()}"

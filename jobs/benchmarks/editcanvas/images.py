@@ -38,7 +38,7 @@ _TOLERANCE = 6
 """The largest difference per channel, out of 255, between pixels of one colour. It allows for JPEG noise."""
 
 
-def plain_share(image: Image.Image) -> float:
+def plain_border_fraction(image: Image.Image) -> float:
     """Return the fraction of an RGB image's border pixels that have the border's median colour."""
     pixels_HWC = np.asarray(image.resize((_SIDE, _SIDE), Image.Resampling.BOX), np.int16)
     outline_NC = np.concatenate([pixels_HWC[0], pixels_HWC[-1], pixels_HWC[:, 0], pixels_HWC[:, -1]])
@@ -77,7 +77,7 @@ def _measure(data: bytes, settings: CanvasSamples) -> Row:
         image, width, height = decode_reduced(data, _SIDE)
     except DecodeError as error:
         return {"reason": error.reason, "detail": error.detail}
-    row: Row = {"width": width, "height": height, "plain": plain_share(image)}
+    row: Row = {"width": width, "height": height, "plain": plain_border_fraction(image)}
     if min(width, height) < settings.min_side:
         return row | {"reason": "too_small", "detail": f"{width}x{height}, min_side is {settings.min_side}"}
     if row["plain"] > settings.max_plain:

@@ -61,7 +61,7 @@ def run(spec: JobSpec[CanvasSamples], report: Reporter) -> Manifest:
             files.append(output.publish(f"data/{row['image']}", data))
             report.progress(len(chosen), settings.size, "images chosen")
     if not chosen:
-        raise _nothing_made(rejected, settings)
+        raise _no_samples_error(rejected, settings)
     parts = (chosen[start : start + _UNIT] for start in range(0, len(chosen), _UNIT))
     units = [Unit(f"{number:05d}", rows, len(rows)) for number, rows in enumerate(parts)]
     resources = within_memory(spec.resources, settings.vlm) if len(units) > 1 else spec.resources
@@ -70,7 +70,7 @@ def run(spec: JobSpec[CanvasSamples], report: Reporter) -> Manifest:
     written = [file for receipt in receipts for file in receipt.files]
     asked = read_parts(spec.output, written, SCHEMA)
     if not (kept := kept_rows(asked)):
-        raise _nothing_made(asked.to_pylist(), settings)
+        raise _no_samples_error(asked.to_pylist(), settings)
     catalogue = merge([asked, pa.Table.from_pylist(rejected, SCHEMA)])
     lines = (Sample(**row, id=format_id(row["sample_id"])).model_dump_json() for row in kept.to_pylist())
     files.append(output.publish(f"data/{INDEX}", "".join(f"{line}\n" for line in lines).encode(), len(kept)))
@@ -142,7 +142,7 @@ def _show(output: Output, report: Reporter, rows: Sequence[Row]) -> None:
     show(output, report, "samples", contact_sheet(images, labels, 4, 224, label_lines=4))
 
 
-def _nothing_made(rows: Sequence[dict[str, Any]], settings: CanvasSamples) -> UserError:
+def _no_samples_error(rows: Sequence[dict[str, Any]], settings: CanvasSamples) -> UserError:
     if not rows:
         return UserError("has no files", settings.images, "Specify a folder of images")
     reasons = Counter(row["reason"] for row in rows).most_common()

@@ -72,25 +72,25 @@ def _tally(case: Case, pictures: Sequence[Answers]) -> Iterator[tuple[str, float
         return
     said = [{one["id"]: score for one, score in zip(facts, scores, strict=True)} for scores in whole]
     parents = {one["id"]: one["parents"] for one in facts}
-    yield case.group, fmean(_mended(scores, parents) for scores in said)
+    yield case.group, fmean(_mended_score(scores, parents) for scores in said)
     yield from ((one["category"] + MENDED, scores[one["id"]]) for scores in said for one in facts)
     asked = {one["id"]: one["category"] for one in facts if not one["skipped"]}
     try:
-        published = [_as_published({id_: scores[id_] for id_ in asked}, parents) for scores in said]
+        published = [_official_score({id_: scores[id_] for id_ in asked}, parents) for scores in said]
     except (KeyError, ValueError):
         return
     yield OVERALL, fmean(published)
     yield from ((category, said[-1][id_]) for id_, category in asked.items())
 
 
-def _as_published(scores: dict[int, float], parents: Mapping[int, Sequence[int]]) -> float:
+def _official_score(scores: dict[int, float], parents: Mapping[int, Sequence[int]]) -> float:
     """Score an image as the official script does, zeroing questions with a failed parent in one pass."""
     for id_ in scores:
         scores[id_] *= all(scores[parent] for parent in parents[id_])
     return fmean(scores.values())
 
 
-def _mended(scores: Mapping[int, float], parents: Mapping[int, Sequence[int]]) -> float:
+def _mended_score(scores: Mapping[int, float], parents: Mapping[int, Sequence[int]]) -> float:
     """Return the percentage of questions that pass, where a failure spreads to all descendants."""
     failed = {id_ for id_, score in scores.items() if not score}
     while children := {id_ for id_ in scores if failed.intersection(parents[id_])} - failed:

@@ -56,7 +56,7 @@ def _read(repository: Path, dataset: str) -> Iterator[tuple[Case, list[bytes]]]:
             yield case, [picture["bytes"] for picture in row["input_images"]]
 
 
-def _shown(pictures: list[Image.Image]) -> list[Image.Image]:
+def _resize_inputs(pictures: list[Image.Image]) -> list[Image.Image]:
     def fitted(picture: Image.Image) -> Image.Image:
         share = min(1, math.sqrt(MAX_PIXELS / (picture.width * picture.height)))
         width, height = (max(16, int(side * share) // 16 * 16) for side in picture.size)
@@ -91,7 +91,7 @@ SUITE = Suite(
     prompts=400,
     table=9,
     scorer=GPT_4_1,
-    shown=_shown,
+    shown=_resize_inputs,
     sent_as="jpeg",
     keeps_shape=False,
 )

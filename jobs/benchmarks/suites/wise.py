@@ -35,7 +35,7 @@ def _read(repository: Path, _dataset: str) -> Iterator[tuple[Case, list[bytes]]]
     for name in ("cultural_common_sense", "spatio-temporal_reasoning", "natural_science"):
         for row in json.loads((folder / f"data/{name}.json").read_bytes()):
             group, *_ = (group for group, last in LAST_IDS.items() if row["prompt_id"] <= last)
-            questions = [Question(text=_filled(rubric, row), system=_filled(system, row))]
+            questions = [Question(text=_fill_template(rubric, row), system=_fill_template(system, row))]
             yield Case(id=str(row["prompt_id"]), group=group, prompt=row["Prompt"], questions=questions), []
 
 
@@ -47,11 +47,11 @@ def _texts(script: Path) -> Iterator[ast.expr]:
                 yield text
 
 
-def _filled(text: ast.expr, row: Mapping[str, str]) -> str:
+def _fill_template(text: ast.expr, row: Mapping[str, str]) -> str:
     """Evaluate a string or f-string node of the official script, taking its fields from `row`."""
     match text:
         case ast.JoinedStr(parts):
-            return "".join(_filled(part, row) for part in parts)
+            return "".join(_fill_template(part, row) for part in parts)
         case ast.FormattedValue(ast.Subscript(slice=key)):
             return row[ast.literal_eval(key)]
     return str(ast.literal_eval(text))

@@ -230,7 +230,7 @@ def test_a_damaged_tar_is_named(home, tmp_path):
     spec.inputs["t2i/captioned"] = [str(tmp_path / "captioned")]
     real = read_split(spec, SilentReporter()).training[0]
     with pytest.raises(UserError, match=r"0\.tar: image .* is damaged"):
-        replace(real, offset=0).load(image_sets.schedule_of(spec.settings))
+        replace(real, offset=0).load(image_sets.square_schedule(spec.settings))
     tar.write_bytes(tar.read_bytes()[:3000])
     with pytest.raises(UserError, match=r"0\.tar: the tar is damaged"):
         measure(spec)

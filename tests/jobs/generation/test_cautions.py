@@ -8,7 +8,7 @@ from PIL import Image
 
 import nextscale
 from nextscale.jobs.encoders.int8 import probe_images
-from nextscale.jobs.generation.cautions import GarbledImage, of_words
+from nextscale.jobs.generation.cautions import GarbledImage, check_prompt_words
 from nextscale.jobs.media.images import decode
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.pipelines.workspace.trained import find_trained
@@ -50,7 +50,7 @@ def said(call, *arguments, **options):
     ],
 )
 def test_a_prompt_that_another_shipped_model_knows_names_it(model, prompt, advice):
-    (notice,) = of_words(find_trained(None, model, None, None), prompt)
+    (notice,) = check_prompt_words(find_trained(None, model, None, None), prompt)
     assert str(notice).endswith(advice)
 
 
