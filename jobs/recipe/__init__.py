@@ -1,6 +1,14 @@
-"""The recipe: one YAML file describes a whole project. Each section is a typed model next to its jobs.
+"""Define the recipe, the YAML config file that describes a whole project.
 
-Importing this module loads no torch, ray or cv2: Dagster reads recipes to draw the graph.
+Start with the class `Recipe` in this file. It combines the sections, which are pydantic models defined next
+to their jobs, and validates the references between them. Before validation, `inherited.py` fills in values
+from a pretrained model, `formats.py` applies the defaults of older releases, and `added_stages.py` checks the
+stages that `--set` adds. `schema.py` generates the JSON Schema.
+
+A *family* is a task type, such as `t2i`. A *level* is a training resolution. A *portion* is a set of
+documents with its own token share in a stage's mixture. A *home* is a project's output directory.
+
+Importing this module loads no torch, ray or cv2, because Dagster reads recipes to build the asset graph.
 """
 
 from __future__ import annotations
@@ -52,7 +60,7 @@ from nextscale.jobs.vlm.settings import SourceText, VlmSettings
 Device = Literal["auto", "cpu", "cuda"]
 
 WITH_TOPICS = tuple(spec.name for spec in FAMILY_SPECS if spec.has_topics)
-"""Families whose documents are about curated pictures, which have topics and scores."""
+"""The families whose documents are made from curated images, and so have topics and aesthetic scores."""
 
 
 class Curation(Section):
@@ -77,44 +85,53 @@ class Curation(Section):
 
 
 SampleId = Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
-"""16 hex digits."""
+"""A record's content hash, written as 16 hexadecimal digits."""
 
 
 class Recipe(Section):
     """The configuration of a whole project. Every output is a function of the recipe and its sources."""
 
     format: int = FORMAT
-    """Which defaults apply. 1: those of release 0.1.0; 2: those of 0.1.1 and later. See docs/upgrading.md."""
+    """The recipe format, which decides the defaults. 1: those of release 0.1.0; 2: those of 0.1.1 and later.
+    See docs/upgrading.md.
+    """
     name: str
     """The project's name, shown in the UI and the model card."""
     seed: int = 0
-    """Random seed of every job: weight initialisation, data order and sampling."""
+    """The random seed of every job, used for weight initialisation, data order and sampling."""
     seeds: Seeds = Field(default=[], exclude_if=_is_empty)
-    """Train the transformer once per seed, in place of `seed`: other initial weights and another data order.
-    The runs share data, tokenizer, packs and prompts. The first gives the home's own model."""
+    """Seeds for repeated training. The transformer is trained once per seed, in place of `seed`, with
+    different initial weights and data order. The runs share data, tokenizer, packs and prompts. The first
+    seed gives the project's main model.
+    """
     variants: Variants = Field(default={}, exclude_if=_is_empty)
-    """Ablations by name, each with the settings in which it differs from this recipe, the baseline, as for
-    `--set`: `{two_heads: {model.separate_heads: true}}`. Each runs with all `seeds`: docs/evaluation.md."""
+    """Ablations by name. Each lists the settings in which it differs from this recipe (the baseline), with
+    the dotted keys of `--set`: `{two_heads: {model.separate_heads: true}}`. Each variant runs with all
+    `seeds`. See docs/evaluation.md.
+    """
     launcher: Literal["in_process", "ray_jobs"] = "in_process"
-    """Where jobs run: in this process with a local Ray, or through the Ray Jobs API."""
+    """The launcher for jobs: this process with a local Ray instance, or a cluster's Ray Jobs API."""
     ray_address: str = "http://127.0.0.1:8265"
     """URL of the Ray Jobs API, for `launcher: ray_jobs`."""
     device: Device = "auto"
-    """Training device. `auto`: one GPU per worker, and no more workers than GPUs, if there are any."""
+    """The training device. If there are GPUs, `auto` uses one per worker, and no more workers than GPUs."""
     inference: Inference = Field(default=Inference(), exclude_if=lambda section: section == Inference())
-    """Batch inference over records: device, batch size and precision."""
+    """The device, batch size and precision for batch inference over records."""
     sources: Sources
     """The raw datasets, by family (task type): docs/sources.md."""
     expected: dict[Family, Records] = Field(default={})
-    """For `nextscale plan` only: the sizes of sources that it should not list, such as future ones."""
+    """The expected sizes of sources that `nextscale plan` should not list, such as data that does not exist
+    yet. No other command uses them.
+    """
     curation: Curation = Curation()
     vlm: VlmSettings = SourceText()
     """The vision-language model (VLM) that captions and judges images: docs/vlm.md."""
     levels: dict[str, FrameLevel]
-    """Resolution levels by name, each with its multi-scale schedules. Fine-tuning inherits those of
-    `model.pretrained`."""
+    """Resolution levels by name, each with its multi-scale schedules. Fine-tuning inherits the levels of
+    `model.pretrained`.
+    """
     tokenizer: Tokenizer
-    """The image tokenizer (VQ autoencoder). Fine-tuning inherits that of `model.pretrained`."""
+    """The image tokenizer (VQ autoencoder). Fine-tuning inherits the tokenizer of `model.pretrained`."""
     tokenizer_evaluation: TokenizerEvaluation = TokenizerEvaluation()
     diffusion: Diffusion | None = None
     """An optional diffusion decoder for the tokenizer's codes, meant to add detail; null: none."""
@@ -123,26 +140,30 @@ class Recipe(Section):
     model: Model
     """The transformer's architecture and initial weights."""
     replay: Replay | None = Field(default=None, exclude_if=is_none)
-    """Against catastrophic forgetting in fine-tuning: samples of `model.pretrained`, if that is a nextscale
-    model, that every stage also trains on; null: none."""
+    """Rehearsal against catastrophic forgetting in fine-tuning. Every stage also trains on samples generated
+    by `model.pretrained`, if that is a nextscale model; null: no replay.
+    """
     stages: dict[str, Stage]
     """The transformer's training stages by name, in order. Each starts from the previous one."""
     reinforcement: Reinforcement | None = None
     """Reinforcement learning (GRPO) after the last stage; null: none."""
     evaluation: Evaluation = Evaluation()
     metrics: Metrics | None = Metrics()
-    """Fréchet distance, precision, recall, image-text similarity and memorisation; null: none. If omitted,
-    they are also off for generated scenes, in format 1, and in a home that has run this recipe without
-    them."""
+    """Evaluation metrics: Fréchet distance, precision, recall, image-text similarity and memorisation; null:
+    none. If the key is omitted, metrics are off for generated scenes, in format 1, and in a home that has
+    already run this recipe without them.
+    """
     benchmarks: Benchmarks = Field(default={})
     """Benchmarks to run, by a name of your choice: docs/benchmarks.md."""
     card: Card | None = Field(default=None, exclude_if=is_none)
     """Credits, licence and limits for the model card of an export."""
     data_cards: bool = True
-    """Whether a job writes each stage's data card, `cards/<stage>`; exports and pages have it either way.
-    Leaving it out means false for generated scenes, in format 1, and in a home that has run without."""
+    """Whether a job writes each stage's data card as the asset `cards/<stage>`. Exports and the web UI
+    include the card either way. If the key is omitted, it is false for generated scenes, in format 1, and in
+    a home that has already run without data cards.
+    """
     nightly: Nightly = Field(default=Nightly(), exclude_if=lambda section: section == Nightly())
-    """When Dagster's schedule `nightly` updates the packs, once it is enabled: docs/scheduling.md."""
+    """The times at which Dagster's schedule `nightly` updates the packs, once enabled: docs/scheduling.md."""
     forgotten: list[SampleId] = Field(default_factory=list)
     """Sample ids to exclude from all packs. `nextscale forget` adds to a separate list in the home."""
 
@@ -207,7 +228,7 @@ class Recipe(Section):
 
     @model_validator(mode="after")
     def _portions_can_exist(self) -> Self:
-        """Refuse conditions that no document can meet, before anything is curated."""
+        """Reject a stage's `select` filters if no document could match them, before curation starts."""
         topics = {*self.curation.t2i.topics.taxonomy, self.curation.t2i.topics.other}
         selected = [
             (f"stages.{stage}.select.{name}", one)
@@ -254,7 +275,9 @@ class Recipe(Section):
             for name, score in getattr(section, "scores", {}).items():
                 try:
                     for key, dataset in self._compared_with(score).items():
-                        if known.setdefault(key, dataset) != dataset:  # all scores share `index/<key>`
+                        # All scores share the asset `index/<key>`, so a key must always mean the same
+                        # dataset.
+                        if known.setdefault(key, dataset) != dataset:
                             raise ValueError(f"another score has another dataset {key!r}. Rename one")
                 except ValueError as error:
                     raise ValueError(f"curation.{family}.scores.{name}.options: {error}") from None
@@ -314,7 +337,7 @@ class Recipe(Section):
             self.tokenizer.batch_sizes([self.levels[name] for name in self.tokenizer.levels])
         return self
 
-    # The last validator, so that it wraps all others and only a valid recipe is warned about.
+    # This validator comes last, so that it wraps all others and warnings are issued only for a valid recipe.
     @model_validator(mode="wrap")
     @classmethod
     def _of_any_format(
@@ -334,44 +357,51 @@ class Recipe(Section):
 
     @property
     def _inference(self) -> Inference:
-        """The section with its device filled in."""
+        """The `inference` section, with the recipe's `device` filled in if the section sets none."""
         return self.inference.model_copy(update={"device": self.inference.device or self.device})
 
     @property
     def has_several_runs(self) -> bool:
-        """Whether it has variants or several seeds to compare."""
+        """Whether the recipe has several training runs to compare, from variants or from multiple seeds."""
         return bool(self.variants) or len(self.seeds) > 1
 
     @property
     def training_seed(self) -> int:
-        """The seed of the transformer's trainings."""
+        """The seed for training the transformer: the first of `seeds`, or `seed` if that list is empty."""
         return self.seeds[0] if self.seeds else self.seed
 
     @property
     def trainings(self) -> list[str]:
-        """The names of all trainings of the transformer, in order."""
+        """The names of the transformer's training stages in order, followed by RL if it is enabled."""
         return [*self.stages, *([RL] if self.reinforcement else [])]
 
     def training(self, name: str) -> Stage | Reinforcement:
-        """The section of a training."""
+        """Return the settings of the named training: its stage, or the `reinforcement` section for `rl`."""
         if name == RL and self.reinforcement:
             return self.reinforcement
         return self.stages[name]
 
     @property
     def packed_stages(self) -> dict[str, Stage]:
-        """The stages as their packs are filled: with the portion for `replay`."""
+        """The training stages by name, each with the `replay` portion added to its mixture for packing."""
         return {
             name: self.replay.mixed_into(one) if self.replay else one for name, one in self.stages.items()
         }
 
     def benchmarked(self, name: str) -> list[str]:
-        """The trainings after which a benchmark is measured, in order; the last, if nothing names any."""
+        """Return the names of the training stages after which a benchmark runs, in training order.
+
+        The benchmark's own `stages` take precedence over `evaluation.stages`. If both are empty, the
+        benchmark runs after the last training only.
+        """
         wanted = self.benchmarks[name].stages or self.evaluation.stages or self.trainings[-1:]
         return [stage for stage in self.trainings if stage in wanted]
 
     def families_up_to(self, stage: str) -> list[str] | None:
-        """The families that a training's model has learnt; None if it starts from weights made elsewhere."""
+        """Return the sorted families (task types) that the model has trained on by the end of a stage.
+
+        Return None if they are unknown, because training starts from external weights.
+        """
         stages = [
             self.stages[name]
             for name in self.trainings[: self.trainings.index(stage) + 1]
@@ -384,14 +414,14 @@ class Recipe(Section):
         return sorted({str(portion.family) for one in stages for portion in one.portions.values()}) or None
 
     def levels_of(self, family: Family) -> tuple[str, ...]:
-        """Levels at which any stage trains on a family, in order of first use."""
+        """Return the resolution levels at which any stage trains on a family, in order of first use."""
         return tuple(
             dict.fromkeys(level for s in self.packed_stages.values() for level in s.levels_of(family))
         )
 
     @property
     def image_levels(self) -> list[str]:
-        """Levels at which any training reads or generates images, in order of first use."""
+        """The resolution levels at which any training reads or generates images, in order of first use."""
         portions = (one for stage in self.packed_stages.values() for one in stage.portions.values())
         used = [str(one.level) for one in portions if one.family not in TEXT_ONLY]
         used += [section.level for section in (self.reinforcement, self.diffusion) if section]
@@ -399,13 +429,17 @@ class Recipe(Section):
 
     @property
     def tokenizer_levels(self) -> list[str]:
-        """Levels that the tokenizer trains on; for a pretrained one, those in use, else all."""
+        """The resolution levels that the image tokenizer is trained on.
+
+        For a pretrained tokenizer, these are the levels that training uses, or all levels if it uses none.
+        """
         return self.tokenizer.levels or self.image_levels or list(self.levels)
 
     def _parts(self, family: str) -> set[str]:
-        """The parts of the mixes that a family's documents come from; none if they may have other names.
+        """Return the names of the source parts that a family's documents can come from.
 
-        What is made from curated pictures has their names.
+        Documents made from curated images carry the part names of the `t2i` source. The set is empty if any
+        of the sources is not a mix, because the documents may then have any name.
         """
         edit = self.curation.edit
         from_pictures = family in WITH_TOPICS or (family == "edit" and edit is not None and edit.synthetic)
@@ -415,12 +449,16 @@ class Recipe(Section):
         return {name for names in parts for name in names} if all(parts) else set()
 
     def _scored_in(self, family: str, score: str) -> list[str]:
-        """The families whose score of this name a family's documents have: their own, or their images'."""
+        """Return the families whose curation computes a named score for the documents of `family`.
+
+        The score can come from the family itself, or from `t2i` if the documents are made from curated
+        images.
+        """
         families = dict.fromkeys([family, *(["t2i"] if family in WITH_TOPICS else [])])
         return [one for one in families if score in getattr(getattr(self.curation, one, None), "scores", {})]
 
     def _licensed_by(self, family: str) -> list[tuple[str, str]]:
-        """Family and name of the scores that have the licences of a family's documents."""
+        """Return (family, score name) for each licence score that applies to the documents of `family`."""
         return [
             (one, name)
             for one, section in self.curation
@@ -429,11 +467,11 @@ class Recipe(Section):
         ]
 
     def _compared_with(self, score: Score) -> dict[str, Dataset | None]:
-        """The benchmarks that a score compares records with; none unless it is `builtin:benchmarks`."""
+        """Return the benchmarks that a `builtin:benchmarks` score checks for overlap, or {} for others."""
         return score._builtin.among(self.benchmarks) if isinstance(score._builtin, Overlap) else {}
 
     def _curated_families(self) -> set[Family]:
-        """The families that the sources and the curation provide."""
+        """Return the families (task types) for which the sources and the curation produce documents."""
         enabled_by_source = {spec.name for spec in FAMILY_SPECS if spec.enabled_by == f"sources.{spec.name}"}
         found: set[Family] = enabled_by_source & set(self.sources.given())
         edit, thinking = self.curation.edit, self.curation.thinking
@@ -449,15 +487,18 @@ class Recipe(Section):
 def read_recipe(
     path: str, overrides: list[str] | None = None, assumed_format: int | None = None, home: str | None = None
 ) -> Recipe:
-    """Read a recipe of any format.
+    """Read and validate a recipe from a YAML file, in any supported format version.
 
     Args:
-        path: a local YAML file.
+        path: the path of a local YAML file.
         overrides: `dotted.key=value` settings that override the file.
-        assumed_format: the format of a file that neither states nor shows one; default: 2, with a warning.
-        home: where it will run; a model on the hub completes the recipe with the commit recorded there.
+        assumed_format: the format to use if the file does not state one and its keys do not reveal one. The
+            default is 2, with a warning.
+        home: the output directory in which the recipe will run. Settings inherited from a hub model are read
+            at the commit that this home has pinned.
 
     Raises:
-        UserError: the file cannot be read, is invalid, or is of a newer release; the message names the line.
+        UserError: the file cannot be read, is invalid, or is from a newer release. The message names the
+            line.
     """
     return load_yaml_model(Recipe, path, overrides, context={"assumed_format": assumed_format, "home": home})

@@ -30,15 +30,15 @@ Values = dict[str, Any]
 def check_added_stages(
     values: Values, written: Mapping[str, Any], overridden: Collection[str]
 ) -> list[Notice]:
-    """Refuse added stages that are incomplete, and return a warning for each that may be unintended.
+    """Reject incomplete stages that overrides add, and return a warning for each stage added by accident.
 
     Args:
-        values: the recipe with its overrides, and with the settings that it inherits from its model.
-        written: the recipe's file.
+        values: the recipe's values, including overrides and the settings inherited from its pretrained model.
+        written: the values in the recipe's file, before any override.
         overridden: the dotted keys of the overrides.
 
     Raises:
-        UserError: an added stage is incomplete. The message has the keys of the recipe's own stages.
+        UserError: an added stage is incomplete. The message suggests the same key for the existing stages.
     """
     stages, added = _get(values, "stages"), _find_added_stages(values, written, overridden)
     existing = [name for name in stages if name not in added] if added else []
@@ -47,12 +47,12 @@ def check_added_stages(
         stage, prefix = stages[name], f"stages.{name}"
         is_intended = isinstance(stage, dict) and (prefix in overridden or f"{prefix}.level" in overridden)
         if is_intended and stage.keys() - Stage.model_fields.keys():
-            continue  # validation suggests the right spelling
+            continue  # Validation will suggest the right spelling of the unknown key.
         missing = [key for key in _REQUIRED if _get(stage, key) is None]
         missing += [] if any(_get(stage, key) for key in _LENGTHS) else ["steps"]
         previous = stages[existing[-1]]
         key = next(key for key in overridden if f"{key}.".startswith(f"{prefix}."))
-        # In `stages.steps`, the stage's name was left out.
+        # In a key such as `stages.steps`, the user left out the stage's name.
         rest = key.removeprefix("stages" if name in Stage.model_fields else prefix)
         guess = f"Did you mean {' or '.join(repr(f'stages.{one}{rest}') for one in existing)}?"
         if missing or (not is_intended and _held_out(stage) > _held_out(previous)):
@@ -67,13 +67,13 @@ def check_added_stages(
 
 
 def adapt_packing_defaults(values: Values, written: Mapping[str, Any], overridden: Collection[str]) -> Values:
-    """Return the values with the packing settings that a stage takes from the stage before it.
+    """Return the recipe's values after each stage has inherited packing settings from the previous stage.
 
     No stage may hold out more than the previous one, so a `held_out` that the user did not choose is lowered
-    to that limit. An added stage also takes `min_balance`, which depends on the amount of data. Neither
-    changes the fingerprint of a recipe that is valid without this function.
+    to that limit. A stage added by an override also inherits `min_balance`, which depends on the amount of
+    data. Neither rule changes the fingerprint of a recipe that is valid without this function.
 
-    The arguments are those of `check_added_stages`, and are not changed.
+    The arguments are the same as for `check_added_stages`, and are not modified.
     """
     if not isinstance(values.get("stages"), dict):
         return values
@@ -87,7 +87,7 @@ def adapt_packing_defaults(values: Values, written: Mapping[str, Any], overridde
         if name in added and (balance := _get(stages[before], "packing.min_balance")) is not None:
             packing = {"min_balance": balance} | packing
         # A home's stored recipe spells out every default, so a value in the file may not be the user's
-        # choice. It follows when an override lowers the limit.
+        # choice. Such a value is lowered too when an override lowers the limit.
         follows = is_limit_overridden and not _overrides_held_out(overridden, name)
         if _held_out(stages[name]) > limit and ("held_out" not in packing or follows):
             packing = packing | {"held_out": limit}
@@ -110,7 +110,10 @@ def _overrides_held_out(overridden: Collection[str], stage: str) -> bool:
 def _format_override(
     name: str, stage: Values, previous: Any, missing: Collection[str], overridden: Collection[str]
 ) -> str:
-    """Format the option that adds a stage, with the previous stage's values for the missing keys."""
+    """Return the `--set` option that adds a complete stage.
+
+    Missing keys are copied from the previous stage, except `steps`, which is set to 100.
+    """
     prefix = f"stages.{name}"
     given = {key.split(".")[2] for key in overridden if key.startswith(f"{prefix}.")}
     complete = {key: value for key, value in stage.items() if key in given or prefix in overridden}
@@ -123,7 +126,7 @@ def _format_override(
 
 
 def _held_out(stage: Any) -> float:
-    """Return a stage's `held_out`; NaN, for which no comparison holds, if validation will refuse it."""
+    """Return a stage's held-out fraction, or NaN if it is invalid, so that every comparison is false."""
     value = _get(stage, "packing.held_out")
     try:
         number = DEFAULT_HELD_OUT if value is None else float(value)
@@ -133,7 +136,7 @@ def _held_out(stage: Any) -> float:
 
 
 def _get(node: Any, key: str) -> Any:
-    """Return the value at a dotted key, or None."""
+    """Return the value at a dotted key of nested mappings, or None if it is missing."""
     for part in key.split("."):
         node = node.get(part) if isinstance(node, Mapping) else None
     return node

@@ -1,10 +1,10 @@
-"""Formats of recipes: which one a recipe has, and its values in today's terms.
+"""Detect a recipe's format version, and convert its values to the current format.
 
-A format says whose defaults and meanings apply. The default of a field never changes, because fingerprints
-may leave it out: docs/upgrading.md#recipe-formats says how a new format gets another.
+The format decides which release's defaults and meanings apply. The default of a field never changes, because
+fingerprints may omit it. docs/upgrading.md#recipe-formats explains how a new format gets a different default.
 
-Paths are dotted keys, in which `*` stands for every key of a group. Values are as they were given: texts from
-YAML, or anything from Python, including finished sections.
+Paths are dotted keys, in which `*` matches every key of a group. Values are not validated yet: they are
+strings if they come from YAML, and any object, including validated sections, if they come from Python.
 """
 
 from __future__ import annotations
@@ -22,27 +22,29 @@ from pydantic import BaseModel, Field, field_validator
 from nextscale.infra.notices import Notice, OldSpelling
 
 FORMAT = 2
-"""The newest format."""
+"""The newest recipe format version."""
 
 _UNSTATED = 2
-"""The format of a recipe that neither states nor shows one."""
+"""The format assumed for a recipe that has no `format` key and whose other keys do not reveal one."""
 
 _SOURCES = ("sources.*", "sources.*.parts.*")
 
 
 @dataclass(frozen=True)
 class _Changes:
-    """What changed after a format."""
+    """The differences between one recipe format and the next."""
 
     defaults: Mapping[str, Any]
-    """By path, the value that a recipe of this format means if it leaves the key out. A group with `?`
-    may be left out, too."""
+    """The older format's defaults, by dotted path. A group marked with `?` is created if it is missing."""
     rewrites: tuple[Callable[[Any], Any], ...] = ()
-    """For what a default cannot say, such as values that the next format refuses."""
+    """Functions that convert what a default cannot express, such as values that the next format rejects."""
 
 
 def _numbers_as_in_yaml(values: Any) -> Any:
-    """Format 1 took `.inf` for no limit, and seeds such as `0x2a` or `007` as YAML reads them."""
+    """Convert the YAML numbers that only format 1 accepted.
+
+    These are `.inf` for no limit, and seeds such as `0x2a` or `007`.
+    """
     if not isinstance(values, dict):
         return values
     found = {}
@@ -57,7 +59,7 @@ def _numbers_as_in_yaml(values: Any) -> Any:
 
 
 def _without_idle_repeats(values: Any) -> Any:
-    """Format 1 ignored `repeats` of a family that is not in the mixture."""
+    """Remove `packing.repeats` entries for families outside a stage's mixture, which format 1 ignored."""
     families = {"t2i", "understanding", "edit", "subject", "video", "text"}
 
     def of_stage(stage: Any) -> Any:
@@ -72,7 +74,7 @@ def _without_idle_repeats(values: Any) -> Any:
 
 
 def _with_first_generator(values: Any) -> Any:
-    """The generated sources of format 1 have other records, under the same names."""
+    """Default the synthetic scene sources to `generator: 1`, which produces the records of format 1."""
 
     def of_source(source: Any) -> Any:
         kind = source.get("kind") if isinstance(source, dict) else getattr(source, "kind", None)
@@ -98,9 +100,10 @@ _CHANGES = {
 }
 
 _RENAMED = {("tokenizer.preset", "demo"): "scenes-128"}
-"""By path and old value, today's value. Old values work in every format."""
+"""The new name of each renamed value, by (dotted path, old name). Old names work in every format."""
 
-# Releases 0.1.0 (format 1) and 0.1.1 (format 2) did not write `format`; these tables tell them apart.
+# Releases 0.1.0 (format 1) and 0.1.1 (format 2) did not write `format`. These tables list the keys and values
+# that only 0.1.1 knew, which tell the two apart.
 
 _NEW_KEYS = {
     "": "device expected diffusion reinforcement benchmarks",
@@ -137,11 +140,14 @@ _ALWAYS_STORED = (
     "model.context_mode",
     "evaluation.sampling.top_p",
 )
-"""Keys that a home's own recipe has, since it is stored with every key, and hardly any other."""
+"""The keys that identify a recipe that a home has stored with every key.
+
+Hand-written recipes rarely have them all.
+"""
 
 
 class _Stated(BaseModel):
-    """Checked before all other keys, of which a newer release may have more."""
+    """The `format` key alone. It is validated first, since a newer release's recipe may have unknown keys."""
 
     format: int | None = Field(default=None, ge=1)
 
@@ -156,13 +162,14 @@ class _Stated(BaseModel):
 
 
 def upgrade(values: dict[str, Any], context: Mapping[str, Any]) -> tuple[dict[str, Any], list[Notice]]:
-    """A recipe's values with their `format`, and with what that format means spelt out; and what to warn of.
+    """Convert a recipe's raw values to the current format, and return them with a list of warnings.
 
-    No key moves, so errors are found where they were typed.
+    The result states its `format`, and spells out that format's defaults. No key is moved, so that errors can
+    be traced to the line where they were typed.
 
     Args:
-        values: are not changed.
-        context: that of `load_yaml_model`, if any, and `assumed_format`.
+        values: the recipe's values before validation. They are not modified.
+        context: the validation context from `load_yaml_model`, if any, and `assumed_format`.
 
     Raises:
         ValidationError: `format` is unknown.
@@ -171,7 +178,7 @@ def upgrade(values: dict[str, Any], context: Mapping[str, Any]) -> tuple[dict[st
     notices: list[Notice] = []
     number = (
         _Stated.model_validate(values).format
-        # The file comes first: an override changes one setting, never the meaning of the others.
+        # The file is checked first, because an override must not change the meaning of the other settings.
         or _shown_format(context.get("written", values))
         or _Stated(format=context.get("assumed_format")).format
         or _shown_format(values)
@@ -185,7 +192,8 @@ def upgrade(values: dict[str, Any], context: Mapping[str, Any]) -> tuple[dict[st
     values = _as_meant(values, number)
     if number == 1 or _is_stored(values) or _is_generated(values):
         values = {"metrics": None, "data_cards": False} | values
-    elif "metrics" in _group(values.get("benchmarks")):  # which has that asset's key
+    # That benchmark has the same asset key as the section `metrics`.
+    elif "metrics" in _group(values.get("benchmarks")):
         values = {"metrics": None} | values
     for path, old, new in _old_spellings(values):
         values = _mapped(values, path, {old: new}.get)
@@ -194,7 +202,7 @@ def upgrade(values: dict[str, Any], context: Mapping[str, Any]) -> tuple[dict[st
 
 
 def _is_generated(values: dict[str, Any]) -> bool:
-    """Whether all images are generated scenes."""
+    """Return whether every text-to-image source of a recipe is the synthetic scenes dataset."""
     sources = list(_found(values, "sources.t2i.parts.*")) or _found(values, "sources.t2i")
     kinds = [one.get("kind") if isinstance(one, dict) else getattr(one, "kind", None) for one in sources]
     return all(kind == "scenes" for kind in kinds)
@@ -205,7 +213,10 @@ def _is_stored(values: dict[str, Any]) -> bool:
 
 
 def _shown_format(values: dict[str, Any]) -> int | None:
-    """The format of a recipe that has something which only one of the two releases without `format` knew."""
+    """Infer the format of a recipe without a `format` key from its keys and values, or return None.
+
+    Releases 0.1.0 and 0.1.1 did not write the key, but each has keys or values that the other lacks.
+    """
     is_new = any(
         _group(group).keys() & keys.split()
         for path, keys in _NEW_KEYS.items()
@@ -232,7 +243,7 @@ def _as_meant(values: Any, number: int) -> Any:
 
 
 def _group(node: Any) -> dict[str, Any]:
-    """The keys that were given; none if this is no group of settings."""
+    """Return the explicitly set keys and values of a section or dict, or {} for any other value."""
     if isinstance(node, BaseModel):
         return {key: getattr(node, key) for key in node.model_fields_set}
     return node if isinstance(node, dict) else {}
@@ -249,7 +260,7 @@ def _found(node: Any, path: str) -> Iterator[Any]:
 
 
 def _updated(node: Any, children: dict[str, Any]) -> Any:
-    """A copy, because a YAML anchor may use the group elsewhere."""
+    """Return a section or dict with some children replaced, as a copy, since a YAML anchor may share it."""
     if not children:
         return node
     return node.model_copy(update=children) if isinstance(node, BaseModel) else node | children
@@ -267,7 +278,7 @@ def _mapped(node: Any, path: str, change: Callable[[Any], Any]) -> Any:
 
 def _with_default(node: Any, path: list[str], default: Any) -> Any:
     if not isinstance(node, dict | BaseModel):
-        return node  # validation says what is wrong with it
+        return node  # Validation will report the wrong type.
     (step, *rest), given = path, _group(node)
     if not rest:
         return node if step in given else _updated(node, {step: default})

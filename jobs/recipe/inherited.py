@@ -1,6 +1,7 @@
-"""What a recipe takes from the model that it fine-tunes, wherever it says nothing itself.
+"""Fill in the settings that a fine-tuning recipe omits from the pretrained model that it starts from.
 
-This happens when the recipe is read. A home stores the result, and so opens without the model.
+This happens when the recipe is read. A home stores the completed recipe, so it can be opened without the
+model.
 """
 
 from __future__ import annotations
@@ -25,11 +26,14 @@ from nextscale.model.hub import PIN, is_hub_name
 
 _WHERE = "model.pretrained"
 _LAYOUT = Model(preset="tiny").options()
-"""The transformer's options that a recipe cannot leave at null, with their defaults."""
+"""The defaults of the transformer options that a recipe cannot leave at null."""
 _SHAPES = frozenset(("circle", "square", "circles", "squares", "triangles"))
-"""Words by which a model knows prompts about generated scenes. Emoji have the singulars too."""
+"""Words that show that a model was trained on prompts about the synthetic scenes.
+
+Plurals are included because the emoji captions contain the singulars too.
+"""
 _TEXT_ROOM = 1024
-"""Tokens for texts in a pack, beside two images."""
+"""The number of tokens that a pack reserves for text, in addition to two images."""
 
 Values = dict[str, Any]
 
@@ -37,21 +41,22 @@ Values = dict[str, Any]
 def inherit(
     values: Values, written: Mapping[str, Any], home: str | None, overridden: Collection[str] = ()
 ) -> Values:
-    """A recipe's values, completed from `model.pretrained` if that is one of our own models.
+    """Return a recipe's values, with omitted settings taken from the nextscale model that it fine-tunes.
 
     Args:
-        values: are not changed.
-        written: those of the file, before any `--set`. What they took from another model is replaced.
-        home: whose recorded commit of the model counts, if it has one.
-        overridden: the keys of `--set`.
+        values: the recipe's values before validation. They are not modified.
+        written: the values in the file, before any `--set`. If the file inherited settings from a different
+            model, they are replaced.
+        home: the project's output directory. If it has pinned a commit of the model, that commit is read.
+        overridden: the dotted keys given with `--set`.
 
     Raises:
-        UserError: the recipe needs such a model, and there is none.
+        UserError: the recipe needs settings from a nextscale model, but `model.pretrained` is not one.
     """
     name, before = _pretrained(values), _pretrained(written)
     if name is None:
         return values
-    # Only a recipe that cannot do without the answer asks the hub.
+    # The hub is contacted only if the recipe is incomplete without the model's settings.
     is_needed = not {"tokenizer", "levels"} <= values.keys()
     if before not in (None, name) and _group(written.get("tokenizer")).get("pretrained") == before:
         try:
@@ -70,13 +75,14 @@ def inherit(
 def _with_rates_for_lora(
     values: Values, written: Mapping[str, Any], overridden: Collection[str], home: str | None
 ) -> Values:
-    """If a stage gains or loses its LoRA, a learning rate that it had inherited changes with it."""
+    """Update the inherited learning rate of each stage in which an override turns LoRA on or off."""
     stages, before = dict(_group(values.get("stages"))), _group(written.get("stages"))
     for key, stage in stages.items():
         was = _group(before.get(key))
         is_set = f"stages.{key}" in overridden or f"stages.{key}.learning_rate" in overridden
         if not is_set and (was.get("lora") is None) != (_group(stage).get("lora") is None):
-            with suppress(UserError, KeyError):  # the model is gone, or not one of ours
+            # The model may have been deleted, or may not be a nextscale model.
+            with suppress(UserError, KeyError):
                 old, new = (
                     _offered(str(_pretrained(values)), one, True, home)["stages"][key]["learning_rate"]
                     for one in (dict(written), values)
@@ -92,7 +98,7 @@ def _pretrained(values: Mapping[str, Any]) -> str | None:
 
 
 def _offered(name: str, values: Values, is_needed: bool, home: str | None) -> Values:
-    """The values that a model suggests for a recipe; none if it is not ours."""
+    """Return the recipe values that a pretrained model provides, or {} if it is not a nextscale export."""
     if not (is_needed or find_shipped(name) or Path(name).expanduser().is_dir()):
         return {}
     commit = find_usable_pin(home, name) if home and is_hub_name(name) else None
@@ -137,7 +143,11 @@ def _read(name: str, folder: Path, values: Values) -> Values:
 
 
 def _learning_rate(width: int, has_lora: bool) -> float:
-    """A rule of thumb between what suits `builtin`, of width 192, and the usual 2e-5 of a 7B model."""
+    """Return a default fine-tuning learning rate for a transformer of this hidden size.
+
+    The rule of thumb interpolates between 1.5e-3 for `builtin`, of width 192, and the usual 2e-5 of a 7B
+    model. LoRA gets twice the rate, and at least 2e-4.
+    """
     rate = float(f"{1.5e-3 * (192 / width) ** 1.5:.2g}")
     return max(2 * rate, 2e-4) if has_lora else rate
 
@@ -153,7 +163,7 @@ def _group(node: Any) -> Values:
 def _with(values: Values, offered: Values) -> Values:
     found = dict(values)
     for key, value in offered.items():
-        # A recipe's own tokenizer is kept whole, and so is each level that it defines.
+        # If the recipe trains its own tokenizer or defines a level, that section is kept unchanged.
         if key not in found or (key == "prompts" and found[key] is None):
             found[key] = value
         elif key == "levels":
@@ -164,7 +174,10 @@ def _with(values: Values, offered: Values) -> Values:
 
 
 def _with_levels(own: Values, offered: Values) -> Values:
-    """Add the model's levels to a recipe's. A level that sets nothing but `pad` is the model's, padded."""
+    """Merge the pretrained model's resolution levels with the recipe's, which take precedence.
+
+    A recipe level that sets only `pad` is the model's level of that name with the padding added.
+    """
     padded = {name for name in own.keys() & offered.keys() if _group(own[name]).keys() == {"pad"}}
     return offered | own | {name: offered[name] | own[name] for name in padded}
 
@@ -199,12 +212,12 @@ def _without(values: Values, offered: Values) -> Values:
 
 
 def _is_level_of(written: Any, offered: Any) -> bool:
-    """Whether a level is a model's own, apart from any `pad`."""
+    """Return whether a level in the recipe file equals the pretrained model's level, ignoring `pad`."""
     return offered is not None and not _without(_group(written), offered).keys() - {"pad"}
 
 
 def _is_same(written: Any, offered: Any) -> bool:
-    """Whether a value of a YAML file, whose numbers and switches are still text, means the other."""
+    """Return whether a raw YAML value, whose numbers and booleans are still strings, equals a typed value."""
     if isinstance(written, list) and isinstance(offered, list):
         return len(written) == len(offered) and all(map(_is_same, written, offered))
     try:

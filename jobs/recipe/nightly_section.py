@@ -1,4 +1,4 @@
-"""The recipe's section `nightly`: the cron expression and time zone of the schedule.
+"""Define the recipe's section `nightly`, which holds the cron expression and time zone of the schedule.
 
 Every command reads the recipe, and importing Dagster takes seconds. So cron expressions are checked here, and
 only the standard syntax is accepted, which is a subset of Dagster's.
@@ -26,7 +26,7 @@ class _CronField(NamedTuple):
     lowest: int
     highest: int
     names: tuple[str, ...] = ()
-    """Names for the values, from the lowest on."""
+    """The names that may replace the field's numbers, such as `jan`, starting at the lowest value."""
 
 
 _FIELDS = (
@@ -56,7 +56,7 @@ def _check_cron(expression: str) -> str:
 
 
 def _expand_term(term: str, field: _CronField) -> range:
-    """Return the values of a term such as `5`, `mon-fri` or `*/15`."""
+    """Return the range of values that a cron term such as `5`, `mon-fri` or `*/15` matches."""
     fix = f"Use *, a value from {field.lowest} to {field.highest}, a rising range, or a step such as */2"
     error = ValueError(f"{term!r} is not a valid {field.title} in a cron expression. {fix}")
 
@@ -73,7 +73,7 @@ def _expand_term(term: str, field: _CronField) -> range:
     last = field.highest if parts["step"] or not parts["first"] else first
     last = parse_value(parts["last"]) if parts["last"] else last
     step = int(parts["step"] or 1)
-    # Dagster reads a range such as `5-5` as all values, which is never what it is meant to say.
+    # Dagster reads a range such as `5-5` as all values, which is never what the user intends.
     is_range = bool(parts["last"] or parts["step"])
     if (is_range and first >= last) or not 1 <= step <= field.highest:
         raise error
@@ -95,7 +95,7 @@ def _check_timezone(name: str) -> str:
 
 
 class Nightly(Section):
-    """The times of the schedule `nightly`. They affect no output."""
+    """The times at which the Dagster schedule `nightly` runs. They affect no output."""
 
     cron: Annotated[str, AfterValidator(_check_cron)] = "0 2 * * *"
     """A cron expression: minute, hour, day of the month, month and day of the week."""

@@ -1,6 +1,6 @@
-"""The JSON Schema of a recipe, with the docstrings of its keys as their descriptions.
+"""Generate the JSON Schema of a recipe, using the docstrings of its keys as their descriptions.
 
-Docstrings are read from the source only here, so that reading a recipe does not pay for them.
+Only this module parses docstrings from the source, so that loading a recipe stays fast.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from nextscale.model.transformer import config
 Schema = dict[str, Any]
 
 TAGS = ("kind", "mode")
-"""Keys that choose among several sections."""
+"""The discriminator keys, whose value selects one of several section types."""
 
 _IMPLIED = ("folder", "plugin", "residual")
-"""Values of a tag that may be left out."""
+"""The discriminator values that a recipe may omit, because they are the default choice."""
 
 _MAY_BE_OMITTED = {
-    # Taken from `model.pretrained`: see `inherited`.
+    # These keys can be inherited from `model.pretrained`: see `inherited.py`.
     "Recipe": ("levels", "tokenizer"),
     "Stage": ("level", "learning_rate", "packing"),
     "Packing": ("max_tokens",),
@@ -40,7 +40,10 @@ _MAY_BE_OMITTED = {
 
 
 def recipe_schema(recipe: type[BaseModel] = Recipe) -> Schema:
-    """The keys of a recipe with their types, limits, defaults and descriptions. Sections are in `$defs`."""
+    """Return the JSON Schema of a recipe, with each key's type, limits, default and description.
+
+    The nested sections are in `$defs`.
+    """
     sections = [recipe, *BUILTINS.values()]
     references, schema = models_json_schema(
         [(section, "validation") for section in sections], schema_generator=_Described
@@ -57,7 +60,11 @@ def recipe_schema(recipe: type[BaseModel] = Recipe) -> Schema:
 
 
 def editor_schema() -> Schema:
-    """`recipe_schema` for a file as an editor parses it, whose YAML has other rules for scalars than ours."""
+    """Return the recipe's JSON Schema, relaxed for validating YAML files in an editor.
+
+    Keys that can be inherited from a pretrained model are optional. Scalars may have the types that an
+    editor's YAML parser gives them, which differ from ours.
+    """
     schema = recipe_schema()
     for name, keys in _MAY_BE_OMITTED.items():
         section = schema["$defs"].get(name, schema)
@@ -67,7 +74,10 @@ def editor_schema() -> Schema:
 
 
 def _accept_yaml_scalars(node: Any) -> None:
-    """In YAML 1.2, the level `256` is a number and the number `50_000` is a string; a recipe allows both."""
+    """Modify a schema in place so that string keys accept numbers, and numeric keys accept `50_000`.
+
+    YAML 1.2 parses the level name `256` as a number and `50_000` as a string, but a recipe allows both.
+    """
     if isinstance(node, list):
         for child in node:
             _accept_yaml_scalars(child)
@@ -86,19 +96,22 @@ class _Described(GenerateJsonSchema):
         return {}
 
     def sort(self, value: Schema, parent_key: str | None = None) -> Schema:  # noqa: ARG002
-        """Keys stay in the order of their declaration."""
+        """Return the schema unsorted, so that keys stay in the order of their declaration."""
         return value
 
     def field_title_should_be_set(self, schema: Any) -> bool:  # noqa: ARG002
         return False
 
     def tagged_union_schema(self, schema: core_schema.TaggedUnionSchema) -> Schema:
-        """A tag has a default in its own section, but is needed to choose that section."""
+        """Build the schema of a tagged union, requiring the discriminator key unless it is implied.
+
+        The key has a default within its own section, but a recipe must state it to select that section.
+        """
         choices: list[Schema] = []
         for tag, choice in schema["choices"].items():
             section = self.generate_inner(choice)
             tagged = {"allOf": [section, {"required": [schema["discriminator"]]}]}
-            if tagged not in choices:  # one section may have several tags
+            if tagged not in choices:  # One section may have several tags.
                 choices.append(section if tag in _IMPLIED else tagged)
         return {"anyOf": choices}
 
@@ -119,7 +132,10 @@ class _Described(GenerateJsonSchema):
         return found
 
     def get_defs_ref(self, core_mode_ref: Any) -> Any:
-        """The name of a generic section spells out its arguments, in hundreds of characters."""
+        """Return a definition's reference, with a generic section's type arguments replaced by a number.
+
+        The full name of a generic section is hundreds of characters long.
+        """
         reference, mode = core_mode_ref
         name, bracket, _ = reference.partition("[")
         if bracket:
@@ -128,7 +144,7 @@ class _Described(GenerateJsonSchema):
 
 
 def _as_written(value: Any) -> Any:
-    """A default as a recipe would state it: a section with only its tag and the keys that were set."""
+    """Convert a default to JSON as a recipe would write it. A section keeps only its tag and the keys set."""
     if isinstance(value, BaseModel):
         stated = [name for name in type(value).model_fields if name in (*TAGS, *value.model_fields_set)]
         return {name: _as_written(getattr(value, name)) for name in stated}
@@ -138,7 +154,11 @@ def _as_written(value: Any) -> Any:
 
 
 def _description(section: type[BaseModel], name: str) -> str | None:
-    """A key's docstring, also that of a base class; else that of the section which it holds or selects."""
+    """Return the description of a recipe key, or None if it has none.
+
+    The description is the key's docstring, which may come from a base class or from `TransformerConfig`.
+    Otherwise it is the docstring of the section that the key holds or selects.
+    """
     for base in section.__mro__[: section.__mro__.index(BaseModel)]:
         if text := _docstrings(base.__module__).get((base.__name__, name)):
             return text
@@ -156,7 +176,7 @@ def _summary(section: type[BaseModel]) -> str:
 
 @cache
 def _docstrings(module: str) -> dict[tuple[str, str], str]:
-    """The docstrings of attributes, each as one line, by class and attribute."""
+    """Return a module's attribute docstrings, each joined into one line, by (class name, attribute name)."""
     found = {}
     tree = ast.parse(inspect.getsource(sys.modules[module]))
     for owner in (node for node in tree.body if isinstance(node, ast.ClassDef)):

@@ -1,4 +1,7 @@
-"""The form of a recipe's `variants` and `seeds`. Their meaning is checked when a command reads the recipe."""
+"""Define the types of the recipe keys `variants` and `seeds`.
+
+Only their syntax is validated here. The settings in a variant are checked when a command reads the recipe.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +13,10 @@ from pydantic import AfterValidator, BeforeValidator, Field, JsonValue
 from nextscale.infra.safe_yaml import with_types
 
 BASELINE = "baseline"
-"""The name of the recipe itself among its variants."""
+"""The name under which the unmodified recipe is listed among its variants."""
 
 _SHARED = ("format", "name", "seeds", "variants", "nightly", "forgotten")
-"""Keys that hold for all variants."""
+"""The recipe keys that all variants share, and that no variant may override."""
 
 
 def _as_values(changes: Any) -> Any:
