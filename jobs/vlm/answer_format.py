@@ -1,7 +1,8 @@
-"""The form of an answer: how a prompt asks for it, and how it is found in what a model wrote.
+"""Request an answer format in a prompt, and parse the answer from a model's output.
 
-One text is asked for as it is, several as labelled lines, and anything with a closed field as JSON. No form
-is shown by an example, because small models answer with the example. Every form is read, whichever was asked.
+A single text field is requested as plain text, and several as labelled lines. An answer with a closed field
+(a choice, a boolean or a bounded integer) is requested as JSON. Prompts never show an example of the format,
+because small models reply with the example. The parser accepts every format, whichever was requested.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from pydantic.fields import FieldInfo
 from nextscale.jobs.vlm.question import A
 
 _MOST_OBJECTS = 32
-"""How many opening braces are tried as the start of the JSON."""
+"""The maximum number of opening braces in a reply that are tried as the start of its JSON object."""
 
 _THOUGHT_END = re.compile(r"</think(?:ing)?>|\[/THINK]|◁/think▷")
 _THOUGHT_START = re.compile(r"<think(?:ing)?>|\[THINK]|◁think▷")
@@ -32,17 +33,17 @@ _QUOTED = re.compile(r'["“]([^"“”]*)["”]')
 
 
 def text_fields(answer: type[BaseModel]) -> list[str]:
-    """The fields of free text."""
+    """Return the names of an answer class's free-text fields."""
     return [name for name, field in answer.model_fields.items() if field.annotation is str]
 
 
 def is_free(answer: type[BaseModel]) -> bool:
-    """Whether an answer is nothing but free text."""
+    """Return whether all fields of an answer class are free text."""
     return text_fields(answer) == list(answer.model_fields)
 
 
 def options(field: FieldInfo) -> list[Any]:
-    """The values of a closed field: a choice, a flag, or a whole number between limits. Else none."""
+    """Return the allowed values of a choice, boolean or bounded integer field, or [] for any other field."""
     if get_origin(field.annotation) is Literal:
         return list(get_args(field.annotation))
     if field.annotation is bool:
@@ -56,12 +57,15 @@ def options(field: FieldInfo) -> list[Any]:
 
 
 def label(name: str) -> str:
-    """What begins the line of a field."""
+    """Return the label that starts a field's line in a plain-text answer, such as `Reason:`."""
     return f"{name.replace('_', ' ').capitalize()}:"
 
 
 def instruction(answer: type[BaseModel], as_json: bool) -> str:
-    """The sentence that asks for the form of an answer; none for a single text."""
+    """Return the sentence that tells the model to answer as JSON or as labelled lines.
+
+    The result is empty for a plain-text answer with a single text field.
+    """
     fields = answer.model_fields
     if as_json:
         keys = ", ".join(f'"{name}"{_allowed(field, "true or false")}' for name, field in fields.items())
@@ -83,17 +87,23 @@ def _allowed(field: FieldInfo, flag: str) -> str:
 
 
 def without_thoughts(text: str) -> str:
-    """What a reasoning model says after it has thought. Its template may have opened the thought for it."""
+    """Return a model's output without its reasoning, such as a `<think>` block.
+
+    The opening tag may be missing, because some chat templates write it for the model.
+    """
     return _THOUGHT_START.split(_THOUGHT_END.split(text)[-1], maxsplit=1)[0].strip()
 
 
 def find_answer(text: str, answer: type[A]) -> A | None:
-    """The answer in a model's text without its thoughts; None if nothing fits its schema."""
+    """Parse an answer from a model's output, or return None if nothing in it matches the answer's schema.
+
+    The reasoning must already have been removed from `text`.
+    """
     text = _WRAPPER.sub("", text).strip()
     for found in _objects(text):
         with suppress(ValidationError):
             return answer.model_validate_json(found)
-    if _JSON.search(text):  # broken JSON is not prose
+    if _JSON.search(text):  # Broken JSON must not be accepted as free text.
         return None
     values = _lines(_PREAMBLE.sub("", text, count=1), answer)
     with suppress(ValidationError):
@@ -108,7 +118,7 @@ def _objects(text: str) -> Iterator[str]:
 
 
 def _lines(text: str, answer: type[BaseModel]) -> list[tuple[str, str]]:
-    """Each field with the text after its first label. A single field needs no label."""
+    """Split labelled lines into (field name, text) pairs. An answer with a single field needs no label."""
     names = list(answer.model_fields)
     if len(names) == 1:
         return [(names[0], re.sub(rf"(?i)^#* ?(?:{label(names[0])}|description:)", "", text))]

@@ -16,10 +16,10 @@ from nextscale.jobs.vlm.question import Question, Reply
 from nextscale.jobs.vlm.settings import Asked
 
 _SLACK = 6
-"""Malformed answers beyond the allowed share that may still be chance."""
+"""The number of malformed answers above the allowed fraction at which a worker stops. Fewer may be chance."""
 
 _REFUSALS = 16
-"""How many questions may be refused before any is answered."""
+"""The number of refusals at which a worker stops, if the model has not answered any question yet."""
 
 _SHOWN = 120
 
@@ -27,13 +27,14 @@ SAME_ANSWER_FIX = "Check that the model sees images; if they are all alike, set 
 
 
 class UselessAnswersError(UserError):
-    """A model answers, but not in a way that can be used."""
+    """The error raised when a model replies, but its answers are malformed, refused or all identical."""
 
 
 def topic_of(question: Question[Any]) -> str:
-    """Tells apart questions that should get different answers: by image, or by prompt if it is a score.
+    """Return a hash that differs between questions that should get different answers.
 
-    All images that a model generates for one prompt may well deserve the same verdict.
+    The hash covers the question's images. For a score, it covers the prompt's values instead, because all
+    images generated from one prompt may deserve the same verdict.
     """
     if "score" in question.answer.model_fields:
         return digest(dict(question.values))[:16]
@@ -41,26 +42,30 @@ def topic_of(question: Question[Any]) -> str:
 
 
 def should_differ(reply: Reply[Any]) -> bool:
-    """Whether an answer has free text. A choice alone may be right any number of times in a row."""
-    if getattr(reply.answer, "shared", False):  # and so may the subject of an album
+    """Return whether a reply has free text, which should differ from image to image.
+
+    An answer that is only a choice may be correct any number of times in a row.
+    """
+    # Many pairs from one album may correctly name the same subject.
+    if getattr(reply.answer, "shared", False):
         return False
     texts = (getattr(reply.answer, name) for name in text_fields(type(reply.answer))) if reply.answer else ()
     return any(text.strip() and text not in NO_TEXT for text in texts)
 
 
 def excerpt(text: str) -> str:
-    """The start of what a model wrote, safe for a terminal."""
+    """Return the start of a model's output, quoted and escaped for printing to a terminal."""
     return printable(repr(text[:_SHOWN] + ("..." if len(text) > _SHOWN else "")))
 
 
 def malformed(number: int, asked: int, faults: Counter[str]) -> str:
-    """How many answers cannot be used, and why."""
+    """Return a message with the number of unusable answers and the three most common reasons."""
     why = ", ".join(f"{fault}: {times}" for fault, times in faults.most_common(3))
     return f"{number} of {asked} answers cannot be used" + (f" ({why})" if why else "")
 
 
 def remedy(faults: Mapping[str, int], settings: Asked, section: str = "vlm") -> str:
-    """The likeliest fix for malformed answers, given how often each fault was found."""
+    """Return advice on which setting to change, based on the most common fault among malformed answers."""
     fault = max(faults, key=faults.__getitem__, default="")
     more = f"Raise {section}.max_tokens (now {settings.max_tokens})"
     if fault == THINKING:
@@ -72,7 +77,10 @@ def remedy(faults: Mapping[str, int], settings: Asked, section: str = "vlm") -> 
 
 
 class Watch:
-    """Follows the replies that one worker gets, cached ones too, in the order of their questions."""
+    """A monitor of one worker's VLM replies that raises an error as soon as they prove useless.
+
+    It receives all replies, including cached ones, in the order of their questions.
+    """
 
     def __init__(self, settings: Asked, section: str = "vlm") -> None:
         self._settings, self._section = settings, section
@@ -81,18 +89,19 @@ class Watch:
         self._tokens = 0
         self._last: dict[str, Any] = {}
         self._topics: defaultdict[str, set[str]] = defaultdict(set)
-        """By prompt: those that got its last answer in a row."""
+        """The topics (see `topic_of`) that got the latest answer in a row, for each prompt."""
         self._judges: set[str] = set()
-        """Prompts whose verdicts have differed. On clean data, a good judge often repeats itself."""
+        """The prompts whose verdicts have varied. They may then repeat, as a good judge's do on clean data.
+        """
         self._scores: set[int] = set()
         self._scored: set[str] = set()
-        """The topics that were scored while there was only one score."""
+        """The topics (see `topic_of`) that were scored while all scores were still the same."""
 
     def count(self, reply: Reply[Any]) -> None:
-        """Note a reply.
+        """Count a reply, and stop the job if too many replies are unusable.
 
         Raises:
-            UserError: too many were malformed, or all were refused.
+            UserError: too many replies were malformed, or many were refused and none was answered.
         """
         settings, problems = self._settings, self._problems
         problems[reply.problem] += 1
@@ -108,10 +117,10 @@ class Watch:
             raise self._stop(f"{problems['refused']} questions were refused and none was answered{last}", fix)
 
     def see(self, question: Question[Any], reply: Reply[Any]) -> None:
-        """Note a reply, and compare it with those before.
+        """Count a reply, and check that the model is not giving every image the same answer.
 
         Raises:
-            UserError: as `count`, or too many different images got the same answer in a row.
+            UserError: `count` raises it, or too many different images in a row got the same answer.
         """
         self.count(reply)
         if reply.answer is None or (most := self._settings.max_identical) is None:
@@ -129,10 +138,12 @@ class Watch:
             raise self._stop(f"{what}, {excerpt(reply.answer.model_dump_json())}", SAME_ANSWER_FIX)
 
     def see_score(self, question: Question[Any], reply: Reply[Any]) -> None:
-        """For constrained decoding, which gets a score even from a model that cannot judge.
+        """Record a reply's score, and check that the model is not giving everything the same score.
+
+        This is needed with constrained decoding, which gets a score even from a model that cannot judge.
 
         Raises:
-            UserError: it has given the same score to everything so far, whatever its reasons.
+            UserError: all scores so far are equal, for more than `max_identical` topics.
         """
         if (score := getattr(reply.answer, "score", None)) is None or not self._settings.max_identical:
             return

@@ -1,4 +1,4 @@
-"""The answers that the prompts of this package ask for."""
+"""Define the answer schema of each VLM prompt, as a pydantic model."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 from nextscale.jobs.sources import settings as sources
 
 SubjectKind = Literal["human", "animal", "object", "abstract", "style", "none"]
-"""What two pictures may share (paper 5.3); `none` if they share nothing."""
+"""The kind of subject that two images share (paper 5.3), or `none` if they share nothing."""
 
 
 def _filled(text: str) -> str:
@@ -18,25 +18,25 @@ def _filled(text: str) -> str:
     return " ".join(text.split())
 
 
-# A validator rather than a limit in the schema: some servers do not support `minLength`.
+# This is a validator and not a limit in the schema, because some servers do not support `minLength`.
 Text = Annotated[str, AfterValidator(_filled)]
 """Non-empty text, with each run of whitespace reduced to one space."""
 
 
 class Answer(BaseModel):
-    """Base of answers: immutable, with no extra fields."""
+    """The base class of VLM answers, which are immutable and allow no extra fields."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
 class Caption(Answer):
-    """`caption` and `rewrite_caption`: what a picture shows."""
+    """A description of an image: the answer to the prompts `caption` and `rewrite_caption`."""
 
     caption: Text
 
 
 class EditVerdict(Answer):
-    """`edit_judge`: whether the result follows the instruction."""
+    """A verdict on whether an edited image follows its instruction: the answer to the prompt `edit_judge`."""
 
     reason: Text
     score: int = Field(ge=0, le=10)
@@ -44,55 +44,61 @@ class EditVerdict(Answer):
 
 
 class PictureScore(Answer):
-    """`picture_score`: how well a picture shows what was asked for."""
+    """A score from 0 to 10 for how well an image matches its prompt: the answer to `picture_score`."""
 
     reason: Text
     score: int = Field(ge=0, le=10)
 
 
 class EditTask(Answer):
-    """`edit_task`: which kind of edit an instruction asks for."""
+    """The kind of edit that an instruction requests: the answer to the prompt `edit_task`."""
 
     task: sources.EditTask
 
 
 class SubjectVerdict(Answer):
-    """`subject_match`: whether two pictures share a subject, and which."""
+    """A verdict on whether two images share a subject, and which: the answer to `subject_match`."""
 
     shared: bool
     kind: SubjectKind
     subject: str
-    """Such as `a brown dog with a red collar`; empty if nothing is shared."""
+    """The shared subject, such as `a brown dog with a red collar`. It is empty if nothing is shared."""
 
 
 class QuestionAnswer(Answer):
-    """`knowledge_question` and `ocr_question`: a question that the picture answers, and its answer."""
+    """A question about an image with its answer, for the prompts `knowledge_question` and `ocr_question`."""
 
     question: Text
     answer: Text
 
 
 class Thought(Answer):
-    """`thinking`: an instruction that does not name what to draw, and how it follows from it."""
+    """An instruction that names its subject indirectly, and the reasoning that works out what to generate.
+
+    This is the answer to the prompt `thinking`.
+    """
 
     instruction: Text
     reasoning: Text
 
 
 class Contents(Answer):
-    """`canvas_contents`: whether an image shows what some editing tasks need."""
+    """A report of whether an image shows readable text or a person: the answer to `canvas_contents`.
+
+    Some editing tasks need one or the other.
+    """
 
     text: bool
     person: bool
 
 
 class Instruction(Answer):
-    """`canvas_instruction`: what to ask of an image editor."""
+    """An instruction for an image editing model: the answer to the prompt `canvas_instruction`."""
 
     instruction: Text
 
 
 class Transition(Answer):
-    """`transition`: what changes from one frame of a video to a later one."""
+    """A description of the change between two video frames: the answer to the prompt `transition`."""
 
     text: Text

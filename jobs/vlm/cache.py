@@ -1,8 +1,8 @@
-"""A cache of answers for other runs: one JSON file per answer, named by everything that determines it.
+"""Cache VLM answers across runs, as one JSON file per answer, named by a hash of all that determines it.
 
-A file also holds what the model wrote, and the tokens that it took. Only usable answers are stored, so a
-refused or malformed one is asked for again next time. Two workers may write the same file: each write is
-atomic, and either answer is valid.
+A file also holds the model's raw output and the token counts. Only usable answers are stored, so a question
+with a refused or malformed answer is asked again next time. Two workers may write the same file: each write
+is atomic, and either answer is valid.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from nextscale.jobs.vlm.question import A, Question, Reply
 from nextscale.jobs.vlm.request import Request
 
 _FORMAT = 1
-"""Not written while it is 1."""
+"""The format version of the cache files. Version 1 is implied, and is not written into them."""
 
 _LIMIT = 1 << 20
-"""Size limit of a file, in bytes."""
+"""The maximum size of a cache file, in bytes."""
 
 
 class _Entry(BaseModel):
-    """The content of a file: the answer, and the texts and tokens of all attempts that led to it."""
+    """The content of a cache file: the answer, and the raw outputs and token counts of all attempts."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     answer: dict[str, Any]
@@ -36,15 +36,15 @@ class _Entry(BaseModel):
 
 
 def read_answer(folder: str | None, name: str, question: Question[A]) -> Reply[A] | None:
-    """The answer stored under this name; None if it is missing, unreadable or does not fit the schema.
+    """Return the cached reply with this key, or None if it is missing, unreadable or of the wrong schema.
 
     Args:
-        folder: local or on S3; None if there is no cache.
-        name: of a `Request`.
-        question: the question that it answers.
+        folder: the cache folder, local or on S3, or None if there is no cache.
+        name: the cache key, `Request.name`.
+        question: the question that the cached reply answers.
 
     Raises:
-        UserError: a newer release stored it. Asking again would cost money and overwrite it.
+        UserError: a newer release wrote the file. Asking again would cost money and overwrite it.
     """
     uri = _uri(folder, name) if folder else None
     if uri is None or not storage.exists(uri):
@@ -69,13 +69,16 @@ def read_answer(folder: str | None, name: str, question: Question[A]) -> Reply[A
 
 
 def recall(folder: str | None, request: Request[A]) -> Reply[A] | None:
-    """The stored answer to a request, unless it is an echo or a contradiction: 0.1.1 kept those."""
+    """Return the cached reply to a request, or None if there is no valid one.
+
+    Cached answers are checked again, because release 0.1.1 also stored echoes and contradictions.
+    """
     reply = read_answer(folder, request.name, request.question)
     return reply if reply and reply.answer and not fault_of(reply.answer, request.template) else None
 
 
 def store_answer(folder: str | None, name: str, reply: Reply[A]) -> None:
-    """Store a reply, if there is a cache and the reply has an answer."""
+    """Write a reply to the cache folder under the key `name`, unless it has no answer or `folder` is None."""
     if folder and reply.answer is not None:
         answer = reply.answer.model_dump(mode="json", by_alias=True)
         tokens = {"prompt_tokens": reply.prompt_tokens, "completion_tokens": reply.completion_tokens}

@@ -1,4 +1,4 @@
-"""Requests to one server, limited in number and rate, and by the waits that the server asks for."""
+"""Send requests to one OpenAI-compatible server, with retries and limits on rate and concurrency."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ from nextscale.jobs.vlm.retired_models import shutdown_of
 from nextscale.jobs.vlm.settings import OpenAiEndpoint
 
 MAX_REPLY = 4 << 20
-"""Size limit of one reply, in bytes; the rest of a longer one is not read."""
+"""The maximum size of one HTTP reply, in bytes. The rest of a longer reply is not read."""
 
 GIVE_UP = 16
-"""Number of questions in a row without an answer after which the server is not asked any more."""
+"""The number of consecutive unanswered questions at which the client gives up on the server."""
 
 MAX_WAIT = 600.0
-"""Seconds; a server that asks for a longer wait counts as closed."""
+"""The longest `Retry-After` that is honoured, in seconds. A longer one stops the job with an error."""
 
 _LONGEST_PAUSE = 60.0
 
 _DECODED = 2
-"""Pictures decoded at once, however many questions wait: the largest take 300 MB each."""
+"""The maximum number of questions whose images are decoded at once. The largest images take 300 MB each."""
 
 _LATER = (408, 409, 425, 429)
 _FILTERED = ("content_filter", "content_policy_violation", "safety", "recitation")
@@ -49,16 +49,16 @@ _CUT_OFF = ("length", "model_length", "max_tokens", "repetition")
 _ABORTED = ("abort", "aborted", "cancelled", "error", "insufficient_system_resource")
 
 _LONGEST_RAW = 1 << 14
-"""Characters of a reply that are kept."""
+"""The maximum number of characters kept from the end of a model's raw output."""
 
 _REJECTED = {
     "max_tokens": "max_completion_tokens",
     "temperature": "temperature",
     "seed": "seed",
-    # Servers have many words for this, so any invalid request is tried without.
+    # Servers word this error in many ways, so any invalid request is retried without the parameter.
     "response_format": "^HTTP (400|422)|response_format|schema|grammar",
 }
-"""Parameters that not every server accepts, and how its error shows that."""
+"""The parameters that some servers reject, each with a regular expression that matches the server's error."""
 
 _LOG = logging.getLogger(__name__)
 
@@ -69,7 +69,10 @@ class _TooLongError(Exception):
 
 @dataclass(frozen=True)
 class Outcome(Generic[A]):
-    """Of one request: an answer or a problem; `wait` is in seconds, if the server asked for a wait."""
+    """The result of one HTTP request: an answer or a problem, with the token counts.
+
+    `wait` is the delay in seconds that the server requested before the next request, if any.
+    """
 
     answer: A | None = None
     problem: Problem | None = None
@@ -79,20 +82,20 @@ class Outcome(Generic[A]):
     detail: str = ""
     model: str = ""
     raw: str | None = None
-    """What the model wrote, with its thoughts."""
+    """The model's raw output, including its reasoning."""
 
 
 @cache
 def _tls_context() -> ssl.SSLContext:
-    """Made once for all clients of a process, because reading the trusted certificates takes 0.1 s."""
+    """Return the TLS context that all clients of a process share, since loading certificates takes 0.1 s."""
     return httpx2.create_ssl_context()
 
 
 class Client:
-    """Asks one server, within the recipe's limits on rate and concurrency.
+    """An asynchronous client for one OpenAI-compatible server, with limits on rate and concurrency.
 
-    Everything here runs in one event loop. `rejected` collects the parameters that the server does not
-    accept, for later clients.
+    All methods run in one event loop. The client adds the parameters that the server does not accept to the
+    set `rejected`, so that later clients can omit them.
     """
 
     def __init__(self, settings: OpenAiEndpoint, key: str, rejected: set[str] | None = None) -> None:
@@ -109,8 +112,8 @@ class Client:
             http_client=DefaultAsyncHttpxClient(verify=_tls_context()),
         )
         per_minute = settings.requests_per_minute
-        # Evenly spaced and not in bursts, so that no minute has more than the limit. The first request waits
-        # too, because the previous unit may have asked a moment ago.
+        # Requests are evenly spaced, so that no minute exceeds the limit. The first request waits too,
+        # because the previous work unit may have sent one a moment ago.
         self._interval = 60 / per_minute if per_minute else 0.0
         self._next_at = time.monotonic() + self._interval
         self._unanswered = 0
@@ -118,20 +121,20 @@ class Client:
         self._rejected = set() if rejected is None else rejected
 
     async def close(self) -> None:
-        """Close the connections."""
+        """Close the HTTP connections to the server."""
         await self._openai.close()
 
     def count_answered(self) -> None:
-        """Note that the server answered a question, now or earlier."""
+        """Record that the server or the cache answered a question, and reset the failure count."""
         self._unanswered = 0
         self._answered = True
 
     async def ask(self, request: Request[A]) -> Reply[A]:
-        """Ask until there is an answer, or the attempts are used up.
+        """Send a request to the server, and retry until it is answered or the attempts are used up.
 
         Raises:
-            UserError: no request can succeed until the user fixes something, or there were too many questions
-                in a row without an answer, so that the cause is not a single question.
+            UserError: no request can succeed until the user fixes something, or too many consecutive
+                questions went unanswered for a single question to be the cause.
         """
         settings = self._settings
         try:
@@ -145,15 +148,15 @@ class Client:
             async with self._places:
                 outcome = await self._send(request, messages, reasked)
             outcomes.append(outcome)
-            # A model that thought up to the limit would do so again, at the same price.
+            # A model that used all its tokens on reasoning would do so again, at the same price.
             is_final = outcome.problem in (None, "no_answer") or outcome.detail == THINKING
             if is_final or len(outcomes) == settings.attempts:
                 break
-            if outcome.problem == "unreachable":  # wait twice as long after each error, with jitter
+            if outcome.problem == "unreachable":  # The backoff is exponential, with jitter.
                 errors = len(outcomes) - reasked
                 pause = min(settings.retry_wait * 2 ** (errors - 1), _LONGEST_PAUSE)
                 await asyncio.sleep(pause * random.uniform(0.75, 1.25))
-        # A server that answers other questions only rejects this one.
+        # If the server has answered other questions, a rejection concerns this question only.
         if outcome.problem == "unreachable" or (outcome.problem == "no_answer" and not self._answered):
             self._unanswered += 1
             if self._unanswered >= GIVE_UP:
@@ -168,18 +171,19 @@ class Client:
             prompt_tokens=sum(outcome.prompt_tokens for outcome in outcomes),
             completion_tokens=sum(outcome.completion_tokens for outcome in outcomes),
             model=outcome.model,
-            # The words of a network's errors differ from run to run, and must not enter an output.
+            # The text of a network error differs from run to run, so it must not enter an output.
             detail="" if outcome.problem == "unreachable" else outcome.detail,
             raw=tuple(outcome.raw for outcome in outcomes if outcome.raw is not None),
         )
 
     async def _send(self, request: Request[A], messages: list[Message], reasked: int) -> Outcome[A]:
-        """Send one request; if the server rejects one of our parameters, send it again without that.
+        """Send one request, and resend it without any optional parameter that the server rejects.
 
         Args:
             request: the question to ask.
-            messages: to send, including pictures.
-            reasked: how many answers to this question were refused or malformed, which changes the sampling.
+            messages: the chat messages, including the images.
+            reasked: the number of refused or malformed answers to this question so far, which changes the
+                sampling.
         """
         rejected = set(self._rejected)
         while True:
@@ -192,7 +196,7 @@ class Client:
             if not blamed or not outcome.detail.startswith("HTTP"):
                 break
             rejected.add(blamed[0])
-        # Only an answer shows that the parameters were to blame, and not the question.
+        # Only a successful reply proves that the parameters caused the error, and not the question.
         if outcome.raw is not None and (new := rejected - self._rejected):
             _LOG.info("the server does not accept %s", ", ".join(sorted(new)))
             self._rejected |= new
@@ -214,7 +218,7 @@ class Client:
             try:
                 outcome: Outcome[A] = read_error(error, settings, self._key)
             except UserError as fatal:
-                raise fatal from None  # its cause may hold the request, and with it the key
+                raise fatal from None  # The cause may hold the request, and with it the API key.
         else:
             outcome = read_completion(received, request)
         if outcome.wait is not None:
@@ -224,7 +228,7 @@ class Client:
         return outcome
 
     async def _post(self, body: dict[str, Any]) -> bytes:
-        # Read in chunks, so that an endless reply does not fill the memory.
+        # The reply is read in chunks, so that an endless one does not fill the memory.
         create = cast("Any", self._openai.chat.completions.with_streaming_response.create)
         received = b""
         async with create(**body) as response:
@@ -238,7 +242,7 @@ class Client:
 def _body(
     settings: OpenAiEndpoint, request: Request[Any], reasked: int, rejected: set[str]
 ) -> dict[str, Any]:
-    """The parameters of a request, without those that the server has rejected."""
+    """Build a request's sampling and format parameters, omitting those that the server has rejected."""
     is_renamed = "max_tokens" in rejected or "max_completion_tokens" in settings.extra_body
     body = {"max_completion_tokens" if is_renamed else "max_tokens": settings.max_tokens}
     ours: dict[str, Any] = body | sampling(settings.temperature, reasked)
@@ -250,17 +254,17 @@ def _body(
 
 
 def sampling(temperature: float, reasked: int) -> dict[str, Any]:
-    """The sampling parameters of a request.
+    """Return the temperature and seed for a question that has been retried `reasked` times.
 
-    After each refusal or malformed answer, the temperature rises by 0.25 and the seed changes. A request is
-    thus a pure function of the recipe and of how often the question was asked again. The seed is sent only if
-    it matters: at temperature 0 nothing is sampled.
+    After each refusal or malformed answer, the temperature rises by 0.25, up to 2, and the seed changes. A
+    request therefore depends only on the recipe and the number of retries. The seed is omitted at temperature
+    0, where nothing is sampled.
     """
     warmer = min(temperature + 0.25 * reasked, 2.0)
     return {"temperature": warmer, "seed": reasked} if warmer else {"temperature": warmer}
 
 
-# Only the fields of a completion that are read here; servers differ in the rest.
+# These models declare only the fields of a completion that are read here. Servers differ in the others.
 
 
 class _Part(BaseModel):
@@ -304,7 +308,7 @@ class _Completion(BaseModel):
 
 
 def read_completion(body: bytes, request: Request[A]) -> Outcome[A]:
-    """Read a completion. If the body is not one, the server counts as unreachable."""
+    """Parse a chat completion into an `Outcome`. Any other body counts as an unreachable server."""
     try:
         completion = _Completion.model_validate_json(body)
     except ValidationError:
@@ -327,29 +331,32 @@ def read_completion(body: bytes, request: Request[A]) -> Outcome[A]:
 
 
 def _read_choice(choice: _Choice, request: Request[A]) -> tuple[A | None, Problem | None, str]:
-    """The answer, or the problem and its detail."""
+    """Parse one choice of a chat completion into (answer, problem, detail of the problem)."""
     message, reason = choice.message, (choice.finish_reason or "").lower()
     text = message.text
     if message.refusal or reason in _FILTERED:
         return None, "refused", ""
     if reason in _ABORTED:
         return None, "unreachable", f"the server stopped with finish_reason {reason}"
-    if reason in _CUT_OFF:  # hosted models do not show their thoughts: there is just no text
+    # Hosted models hide their reasoning, so a reply that was cut off during reasoning has no text.
+    if reason in _CUT_OFF:
         return None, "malformed", CUT_OFF if without_thoughts(text) else THINKING
     if not text and request.schema and re.fullmatch(r"(?s)\s*\{.*\}\s*", message.thoughts):
-        text = message.thoughts  # a schema leaves no room to end a thought, so some servers call it all one
+        # A schema prevents the model from closing its reasoning, so some servers return the answer as
+        # reasoning.
+        text = message.thoughts
     if (answer := request.parse(text)) is not None:
         return answer, None, ""
     return None, *request.explain(text)
 
 
 def read_error(error: Exception, settings: OpenAiEndpoint, key: str) -> Outcome[A]:
-    """Read the outcome of a question from an error.
+    """Convert an HTTP, connection or timeout error into the `Outcome` of a request.
 
     Args:
-        error: from the HTTP client, or a `TimeoutError`.
-        settings: of the server.
-        key: of the server; it is removed from messages, because some servers repeat it.
+        error: an error from the HTTP client, or a `TimeoutError`.
+        settings: the server's settings.
+        key: the API key. It is removed from messages, because some servers repeat it.
 
     Raises:
         UserError: no question can be answered until the user fixes something.
@@ -359,7 +366,8 @@ def read_error(error: Exception, settings: OpenAiEndpoint, key: str) -> Outcome[
     elif isinstance(error, TimeoutError):
         detail = "no answer in time"
     else:
-        cause: BaseException = error  # the deepest says what happened, the outer ones `Connection error.`
+        # The innermost cause says what happened. The outer ones only say `Connection error.`
+        cause: BaseException = error
         while inner := cause.__cause__ or cause.__context__:
             cause = inner
         detail = str(cause) or type(cause).__name__
@@ -376,7 +384,10 @@ def read_error(error: Exception, settings: OpenAiEndpoint, key: str) -> Outcome[
 
 
 def _refuse_settings(error: APIStatusError, settings: OpenAiEndpoint, detail: str) -> None:
-    """Raise errors that only the user can fix, without the server's message if it may be about the key."""
+    """Raise a `UserError` if an HTTP error means a wrong key, model or URL, or an account without credit.
+
+    The server's message is omitted if it may contain the key.
+    """
     url = settings.base_url
     if error.status_code in (401, 403):
         what = f"the key in ${settings.api_key}" if settings.api_key else "requests without a key"
@@ -391,7 +402,13 @@ def _refuse_settings(error: APIStatusError, settings: OpenAiEndpoint, detail: st
 
 
 def _retry_after(headers: Mapping[str, str], settings: OpenAiEndpoint) -> float | None:
-    """Seconds from the header `Retry-After`, which holds a number or a date."""
+    """Return the seconds to wait according to the `Retry-After` header, or None if it is missing or invalid.
+
+    The header holds either a number or a date.
+
+    Raises:
+        UserError: the wait is longer than `MAX_WAIT`.
+    """
     value = headers.get("retry-after", "")
     try:
         seconds = float(value)

@@ -1,7 +1,8 @@
-"""Choose the tokens of a local model's answer, so that it has its form whatever the model.
+"""Constrain a local model's decoding, so that its answer has the required format whatever the model.
 
-Labels are dictated, a closed field may only take one of its values, and free text ends with its line. Each
-row of a batch has a `Writer`, which sees only its own logits and has its own random numbers.
+Field labels are forced, a closed field can only take one of its allowed values, and a labelled text ends with
+its line. Each row of a batch has its own `Writer`, which sees only that row's logits and has its own random
+generator.
 
 Shapes: B rows of a batch, T tokens, V vocabulary.
 """
@@ -27,7 +28,7 @@ _SENTENCE_END = re.compile(
 
 @dataclass(frozen=True)
 class Vocabulary:
-    """A text tokenizer, and its special tokens: those that end an answer, and all others."""
+    """A text tokenizer, with the ids of the tokens that end an answer and of the banned tokens."""
 
     tokenizer: Any
     ends: list[int]
@@ -36,28 +37,28 @@ class Vocabulary:
 
 @dataclass(frozen=True)
 class Style:
-    """How free text is written."""
+    """The sampling settings for the free-text fields of an answer."""
 
     max_tokens: int
-    """For all free text of an answer."""
+    """The token budget for all free-text fields of an answer together."""
     temperature: float
     repetition_penalty: float
     one_sentence: bool
     seed: int
     opening: str = ""
-    """Words that a single text continues, and that are no part of it."""
+    """A prefill that the model continues in a single-text answer, and that is left out of the answer."""
     start: str = ""
-    """Words that a single text begins with."""
+    """A prefill that the model continues in a single-text answer, and that is kept as the answer's start."""
 
 
 class Writer:
-    """Writes one answer.
+    """A constrained decoder that chooses the tokens of one answer, step by step, from the model's logits.
 
     Args:
-        answer: each field is text, or has `options`.
-        vocabulary: the model's.
-        style: of the free text.
-        prompt: up to the answer, in the model's chat template.
+        answer: the answer's schema. Each field must be text or have a finite list of `options`.
+        vocabulary: the model's text tokenizer and special tokens.
+        style: the sampling settings for free text.
+        prompt: the text before the answer, formatted with the model's chat template.
     """
 
     def __init__(self, answer: type[BaseModel], vocabulary: Vocabulary, style: Style, prompt: str) -> None:
@@ -71,10 +72,10 @@ class Writer:
         self.tokens: list[int] = []
         self.is_done = False
         self.text: str | None = None
-        """The finished answer; None if `max_tokens` did not suffice for a sentence."""
+        """The finished answer's text, or None if `max_tokens` ran out before a sentence was complete."""
 
     def step(self, logits_V: Tensor) -> int:
-        """The next token, given the model's logits on the CPU; an end token once the answer is done."""
+        """Choose the next token from the model's logits (on the CPU), or an end token once done."""
         self._logits_V = logits_V
         if (token := next(self._steps, None)) is None:
             self.is_done = True
@@ -84,7 +85,7 @@ class Writer:
 
     @property
     def raw(self) -> str:
-        """All that was written, also an unfinished sentence."""
+        """The text of all tokens generated so far, including any unfinished sentence."""
         return self._decode(self.tokens).strip()
 
     def _write(self, space: str) -> Generator[int, None, None]:
@@ -95,7 +96,8 @@ class Writer:
                 self.text = self.text[0].upper() + self.text[1:]
             elif self.text and self._style.start:
                 whole = f"{self._style.start}{' ' * (self.text[0] not in ',.:;!?')}{self.text}"
-                self.text = whole if re.search(r"\w", self.text) else ""  # the start alone is no answer
+                # The prefill alone is not an answer.
+                self.text = whole if re.search(r"\w", self.text) else ""
             return
         values: dict[str, Any] = {}
         for name, field in fields.items():
@@ -114,7 +116,7 @@ class Writer:
         self.text = "\n".join(f"{label(name)} {value}" for name, value in values.items())
 
     def _choose(self, start: str, values: Sequence[Any]) -> Generator[int, None, Any]:
-        """Follow the likeliest token among the spellings of the values, until one is complete."""
+        """Yield the tokens of the label `start` and of a greedily chosen allowed value, then return it."""
         words = [(("no", "yes")[value] if isinstance(value, bool) else str(value), value) for value in values]
         left = {
             tuple(self._encode(f"{start} {spelt}")): value
@@ -123,7 +125,8 @@ class Writer:
         }
         while True:
             following = sorted({tokens[0] for tokens in left if tokens})
-            # A 1 is complete, unless the model would go on to 10 of its own accord.
+            # One value may be a prefix of another: "1" is complete unless the model itself prefers to
+            # continue to "10".
             if () in left and int(self._logits_V.argmax()) not in following:
                 return left[()]
             token = following[int(self._logits_V[following].argmax())]
@@ -131,7 +134,11 @@ class Writer:
             yield token
 
     def _free(self, budget: int, one_line: bool) -> Generator[int, None, str | None]:
-        """Text up to its end. If it runs out of tokens or repeats a sentence, its finished sentences."""
+        """Yield sampled tokens until a free text ends, and return the text.
+
+        If the budget runs out or a sentence repeats, only the complete sentences before that are returned.
+        The result is None if there is no complete sentence.
+        """
         tokens: list[int] = []
         text = ""
         while (token := self._sample(tokens, may_end=bool(text.strip()))) not in self._vocabulary.ends:
@@ -150,7 +157,8 @@ class Writer:
 
     def _sample(self, written: list[int], may_end: bool) -> int:
         style, logits_V = self._style, self._logits_V.clone()
-        # Not transformers' penalty, which also covers the prompt and the padding, and so depends on a batch.
+        # The repetition penalty of transformers also covers the prompt and the padding, and so depends on the
+        # batch. This one covers only the answer.
         seen = logits_V[written]
         logits_V[written] = torch.where(
             seen > 0, seen / style.repetition_penalty, seen * style.repetition_penalty
@@ -168,7 +176,10 @@ class Writer:
 
 
 def steering(writers: Sequence[Writer]) -> dict[str, Any]:
-    """Arguments with which transformers' `generate` takes each token from the writers, until all are done."""
+    """Return keyword arguments that make transformers' `generate` take each row's tokens from its `Writer`.
+
+    Generation stops when all writers are done.
+    """
 
     def dictate(_ids_BT: Tensor, logits_BV: Tensor) -> Tensor:
         tokens = [one.step(row) for one, row in zip(writers, logits_BV.float().cpu(), strict=True)]

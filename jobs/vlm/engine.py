@@ -1,7 +1,7 @@
-"""Answers from vLLM engines on the cluster's own GPUs, through `ray.data.llm`.
+"""Answer questions with vLLM engines on the cluster's own GPUs, through `ray.data.llm`.
 
 All questions of one call go through one Ray dataset, so that the engines, which take minutes to load, load
-once per call. Scaled images wait in Ray's object store, which spills to disk.
+once per call. The downscaled images wait in Ray's object store, which spills to disk.
 """
 
 from __future__ import annotations
@@ -35,16 +35,16 @@ from nextscale.model.hub import is_hub_name, split_name
 Row = dict[str, Any]
 Map = Callable[[Row], Row]
 Build = Callable[[Map, Map], Any]
-"""Builds a `ray.data.llm` processor from two functions: to the engine's input, and from its output."""
+"""A function that builds a `ray.data.llm` processor from a preprocessing and a postprocessing function."""
 
 _MAX_IMAGES = 8
-"""Limit on the pictures of one question."""
+"""The maximum number of images in one question."""
 
 _ERROR = "__inference_error__"
 
 
 def vllm_processor(settings: InClusterVllm) -> Build:
-    """Return a function that builds the processor of vLLM engines.
+    """Return a function that builds a `ray.data.llm` processor for vLLM with these settings.
 
     Raises:
         UserError: vLLM is not installed.
@@ -59,9 +59,9 @@ def vllm_processor(settings: InClusterVllm) -> Build:
 
 
 def engine_config(settings: InClusterVllm) -> vLLMEngineProcessorConfig:
-    """The configuration with which `ray.data.llm` runs vLLM."""
+    """Build the configuration with which `ray.data.llm` runs vLLM."""
     model, revision = settings.model, None
-    if is_hub_name(model):  # each node downloads for itself
+    if is_hub_name(model):  # Each node downloads the model itself.
         model, _, revision = split_name(model)
     return vLLMEngineProcessorConfig(
         model_source=model,
@@ -72,7 +72,7 @@ def engine_config(settings: InClusterVllm) -> vLLMEngineProcessorConfig:
         },
         concurrency=(1, settings.engines),
         batch_size=settings.batch_size,
-        # The engine takes and returns text: only its own tokenizer counts the tokens of pictures.
+        # The engine takes and returns text, because only its own tokenizer counts image tokens.
         prepare_multimodal_stage={"enabled": True, "chat_template_content_format": "openai"},
         tokenize_stage=False,
         detokenize_stage=False,
@@ -81,15 +81,16 @@ def engine_config(settings: InClusterVllm) -> vLLMEngineProcessorConfig:
 
 
 def to_engine(row: Row, settings: InClusterVllm) -> Row:
-    """Convert a row to the engine's input: messages, and sampling parameters with its schema, if any."""
+    """Convert a dataset row to vLLM's input: the messages, and sampling parameters with any JSON schema."""
     params = {"max_tokens": settings.max_tokens, **sampling(settings.temperature, 0)}
-    if row["schema"] != "{}":  # as text: in a table, every schema would get the keys of all others
+    # Schemas are stored as text, because in an Arrow table each would get the keys of all others.
+    if row["schema"] != "{}":
         params["structured_outputs"] = {"json": row["schema"]}
     return {"messages": json.loads(row["messages"]), "sampling_params": params}
 
 
 def from_engine(row: Row) -> Row:
-    """Convert the engine's output to a row with the answer and its tokens."""
+    """Convert vLLM's output row to a row with the question's index, the generated text and token counts."""
     return {
         "index": row["index"],
         "text": row["generated_text"],
@@ -99,7 +100,7 @@ def from_engine(row: Row) -> Row:
 
 
 class EngineVlm:
-    """Asks the engines of a processor, and stores their answers in the folder `cache` if there is one."""
+    """A VLM backend that runs vLLM through `ray.data.llm`, and caches answers in the folder `cache`."""
 
     def __init__(self, settings: InClusterVllm, cache: str | None, build: Build) -> None:
         check_prompts(settings.prompts)
@@ -109,7 +110,7 @@ class EngineVlm:
         self._watch = Watch(settings)
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
-        """Answer questions in order. All are read before the first is answered."""
+        """Yield a reply to each question, in order. All questions are read before the first is answered."""
         ensure_ray()
         ready: dict[int, Reply[A]] = {}
         asked: dict[int, Request[A]] = {}
@@ -129,7 +130,10 @@ class EngineVlm:
     def _rows(
         self, questions: Iterable[Question[A]], ready: dict[int, Reply[A]], asked: dict[int, Request[A]]
     ) -> Iterator[Row]:
-        """The rows of the questions to ask; replies to the others are put into `ready`."""
+        """Yield a dataset row for each question that must be sent to vLLM, and add its request to `asked`.
+
+        Questions that are cached or have an undecodable image get their reply in `ready` instead.
+        """
         for index, question in enumerate(questions):
             request = prepare(question, self._settings)
             stored = recall(self._cache, request)
@@ -145,10 +149,11 @@ class EngineVlm:
             yield {"index": index, "messages": messages, "schema": json.dumps(request.schema)}
 
     def _run(self, blocks: list[Any], asked: dict[int, Request[A]]) -> Iterator[tuple[int, Reply[A]]]:
-        """Replies with their indices, as they arrive."""
+        """Run vLLM on the blocks of rows, and yield (question index, reply) pairs as they arrive."""
         ray.data.DataContext.get_current().enable_progress_bars = False
         processor = self._build(partial(to_engine, settings=self._settings), from_engine)
-        # Every step runs while all cores are taken: units that ask hold one each, and would wait forever.
+        # The steps must run even if all cores are taken. Each work unit that asks holds a core, and would
+        # otherwise wait forever.
         stages = [processor.get_stage_by_name(name) for name in processor.list_stage_names()]
         steps = [stage.map_batches_kwargs for stage in stages]
         for options in (processor.preprocess_map_kwargs, processor.postprocess_map_kwargs, *steps):

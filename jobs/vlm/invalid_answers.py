@@ -1,4 +1,4 @@
-"""Answers that have the right form and are still none: refusals, echoes, loops and contradictions."""
+"""Detect answers that have the right format but are useless: refusals, echoes, loops and contradictions."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ EMPTY = "empty"
 MISFIT = "not of the form that was asked for"
 
 NO_TEXT = ("Is there readable text in the picture?", "No.")
-"""The only answer that a prompt dictates."""
+"""The question and answer that the OCR prompt prescribes for an image without text. They are not echoes."""
 
 _REFUSAL = re.compile(
     r"(?:unfortunately, |as an ai\b[^.]{0,40}, )?"
@@ -34,20 +34,23 @@ _EXAMPLE = re.compile(r'"\w+"\s*:\s*"([^"]*)"')
 _MARKS = re.compile(r"<<<|>>>|\{(?:caption|instruction|prompt|seconds)\}")
 _FILLERS = ("string", "description", "image", "picture", "photo", "null", "n a", "placeholder")
 _PHRASE = 4
-"""Fewer words than this may be both in a prompt and in a true answer."""
+"""The number of words per n-gram for detecting echoes and loops.
+
+Shorter phrases may occur both in a prompt and in a genuine answer.
+"""
 
 
 def is_refusal(text: str) -> bool:
-    """Whether English prose declines to answer."""
+    """Return whether a text starts with an English refusal, such as "I'm sorry" or "I cannot"."""
     return bool(_REFUSAL.match(text[:200].lower().replace("\u2019", "'")))
 
 
 def fault_of(answer: BaseModel, template: str) -> str | None:
-    """What is wrong with an answer, if anything.
+    """Return why an answer is unusable (a contradiction, refusal, echo or loop), or None if it is usable.
 
     Args:
-        answer: fits its schema.
-        template: the prompt without the question's values, which an answer may well repeat.
+        answer: an answer that already matches its schema.
+        template: the prompt without the question's values, because a good answer may repeat those values.
     """
     if is_contradiction(type(answer), dict(answer)):
         return CONTRADICTION
@@ -64,7 +67,10 @@ def fault_of(answer: BaseModel, template: str) -> str | None:
 
 
 def is_contradiction(answer: type[BaseModel], values: Mapping[str, Any]) -> bool:
-    """Whether some or all fields of an answer exclude each other. Scores of 5 to 7 leave `follows` open."""
+    """Return whether the fields of a complete or partial answer contradict each other.
+
+    An edit verdict with a score from 5 to 7 is consistent with either value of `follows`.
+    """
     if issubclass(answer, EditVerdict) and {"score", "follows"} <= values.keys():
         return bool(values["score"] < 5 if values["follows"] else values["score"] > 7)
     if issubclass(answer, SubjectVerdict) and {"shared", "kind"} <= values.keys():
@@ -73,17 +79,21 @@ def is_contradiction(answer: type[BaseModel], values: Mapping[str, Any]) -> bool
 
 
 def is_copied(text: str, prompt: str, share: float = 0.6) -> bool:
-    """Whether more than a share of a text's phrases are in a prompt."""
+    """Return whether more than the fraction `share` of a text's word 4-grams also occur in the prompt."""
     known, phrases = set(_phrases(prompt)), _phrases(text)
     return sum(phrase in known for phrase in phrases) > share * len(phrases)
 
 
 def _is_placeholder(text: str, field: str, template: str) -> bool:
-    """Such as `...`, `<caption>`, `your description here`, or a value in the prompt's example of JSON."""
+    """Return whether a text is only a placeholder, such as `...`, `<caption>` or `your description here`.
+
+    A value from the prompt's JSON example counts as a placeholder too.
+    """
     said = " ".join(_words(text))
     bare = re.sub("^(?:the|an?|your) |(?: goes)? here$", "", said)
     examples = {" ".join(_words(example)) for example in _EXAMPLE.findall(template)}
-    is_filler = bare in (field, *_FILLERS) and field != "answer"  # a sign may well read "Photo"
+    # The correct answer about a sign may be "Photo".
+    is_filler = bare in (field, *_FILLERS) and field != "answer"
     return is_filler or said in examples or not text.strip(".…<>[]_- ") or bool(_MARKS.search(text))
 
 

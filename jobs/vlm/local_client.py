@@ -1,7 +1,8 @@
-"""Answers from a model of transformers in this process, in batches.
+"""Answer questions in batches with a transformers model that is loaded in this process.
 
-The last bits of a row's logits depend on the rest of its batch. So batches are cut from the questions alone,
-whatever is cached, and a run that was killed computes its last batch again as it was.
+The last bits of a row's logits depend on the rest of its batch. For reproducibility, batches are therefore
+formed from the questions alone, regardless of which are cached. A run that was killed recomputes its last
+batch exactly as before.
 """
 
 from __future__ import annotations
@@ -28,14 +29,17 @@ from nextscale.jobs.vlm.settings import TransformersModel
 from nextscale.jobs.vlm.transformers_model import Model, count_weights
 
 _OPENING = "The image shows"
-"""A small model continues with `a red car.`, where it would write `In this image I can see a car.`"""
+"""The prefill for a small model's caption.
+
+The model continues with `a red car.`, where it would otherwise write `In this image I can see a car.`
+"""
 
 _SMALL = 2_000_000_000
-"""Models with fewer weights get the short prompts."""
+"""The parameter count below which a model gets the short prompts by default."""
 
 
 class LocalVlm:
-    """Asks a model, and stores its answers in the folder `cache` if there is one."""
+    """A VLM backend that runs a transformers model in-process, and caches answers in the folder `cache`."""
 
     def __init__(self, settings: TransformersModel, cache: str | None) -> None:
         check_prompts(settings.prompts)
@@ -47,14 +51,14 @@ class LocalVlm:
 
     @cached_property
     def _model(self) -> Model:
-        """Loaded for the first answer that is not cached."""
+        """The transformers model, which is loaded when the first uncached question is asked."""
         return Model(self._settings)
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
-        """Answer questions in order, with one batch of them in memory.
+        """Yield a reply to each question, in order, with one batch of questions in memory at a time.
 
         Raises:
-            UserError: the model cannot be loaded, or answers nonsense.
+            UserError: the model cannot be loaded, or its answers are useless.
         """
         left = iter(questions)
         while batch := list(islice(left, self._settings.batch_size)):
@@ -80,7 +84,7 @@ class LocalVlm:
                 images[number] = request.images(self._settings.max_side)
         for attempt in range(self._settings.attempts):
             pending = [number for number in images if replies[number].problem]
-            # Not every processor takes rows with different numbers of images.
+            # Some processors cannot batch rows with different numbers of images.
             for count in sorted({len(images[number]) for number in pending}):
                 rows = [number for number in pending if len(images[number]) == count]
                 asked = [requests[number] for number in rows]
@@ -97,7 +101,7 @@ class LocalVlm:
             max_tokens=settings.max_tokens,
             temperature=sampling(settings.temperature, attempt)["temperature"],
             repetition_penalty=settings.repetition_penalty,
-            # Small models go on after the sentence that they were asked for, and then invent.
+            # Small models continue after the requested sentence, and then hallucinate.
             one_sentence=is_short,
             seed=int(request.name[:12], 16) + attempt,
             opening=_OPENING if is_short and question.answer is Caption else "",
@@ -106,7 +110,7 @@ class LocalVlm:
 
 
 def _after(before: Reply[A], request: Request[A], writer: Writer, prompt_tokens: int) -> Reply[A]:
-    """A reply after one more attempt."""
+    """Return the reply updated with one more attempt: its parsed answer, and the accumulated token counts."""
     answer = None if writer.text is None else request.parse(writer.text)
     problem: Problem | None = None
     detail = ""

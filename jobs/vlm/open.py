@@ -1,4 +1,4 @@
-"""Open what the recipe's section `vlm` names: a model, or the source's own text."""
+"""Create the backend that the recipe's section `vlm` selects: a model, or the source's own text."""
 
 from __future__ import annotations
 
@@ -9,28 +9,29 @@ from nextscale.jobs.vlm.settings import OpenAiEndpoint, SourceText, Transformers
 
 
 class SourceVlm:
-    """Returns the `own` answer that each question carries."""
+    """A VLM backend without a model, which replies with the source's answer stored in `Question.own`."""
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
-        """Yield the `own` answer of every question, or `no_answer` if it has none."""
+        """Yield a reply with each question's `own` answer, or with the problem `no_answer` if it has none."""
         for question in questions:
             problem: Problem | None = "no_answer" if question.own is None else None
             yield Reply(question.key, question.own, problem)
 
 
 def open_vlm(settings: VlmSettings, cache: str | None) -> Vlm:
-    """Open what answers questions according to the recipe's section `vlm`.
+    """Create the backend that answers questions, as selected by the recipe's section `vlm`.
 
     Args:
-        settings: the section.
-        cache: folder that keeps answers for other runs, `spec.cache` of a job; None stores none.
+        settings: the section `vlm`.
+        cache: the folder in which answers are cached across runs, usually a job's `spec.cache`. None disables
+            caching.
 
     Raises:
-        UserError: something that the section needs is missing, such as the key's environment variable.
+        UserError: something that the section needs is missing, such as the API key's environment variable.
     """
     if isinstance(settings, SourceText):
         return SourceVlm()
-    # Modules that ask a model are imported only if one is asked.
+    # Each backend is imported only if it is used.
     if isinstance(settings, OpenAiEndpoint):
         from nextscale.jobs.vlm.server import ServerVlm
 

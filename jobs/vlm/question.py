@@ -1,4 +1,4 @@
-"""Questions to a vision-language model, and its replies."""
+"""Define the interface of all VLM backends: a `Question`, its `Reply`, and the protocol `Vlm`."""
 
 from __future__ import annotations
 
@@ -13,27 +13,29 @@ from nextscale.jobs.media.images import MAX_PIXELS
 A = TypeVar("A", bound=BaseModel)
 
 Problem = Literal["refused", "malformed", "unreachable", "no_answer"]
-"""Why a question has no answer, after all attempts.
+"""The reason why a question has no answer after all attempts.
 
-`refused`: the model or its content filter declined. `malformed`: the reply is cut off, does not fit the
-schema, echoes the prompt or contradicts itself.
-`unreachable`: the server did not answer; asking later may help. `no_answer`: no answer is possible, because
-the source has no text for it, the picture cannot be decoded, or the server does not accept the question.
+- `refused`: the model or its content filter declined.
+- `malformed`: the reply is truncated, does not match the schema, echoes the prompt or contradicts itself.
+- `unreachable`: the server did not answer. Asking again later may help.
+- `no_answer`: no answer is possible, because the source has no text for the question, an image cannot be
+  decoded, or the server does not accept the question.
 """
 
 
 @dataclass(frozen=True)
 class Question(Generic[A]):
-    """One question about pictures, text or both.
+    """One question to a vision-language model, about images, text or both.
 
     Args:
-        key: unique in a call, such as a sample id.
-        prompt: name of a file `jobs/vlm/prompts/<name>.md`.
-        answer: the pydantic model that the answer has to fit.
-        images: original bytes of pictures, in the order in which the prompt refers to them.
-        values: for the prompt's `{placeholders}`.
-        own: the answer by the source's own text or by a measurement. Only the kind `source` returns it.
-        max_pixels: width times height above which a picture is not decoded.
+        key: an identifier that is unique within one call, such as a sample id.
+        prompt: the name of a template, `jobs/vlm/prompts/<name>.md`.
+        answer: the pydantic model that the answer must match.
+        images: the original bytes of the images, in the order in which the prompt refers to them.
+        values: the text for each of the prompt's `{placeholders}`.
+        own: an answer taken from the source's own text or from a measurement. Only the backend `source` uses
+            it.
+        max_pixels: the largest width times height at which an image is still decoded.
     """
 
     key: str
@@ -47,10 +49,10 @@ class Question(Generic[A]):
 
 @dataclass(frozen=True)
 class Reply(Generic[A]):
-    """The reply to a question: either an answer or a problem.
+    """The reply to a VLM question, with either an answer or the problem that prevented one.
 
-    The tokens are those of all attempts that led to it, even if it comes from the cache. `attempts` counts
-    only those made now: 0 for a cached answer.
+    The token counts cover all attempts that led to the reply, even if it comes from the cache. `attempts`
+    counts only the attempts of this run, so it is 0 for a cached answer.
     """
 
     key: str
@@ -61,18 +63,18 @@ class Reply(Generic[A]):
     prompt_tokens: int = 0
     completion_tokens: int = 0
     model: str = field(default="", compare=False)
-    """The exact version that a server says has answered just now."""
+    """The exact model version that the server reported. It is empty for a cached reply."""
     detail: str = field(default="", compare=False)
-    """What exactly the problem is."""
+    """A more specific description of `problem`, such as "cut off at max_tokens"."""
     raw: tuple[str, ...] = field(default=(), compare=False)
-    """What the model wrote in each attempt."""
+    """The model's raw output in each attempt."""
 
 
 class Vlm(Protocol):
-    """Anything that answers questions."""
+    """The interface of a backend that answers questions about images and texts."""
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
-        """Answer questions in order, holding only a few of them at a time.
+        """Yield a reply to each question, in order, with only a few questions in memory at a time.
 
         Raises:
             UserError: no question can be answered until the user fixes the settings.

@@ -1,4 +1,4 @@
-"""A question ready to send: its text, its pictures, the schema of its answer, its name in the cache."""
+"""Prepare a question for sending, with its prompt text, images, answer schema and cache key."""
 
 from __future__ import annotations
 
@@ -36,28 +36,33 @@ _DECISIVE = {
     "split_images",
     "repetition_penalty",
 }
-"""Settings that an answer depends on. Those that are newer than 0.1.1 count only if they are changed."""
+"""The settings that affect an answer, and so are part of its cache key.
+
+Settings added after release 0.1.1 enter the key only if they differ from their default.
+"""
 
 Message = dict[str, Any]
 
 
 @dataclass(frozen=True)
 class Request(Generic[A]):
-    """What is sent for a question, except for its pictures, which are scaled only when needed."""
+    """A question that is ready to send to a model. Its images are decoded and downscaled only when needed."""
 
     question: Question[A]
     text: str
-    """The prompt, filled."""
+    """The prompt text to send, with its placeholders filled in."""
     schema: dict[str, Any]
-    """JSON schema of the answer, as strict servers require it: no optional and no extra fields.
-    Empty if the answer is to be plain text."""
+    """The JSON schema of the answer, or {} if the answer is requested as plain text.
+
+    It has no optional or extra fields, as strict servers require.
+    """
     name: str
-    """SHA-256 of everything that determines the answer, but not of what runs the model, or where."""
+    """The cache key: a SHA-256 of everything that determines the answer, but not of where the model runs."""
     template: str = field(default="", kw_only=True)
-    """The words of the prompt that an answer must not just repeat."""
+    """The prompt's fixed wording, used to detect answers that merely echo it."""
 
     def images(self, max_side: int) -> list[Image.Image]:
-        """The images in RGB, scaled down to a longer side of at most `max_side` pixels.
+        """Decode the question's images as RGB, and downscale them to at most `max_side` pixels per side.
 
         Raises:
             DecodeError: an image cannot be decoded.
@@ -69,15 +74,16 @@ class Request(Generic[A]):
         return found
 
     def messages(self, max_side: int) -> list[Message]:
-        """A single user message: the pictures, then the text. Several pictures are numbered.
+        """Build the chat messages: a single user message with the images, followed by the prompt text.
 
-        A picture is sent as PNG if the original is lossless, else as JPEG.
+        Multiple images are numbered. An image is sent as PNG if the original is lossless, and otherwise as
+        JPEG.
 
         Args:
-            max_side: pixels; a picture with a longer side is scaled down to it.
+            max_side: the maximum length of an image's longer side, in pixels. Larger images are downscaled.
 
         Raises:
-            DecodeError: a picture cannot be decoded.
+            DecodeError: an image cannot be decoded.
         """
         parts: list[Message] = []
         pictures = zip(self.question.images, self.images(max_side), strict=True)
@@ -90,14 +96,14 @@ class Request(Generic[A]):
         return [{"role": "user", "content": content}]
 
     def parse(self, text: str) -> A | None:
-        """Find the answer in what a model wrote, as plain text, labelled lines or JSON; else None."""
+        """Parse a model's output (plain text, labelled lines or JSON) into an answer, or None if unusable."""
         said = without_thoughts(text)
         answer = find_answer(said, self.question.answer)
         is_refused = is_refusal(said) and "{" not in said
         return None if answer is None or is_refused or fault_of(answer, self.template) else answer
 
     def explain(self, text: str) -> tuple[Problem, str]:
-        """Why `parse` finds no answer in a text: the problem and its detail."""
+        """Return the problem and its detail that explain why `parse` found no answer in a model's output."""
         if is_refusal(said := without_thoughts(text)):
             return "refused", ""
         answer = find_answer(said, self.question.answer)
@@ -106,7 +112,7 @@ class Request(Generic[A]):
 
 
 def prepare(question: Question[A], settings: Asked) -> Request[A]:
-    """Fill a question's prompt, and ask for the form of its answer.
+    """Build the `Request` for a question, with its filled prompt, format instruction and cache key.
 
     Raises:
         UserError: there is no such prompt, or a placeholder has no value.
@@ -115,7 +121,7 @@ def prepare(question: Question[A], settings: Asked) -> Request[A]:
     text, wording = fill_prompt(question.prompt, question.values, prompts), template(question.prompt, prompts)
     function: dict[str, Any] = dict(pydantic_function_tool(question.answer)["function"])
     schema: dict[str, Any] = function["parameters"]
-    # The docstring of the class is for readers of the code: it must not change names in the cache.
+    # The answer class's docstring is for readers of the code, and must not affect cache keys.
     schema.pop("description", None)
     ending = "" if question.prompt in prompts else released_ending(question.prompt)
     content = {
@@ -126,7 +132,8 @@ def prepare(question: Question[A], settings: Asked) -> Request[A]:
     }
     if is_local := isinstance(settings, TransformersModel):
         content |= {"kind": settings.kind, "commit": settings.model.partition(PIN)[2]}
-    # A recipe's prompt that asks for JSON describes it, too. A local model's answer is constrained to lines.
+    # A recipe's prompt that asks for JSON is assumed to describe the format itself. A local model's answer is
+    # constrained to labelled lines.
     wants_json = "json" in wording.lower()
     as_json = not is_local and (wants_json or not is_free(question.answer))
     form = "" if wants_json else instruction(question.answer, as_json)

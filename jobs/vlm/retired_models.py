@@ -1,4 +1,4 @@
-"""Models that OpenAI has shut down or will, as the installed `openai` package lists them."""
+"""Look up the shutdown dates of OpenAI's models in the installed `openai` package."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _ENTRY = re.compile(r'((?:"[^"\s]+"[,:]\s*)+)Announced\s+shutdown\s+date:\s+(\d{
 
 
 def shutdown_of(model: str) -> str | None:
-    """A clause such as `OpenAI shut gpt-4 down on 2026-10-23`; None if no date is announced."""
+    """Return a clause such as `OpenAI shut gpt-4 down on 2026-10-23`, or None if no shutdown is announced."""
     if (day := _dates().get(model.removeprefix("openai/"))) is None:
         return None
     return f"OpenAI {'shut' if day <= date.today().isoformat() else 'will shut'} {model} down on {day}"
@@ -20,7 +20,11 @@ def shutdown_of(model: str) -> str | None:
 
 @cache
 def _dates() -> dict[str, str]:
-    """The package has them only in a docstring, which importing it would drop."""
+    """Return the announced shutdown date of each OpenAI model, by name.
+
+    The dates are parsed from the `openai` package's source, because they are only in a docstring that
+    importing it would discard.
+    """
     spec = find_spec("openai")
     file = Path((spec and spec.origin) or "").parent / "types/shared/chat_model.py"
     entries = _ENTRY.findall(file.read_text(encoding="utf-8")) if file.is_file() else []

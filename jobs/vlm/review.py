@@ -1,4 +1,4 @@
-"""Judge all replies of a finished stage together. Each worker's `Watch` has seen only its own."""
+"""Check all VLM replies of a finished stage together, since each worker has monitored only its own."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from nextscale.jobs.vlm.transcript import REPLIES
 from nextscale.jobs.vlm.usage import Usage
 
 _FEWEST_ALIKE = 5
-"""From how many different images it is a fault if all get the same answer."""
+"""The minimum number of different images at which one identical answer for all of them is reported."""
 
 
 def review(folder: str, manifest: Manifest, model: Asked) -> list[str]:
-    """What is wrong with the answers of an output, each with its fix."""
+    """Return a message, with a fix, for each problem with the VLM answers in a finished output."""
     said = Usage.model_validate(manifest.metadata["vlm"])
     asked, lost = said.asked, said.unreachable
     if asked - lost < model.min_answered * asked:

@@ -1,7 +1,7 @@
-"""Answers from a server that speaks OpenAI's protocol: vLLM, SGLang, or a hosted one.
+"""Answer questions through an OpenAI-compatible server: vLLM, SGLang, or a hosted API.
 
-Many questions are asked at once in an event loop in another thread, while the caller takes the replies in
-order. Few questions are taken in advance, so a stage may ask about any number of pictures.
+Requests run concurrently in an event loop in another thread, while the caller receives the replies in order.
+Only a few questions are read ahead, so a stage can ask about any number of images.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from nextscale.jobs.vlm.settings import Asked, OpenAiEndpoint
 
 @contextmanager
 def loop_beside(close: Callable[[], Awaitable[None]]) -> Iterator[asyncio.AbstractEventLoop]:
-    """An event loop in its own thread, which ends with `close`; anything unfinished by then is cancelled.
+    """Run an event loop in a background thread for the duration of the context.
 
-    The thread does not keep the process alive: a caller that fails may never finish its iterator, nor this
-    context.
+    On exit, the loop awaits `close` and cancels any unfinished task. The thread is a daemon, because a caller
+    that fails may never finish its iterator, and so never leave this context.
     """
     running: Future[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = Future()
 
@@ -49,20 +49,21 @@ def loop_beside(close: Callable[[], Awaitable[None]]) -> Iterator[asyncio.Abstra
         yield loop
     finally:
         loop.call_soon_threadsafe(end.set)
-        if not sys.is_finalizing():  # by then, daemon threads have stopped
+        if not sys.is_finalizing():  # Daemon threads have already stopped when the interpreter is finalising.
             thread.join()
 
 
 _LOG = logging.getLogger(__name__)
 
 _AHEAD = 2
-"""Questions taken in advance per concurrent request, so that the server is never idle."""
+"""The number of questions read ahead per concurrent request, so that the server is never idle."""
 
 
 class ServerVlm:
-    """Asks a server, and stores its answers in the folder `cache` if there is one.
+    """A VLM backend that calls an OpenAI-compatible server, and caches answers in the folder `cache`.
 
-    `named_by` is the recipe's section if that is not `settings`, because the server was started for it.
+    If nextscale started the server itself, `named_by` is the recipe's original section `vlm`. The prompts and
+    cache keys then come from that section instead of from `settings`.
     """
 
     def __init__(self, settings: OpenAiEndpoint, cache: str | None, *, named_by: Asked | None = None) -> None:
@@ -72,15 +73,16 @@ class ServerVlm:
         self._cache = cache
         self._watch = Watch(settings)
         self._rejected: set[str] = set()
-        read_key(settings.api_key)  # fail now, not after reading the first pictures
+        read_key(settings.api_key)  # A missing key is reported now, before any image is read.
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
-        """Answer questions in order, with at most a few times `concurrency` of them in memory.
+        """Yield a reply to each question, in order, with at most twice `concurrency` questions in memory.
 
         Raises:
-            UserError: the server refuses the key or the model, has stopped answering, or answers nonsense.
+            UserError: the server rejects the key or the model, has stopped answering, or gives useless
+                answers.
         """
-        # The key is not part of this object, which may be sent to workers.
+        # The API key is not stored on this object, which may be sent to workers.
         client = Client(self._settings, read_key(self._settings.api_key), self._rejected)
         waiting: deque[tuple[Question[A], Future[Reply[A]]]] = deque()
         history: Counter[str] = Counter()
@@ -104,7 +106,7 @@ class ServerVlm:
             finally:
                 for _, future in waiting:
                     future.cancel()
-        # These depend on the run, so they are in no receipt: another run finds more in the cache.
+        # These counts are only logged, and not stored in a receipt, because a later run has more cache hits.
         totals = (history["questions"], history["cached"], history["attempts"])
         _LOG.info("%d questions: %d from the cache, %d requests", *totals)
 
@@ -120,9 +122,9 @@ class ServerVlm:
 
 
 def read_key(variable: str | None, where: str = "vlm.api_key") -> str:
-    """The key, from the environment variable that the recipe names."""
+    """Return the API key from the named environment variable, or a dummy key if `variable` is None."""
     if variable is None:
-        return "no-key-needed"  # the library requires one; a server without keys ignores it
+        return "no-key-needed"  # The library requires a key, and a server without authentication ignores it.
     key = os.environ.get(variable, "").strip()
     if not key:
         fix = f"export {variable}=..., or set `api_key: null` for a server that needs no key"

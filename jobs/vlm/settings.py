@@ -1,4 +1,4 @@
-"""What answers questions about pictures: captions, judgements, subjects."""
+"""Define the recipe's section `vlm`, which selects the model that captions and judges images."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pydantic import AfterValidator, Field, JsonValue, field_validator, model_va
 from nextscale.infra.section import Section, Weights
 
 SUGGESTED_MODEL = "HuggingFaceTB/SmolVLM-256M-Instruct"
-"""What errors recommend: it runs on any CPU."""
+"""The model that error messages recommend, because it runs on any CPU."""
 
 SPEED_ONLY = frozenset(
     {
@@ -36,8 +36,11 @@ SPEED_ONLY = frozenset(
         "threads",
     }
 )
-"""Fields that decide where, how fast and at what price answers come, but not the answers, and those that only
-a check reads: an asset with `thresholds={"vlm": SPEED_ONLY}` keeps its outputs when they change."""
+"""The VLM settings that do not affect the answers, and so are left out of fingerprints.
+
+They control where, how fast and at what price answers are obtained, or are read only by a check. An asset
+with `thresholds={"vlm": SPEED_ONLY}` keeps its outputs when they change.
+"""
 
 
 def _adds_only(body: dict[str, JsonValue]) -> dict[str, JsonValue]:
@@ -56,33 +59,39 @@ class SourceText(Section):
 
 
 class Asked(Section):
-    """Settings of a model, whatever runs it."""
+    """The settings that all vision-language model backends share."""
 
     model: str
     """The model's name on the server."""
     temperature: float = Field(default=0.0, ge=0, le=2)
     """Sampling temperature; 0 is greedy decoding."""
     max_tokens: int = Field(default=512, ge=1)
-    """Maximum tokens per answer; a truncated answer is discarded."""
+    """The maximum number of tokens per answer. A truncated answer is discarded."""
     max_side: int = Field(default=768, ge=32)
     """Larger images are downscaled to this many pixels per side before they are sent."""
     prompts: dict[str, str] = Field(default_factory=dict)
     """Overrides for the prompt templates in `jobs/vlm/prompts`, by name, with the same `{placeholders}`."""
     round: int = Field(default=0, ge=0)
-    """Increment it to retry requests that did not reach the model; answered ones are not sent again."""
+    """A retry counter. Increment it to resend the requests that did not reach the model; answered requests
+    are not sent again.
+    """
     min_answered: float = Field(default=0.98, ge=0, le=1)
-    """Minimum share of a drop's requests that must reach the model; below it, downstream assets are
-    blocked."""
+    """The minimum fraction of a drop's requests that must reach the model. Below it, downstream assets are
+    blocked.
+    """
     max_malformed: float = Field(default=0.25, ge=0, le=1)
-    """Maximum share of answers that are truncated, echo the prompt, contradict themselves or have the wrong
-    format."""
+    """The maximum fraction of answers that may be truncated, echo the prompt, contradict themselves or have
+    the wrong format.
+    """
     max_identical: int | None = Field(default=15, ge=1)
-    """Maximum number of consecutive, different images with the same answer; null: no limit."""
+    """The maximum number of different images in a row that may get the same answer; null: no limit."""
     short_prompts: bool | None = None
-    """Use one-sentence prompts, for small models. Null: only for `transformers` below 2 billion
-    parameters."""
+    """Whether to use one-sentence prompts, which suit small models. Null: only for a `transformers` model
+    below 2 billion parameters.
+    """
     fill_captions: bool = False
-    """Caption the images that have no usable caption, even if `captions.by` is `source`."""
+    """Whether the model captions the images that have no usable caption, even if `captions.by` is `source`.
+    """
 
 
 class OpenAiEndpoint(Asked):
@@ -94,21 +103,23 @@ class OpenAiEndpoint(Asked):
     api_key: str | None = "OPENAI_API_KEY"
     """Name of the environment variable that holds the key; null if the server needs none."""
     concurrency: int = Field(default=16, ge=1)
-    """Concurrent requests per worker."""
+    """The maximum number of concurrent requests per worker."""
     requests_per_minute: int | None = Field(default=None, ge=1)
-    """Rate limit per worker; null: none."""
+    """The maximum number of requests per minute for each worker; null: no limit."""
     timeout: float = Field(default=120.0, gt=0)
     """Timeout in seconds per answer."""
     attempts: int = Field(default=4, ge=1)
-    """Attempts per request; errors, refusals and malformed answers are retried."""
+    """The maximum number of attempts per request. Errors, refusals and malformed answers are retried."""
     retry_wait: float = Field(default=1.0, gt=0)
-    """Seconds before the first retry after an error; then exponential backoff with jitter."""
+    """The delay in seconds before the first retry after an error. It then doubles each time, with jitter."""
     input_price: float = Field(default=0.0, ge=0)
-    """Price per million input tokens, in any currency, for the cost in the asset's metadata."""
+    """The price per million input tokens, in any currency, for the cost shown in the asset's metadata."""
     output_price: float = Field(default=0.0, ge=0)
     """Price per million output tokens."""
     extra_body: _ExtraBody = Field(default_factory=dict)
-    """Added to every request, such as `{reasoning_effort: low}`; null removes one of our parameters."""
+    """Extra parameters for every request, such as `{reasoning_effort: low}`. A null value removes a parameter
+    that nextscale would send.
+    """
 
     @field_validator("base_url")
     @classmethod
@@ -120,7 +131,7 @@ class OpenAiEndpoint(Asked):
     @field_validator("api_key")
     @classmethod
     def _is_a_name(cls, value: str | None) -> str | None:
-        # The message does not repeat the value: it may be a key that was pasted here.
+        # The message does not repeat the value, in case the user pasted the key itself.
         if value is not None and not re.fullmatch(r"[A-Z_][A-Z0-9_]*", value):
             raise ValueError(
                 "must name an environment variable, such as OPENAI_API_KEY, not hold the key itself"
@@ -129,26 +140,27 @@ class OpenAiEndpoint(Asked):
 
 
 class InClusterVllm(Asked):
-    """vLLM on the cluster's own GPUs."""
+    """A model that vLLM runs on the cluster's own GPUs."""
 
     kind: Literal["vllm"] = "vllm"
     model: Annotated[str, Weights()]
-    """A local folder or a Hugging Face name."""
+    """The model's local folder or Hugging Face name."""
     engines: int = Field(default=1, ge=1)
-    """Replicas; each takes the GPUs that one engine needs."""
+    """The number of vLLM replicas. Each takes the GPUs that one engine needs."""
     batch_size: int = Field(default=64, ge=1)
-    """Requests that an engine gets at once."""
+    """The number of requests that an engine receives at once."""
     max_model_len: int = Field(default=8192, ge=512)
     """vLLM's context length in tokens."""
     command: str | None = Field(default=None, pattern=r"\S")
-    """Starts a server from another environment, such as `/opt/vllm/bin/vllm serve`; no shell reads it.
-    Null runs vLLM in this environment, through `ray.data.llm`."""
+    """The command that starts a vLLM server from another environment, such as `/opt/vllm/bin/vllm serve`. It
+    is not run through a shell. Null runs vLLM in this environment, through `ray.data.llm`.
+    """
     gpus: int = Field(default=1, ge=0)
-    """With `command`: GPUs per server."""
+    """The number of GPUs per server, if `command` is set."""
     start_timeout: float = Field(default=1800.0, gt=0)
-    """With `command`: seconds until a server must be ready."""
+    """The time in seconds that a server started by `command` has to become ready."""
     extra_body: _ExtraBody = Field(default_factory=dict)
-    """With `command`: added to every request."""
+    """Extra parameters for every request to the server. They require `command`."""
 
     @model_validator(mode="after")
     def _has_a_server(self) -> Self:
@@ -158,28 +170,30 @@ class InClusterVllm(Asked):
 
 
 class TransformersModel(Asked):
-    """An image-text-to-text model of transformers, loaded by each worker."""
+    """An image-text-to-text model from the transformers library, which each worker loads."""
 
     kind: Literal["transformers"] = "transformers"
     model: Annotated[str, Weights()]
-    """A local folder or a Hugging Face name."""
+    """The model's local folder or Hugging Face name."""
     max_tokens: int = Field(default=256, ge=1)
-    """Maximum tokens per answer. Of a truncated one, the complete sentences are kept."""
+    """The maximum number of tokens per answer. If an answer is truncated, its complete sentences are kept."""
     fill_captions: bool = True
     split_images: bool = False
-    """Let a model that supports it split images into tiles: better for small print, but much slower."""
+    """Whether to split images into tiles, if the model supports it. This is better for small print, but much
+    slower.
+    """
     repetition_penalty: float = Field(default=1.1, ge=1)
-    """Penalty on tokens that are already in the answer; those of the prompt are not penalised."""
+    """The penalty on tokens that are already in the answer. The prompt's tokens are not penalised."""
     attempts: int = Field(default=2, ge=1)
-    """Attempts per request; refusals and malformed answers are retried."""
+    """The maximum number of attempts per request. Refusals and malformed answers are retried."""
     device: Literal["auto", "cpu", "cuda"] = "auto"
-    """`auto`: a GPU per worker, if there are any."""
+    """The device that runs the model. `auto` uses one GPU per worker, if there are any."""
     workers: int | None = Field(default=None, ge=1)
-    """Parallel workers. Null: one per GPU; on CPUs, as many as cores and memory allow."""
+    """The number of parallel workers. Null: one per GPU, or on CPUs as many as the cores and memory allow."""
     threads: int = Field(default=1, ge=1)
-    """CPU threads per worker."""
+    """The number of CPU threads per worker."""
     batch_size: int = Field(default=8, ge=1)
-    """Requests per batch."""
+    """The number of requests per batch."""
 
 
 VlmSettings = Annotated[
@@ -188,5 +202,5 @@ VlmSettings = Annotated[
 
 
 def fills_captions(settings: VlmSettings) -> bool:
-    """Whether a model writes the captions that a source lacks."""
+    """Return whether the settings have a model write captions for the images that lack one."""
     return isinstance(settings, Asked) and settings.fill_captions

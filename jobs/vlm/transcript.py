@@ -1,4 +1,4 @@
-"""What a model said in a unit of work, word for word: the table `replies/<unit>.parquet` of a stage."""
+"""Record a model's verbatim replies for one work unit in the stage's table `replies/<unit>.parquet`."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ _SCHEMA = pa.schema(
         ("answer", pa.string()),  # JSON
         ("problem", pa.string()),
         ("detail", pa.string()),
-        ("raw", pa.list_(pa.string())),  # one text per attempt that the model answered
+        ("raw", pa.list_(pa.string())),  # One text for each attempt that the model answered.
         ("prompt_tokens", pa.int64()),
         ("completion_tokens", pa.int64()),
-        ("topic", pa.string()),  # answers to different topics should differ; null if they need not
+        ("topic", pa.string()),  # Answers with different topics should differ. Null if the answer may repeat.
     ]
 )
 
 
 class Transcript:
-    """Asks the questions of one unit, and keeps the replies and their usage."""
+    """A log of one work unit's VLM questions, which collects the replies and their token usage."""
 
     def __init__(self, output: Output, unit: str) -> None:
         self._output, self._path = output, f"{REPLIES}{unit}.parquet"
@@ -45,10 +45,11 @@ class Transcript:
         self.usage = usage([])
 
     def ask(self, vlm: Vlm, settings: VlmSettings, questions: Iterable[Question[A]]) -> list[Reply[A]]:
-        """The replies, in order.
+        """Ask a VLM the questions, log the replies, and return them in order.
 
         Raises:
-            UserError: the model cannot be reached, or its answers are useless; then they are written first.
+            UserError: the model cannot be reached, or its answers are useless. Useless answers are written to
+                the table first, so that the user can inspect them.
         """
         waiting: deque[Question[A]] = deque()
         replies = []
@@ -73,7 +74,7 @@ class Transcript:
         return replies
 
     def publish(self) -> tuple[FileEntry, ...]:
-        """Write the table, if a model was asked."""
+        """Write the table of replies and return its manifest entry. Return () if no model was asked."""
         if not self._rows:
             return ()
         return (self._output.publish_table(self._path, pa.Table.from_pylist(self._rows, schema=_SCHEMA)),)

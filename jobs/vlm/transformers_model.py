@@ -1,4 +1,4 @@
-"""Any image-text-to-text model of transformers: load it, and let it answer a batch of requests."""
+"""Load an image-text-to-text model from the transformers library, and run it on batches of requests."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ from nextscale.model.pretrained import load_published, quiet
 _FIX = f"Use an image-text-to-text model from transformers, such as {SUGGESTED_MODEL}"
 
 _TILING = ("do_image_splitting", "crop_to_patches", "do_pan_and_scan")
-"""What image processors call the splitting of an image."""
+"""The names that different image processors use for the option that splits an image into tiles."""
 
 _LABELS = 256
-"""Tokens that the labels and choices of an answer take at most."""
+"""The token allowance for an answer's labels and choices, in addition to `max_tokens` of free text."""
 
 
 def require_supported(name: str) -> None:
-    """Check a model's architecture by its configuration alone.
+    """Check, from its configuration alone, that transformers supports a model as image-text-to-text.
 
     Raises:
-        UserError: it is missing, or does not answer questions about images.
+        UserError: the model is missing, or cannot answer questions about images.
     """
     with blaming("vlm.model", _FIX):
         folder = local_folder(name, weights=False)
@@ -55,10 +55,10 @@ def require_supported(name: str) -> None:
 
 
 def count_weights(name: str) -> int:
-    """The number of a model's weights, from the headers of its files, which are downloaded if necessary.
+    """Return a model's parameter count from its safetensors headers, downloading the files if necessary.
 
     Raises:
-        UserError: as `require_supported`, or the files are incomplete.
+        UserError: the model is missing or unsupported, or its files are incomplete.
     """
     require_supported(name)
     with blaming("vlm.model", _FIX):
@@ -67,7 +67,7 @@ def count_weights(name: str) -> int:
 
 
 class Model:
-    """A loaded model with its processor: in float32 on a CPU, in half precision on a GPU."""
+    """A loaded vision-language model with its processor, in float32 on a CPU or half precision on a GPU."""
 
     def __init__(self, settings: TransformersModel) -> None:
         self._settings = settings
@@ -94,7 +94,8 @@ class Model:
         banned = [one for one in (*special, *thinks) if one < size and one not in ends]
         self._vocabulary = Vocabulary(tokenizer, ends, banned)
         self._special = re.compile("|".join(map(re.escape, special.values())) or "$^")
-        # A checkpoint's own beams, penalties and sampling would act before the writers see the logits.
+        # The checkpoint's own beam search, penalties and sampling are turned off, because they would change
+        # the logits before the writers see them.
         self._model.generation_config = GenerationConfig(
             bos_token_id=theirs.bos_token_id,
             decoder_start_token_id=theirs.decoder_start_token_id,
@@ -104,10 +105,12 @@ class Model:
     def answer(
         self, requests: Sequence[Request[Any]], images: Sequence[list[Image.Image]], styles: Sequence[Style]
     ) -> list[tuple[Writer, int]]:
-        """The finished writer of each request, and the tokens of its prompt. All have equally many images.
+        """Generate answers for a batch, and return each request's finished `Writer` and prompt token count.
+
+        All requests must have the same number of images.
 
         Raises:
-            UserError: the model cannot take such questions, or the batch does not fit into the GPU.
+            UserError: the model cannot answer this kind of question, or the batch does not fit in memory.
         """
         if not self._processor.chat_template:
             styles = [replace(style, opening="") for style in styles]
@@ -147,14 +150,15 @@ class Model:
                 f"{question.answer.__name__}.{other[0]} is not a string, choice, boolean or bounded integer"
             )
             raise UserError(what, "vlm.kind", "Use a server for such answers")
-        text = self._special.sub(" ", request.text)  # a caption may say `<image>`
+        # A caption may contain a special token such as `<image>`.
+        text = self._special.sub(" ", request.text)
         if not self._processor.chat_template:
             if question.answer is not Caption:
                 what = f"without a chat template it only writes captions, and cannot answer {question.prompt}"
                 raise UserError(what, "vlm.model", _FIX)
             return request.text if question.prompt in self._settings.prompts else ""
         content = [*({"type": "image"} for _ in question.images), {"type": "text", "text": text}]
-        with quiet():  # a template that cannot think does not know the argument
+        with quiet():  # A template without a reasoning mode does not know `enable_thinking`.
             prompt: str = self._processor.apply_chat_template(
                 [{"role": "user", "content": content}], add_generation_prompt=True, enable_thinking=False
             )
@@ -162,10 +166,10 @@ class Model:
 
 
 def _processor(folder: Path, split_images: bool) -> Any:
-    """What turns texts and images into a model's inputs.
+    """Load the processor that converts texts and images to a model's inputs, and configure it for batching.
 
     Raises:
-        ValueError: the folder has none.
+        ValueError: the folder has no loadable processor.
     """
     try:
         with quiet():
@@ -174,13 +178,13 @@ def _processor(folder: Path, split_images: bool) -> Any:
     except (OSError, ValueError, AttributeError, ImportError) as error:
         why = str(error).strip().partition("\n")[0]
         raise ValueError(f"its processor cannot be loaded ({why})") from error
-    tokenizer.padding_side = "left"  # an answer continues the last position of its row
+    tokenizer.padding_side = "left"  # Generation continues from the last position of each row.
     tokenizer.pad_token = tokenizer.pad_token or tokenizer.eos_token
     for name in _TILING:
         if hasattr(images, name):
             setattr(images, name, split_images)
     if not split_images and hasattr(
         images, "max_image_size"
-    ):  # SmolVLM would first enlarge to four tiles a side
+    ):  # SmolVLM would otherwise first upscale to four tiles per side.
         images.size = type(images.size)(**images.max_image_size)
     return processor

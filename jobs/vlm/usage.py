@@ -1,4 +1,4 @@
-"""Usage of a model: numbers of answers and problems, tokens, and their cost."""
+"""Count a model's answers, failures and tokens, and compute their cost."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from nextscale.jobs.vlm.settings import OpenAiEndpoint, VlmSettings
 
 
 class Usage(BaseModel):
-    """Counts of replies. `asked` is the sum of `answered` and the four problems.
+    """The totals of a set of VLM replies: counts by outcome, tokens and cost.
 
-    Tokens and cost are those of all requests, also failed ones and those behind cached answers, so that a
-    run that was killed and resumed publishes the same figures.
+    `asked` is the sum of `answered` and the four problems. Tokens and cost cover all requests, including
+    failed ones and the original requests behind cached answers. A run that was killed and resumed therefore
+    reports the same totals.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -30,7 +31,7 @@ class Usage(BaseModel):
     prompt_tokens: int = 0
     completion_tokens: int = 0
     cost: float = 0.0
-    """In the currency of the recipe's prices."""
+    """The total cost of the tokens, in the currency of the recipe's prices."""
 
     def __add__(self, other: Usage) -> Usage:
         ours, theirs = self.model_dump(), other.model_dump()
@@ -38,9 +39,9 @@ class Usage(BaseModel):
 
 
 def usage(replies: Iterable[Reply[Any]], settings: VlmSettings | None = None) -> dict[str, Any]:
-    """The usage of some replies, for a receipt or a manifest's metadata; `settings` has the prices.
+    """Total the outcomes, tokens and cost of VLM replies, as a dict for a receipt or a manifest's metadata.
 
-    `merge_usage` adds up the usage of several units.
+    The prices come from `settings`. Use `merge_usage` to add up the totals of several work units.
     """
     counts: Counter[str] = Counter()
     for reply in replies:
@@ -56,12 +57,12 @@ def usage(replies: Iterable[Reply[Any]], settings: VlmSettings | None = None) ->
 
 
 def merge_usage(parts: Iterable[dict[str, Any]]) -> dict[str, Any]:
-    """The sum of several usages, such as those in the receipts of a stage's units."""
+    """Add up several VLM usage dicts, such as those in the receipts of a stage's work units."""
     return sum((Usage.model_validate(part) for part in parts), Usage()).model_dump()
 
 
 def check_reached(replies: Sequence[Reply[Any]], settings: VlmSettings) -> None:
-    """Make sure that the questions of a unit of work reached the model, before the unit is finished.
+    """Check that a work unit's questions reached the model, before the unit is marked as finished.
 
     Raises:
         UserError: no question was answered, because the model could not be reached.

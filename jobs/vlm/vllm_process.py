@@ -1,6 +1,7 @@
-"""Answers from a vLLM server that this worker starts from another environment, and that ends with it.
+"""Answer questions with a vLLM server that the worker starts from another Python environment.
 
-vLLM pins its own torch, so it seldom fits into one environment with anything else.
+The server ends when the worker does. A separate environment is usually needed, because vLLM pins its own
+version of torch.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ from nextscale.model.hub import local_folder
 _HOST = "127.0.0.1"
 _MAX_IMAGES = 8
 _OURS = ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "VLLM_API_KEY")
-"""Environment variables that would give the server our packages, or make it want a key."""
+"""The environment variables hidden from the server, since they would expose our packages or require a key."""
 
 
 class StartedVlm:
-    """Starts a server and asks it; stores its answers in the folder `cache` if there is one.
+    """A VLM backend that starts its own vLLM server process, and caches answers in the folder `cache`.
 
     Raises:
         UserError: the server does not start.
@@ -40,12 +41,12 @@ class StartedVlm:
         check_prompts(settings.prompts)
         with socket.create_server((_HOST, 0)) as free:
             self._port = free.getsockname()[1]
-        # If another program takes the port first, it does not know this name.
+        # The name is unique, so another program that takes the port first is not mistaken for this server.
         self._name = f"nextscale-{os.getpid()}-{self._port}"
         environment = {name: value for name, value in os.environ.items() if name not in _OURS}
         self._child = Child(self._command(settings), env=environment)
         self.close = self._child.close
-        """End the server, and wait until it has. Also called when nothing refers to this object any more."""
+        """Stop the server and wait for it to exit. This also happens when the object is garbage-collected."""
         self._wait(settings.start_timeout)
         endpoint = OpenAiEndpoint(
             **settings.model_dump(include={*Asked.model_fields, "extra_body"}) | {"model": self._name},
@@ -57,10 +58,10 @@ class StartedVlm:
         self._server = ServerVlm(endpoint, cache, named_by=settings)
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
-        """Answer questions in order.
+        """Yield the server's reply to each question, in order.
 
         Raises:
-            UserError: the server has ended, or answers nonsense.
+            UserError: the server has exited, or its answers are useless.
         """
         for reply in self._server.ask(questions):
             if reply.problem == "unreachable":
@@ -81,7 +82,7 @@ class StartedVlm:
         }
         if settings.gpus > 1:
             flags["--tensor-parallel-size"] = settings.gpus
-        # vLLM wants the model before any flag.
+        # vLLM expects the model before any flag.
         first = next((n for n, one in enumerate(arguments) if one.startswith("--")), len(arguments))
         arguments.insert(first, str(folder))
         return [

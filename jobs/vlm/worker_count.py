@@ -1,4 +1,4 @@
-"""How many workers can each hold a model."""
+"""Limit the number of CPU workers to how many copies of a local VLM fit in memory."""
 
 from __future__ import annotations
 
@@ -6,16 +6,17 @@ from nextscale.infra.job import Resources
 from nextscale.jobs.vlm.settings import TransformersModel, VlmSettings
 
 _BYTES_PER_WEIGHT = 6
-"""Float32, and the half-precision file while it is loaded."""
+"""The peak bytes per parameter: 4 for float32, and 2 for the half-precision file while it is being loaded."""
 
 _WORKING_MEMORY = 3 << 29
-"""Bytes that a worker needs beside the weights."""
+"""The memory that a worker needs in addition to the weights, in bytes."""
 
 
 def within_memory(resources: Resources, *models: VlmSettings | None) -> Resources:
-    """The same resources, with no more workers than can each hold a local model, unless their number is set.
+    """Return the resources with as many CPU workers as the cores and memory allow for a local VLM.
 
-    This also downloads the model once, before the workers would all do so.
+    The resources are unchanged if no model is local, the number of workers is already set, or GPUs are used.
+    This function also downloads the model once, so that the workers do not all download it.
 
     Raises:
         UserError: the model is missing or unsupported.

@@ -1,7 +1,9 @@
-"""The prompts, one file each, `<name>.md`, with `{placeholders}` for what a question brings along.
+"""Load and fill the VLM prompt templates.
 
-They say what to answer; the form of the answer is added when they are sent.
-A recipe may replace any of them by a text of its own (`vlm.prompts`).
+Each template is a file `<name>.md` in this folder, with `{placeholders}` for a question's values. A template
+says only what to answer: the instruction about the answer's format is appended when it is sent.
+`short_prompts.py` has one-sentence versions for small models, and a recipe can replace any template through
+`vlm.prompts`.
 """
 
 from __future__ import annotations
@@ -16,13 +18,13 @@ _PLACEHOLDER = re.compile(r"\{([a-z_]+)\}")
 
 
 def prompt_names() -> list[str]:
-    """Names of the prompts that there are."""
+    """Return the sorted names of all built-in prompt templates."""
     found = (entry.name for entry in files(__name__).iterdir())
     return sorted(name.removesuffix(".md") for name in found if name.endswith(".md"))
 
 
 def template(name: str, own: Mapping[str, str]) -> str:
-    """A prompt with its placeholders: one of `own`, else the file.
+    """Return the named prompt template, from the overrides in `own` or else from its built-in file.
 
     Raises:
         UserError: there is no such prompt.
@@ -35,14 +37,14 @@ def template(name: str, own: Mapping[str, str]) -> str:
 
 
 def fill_prompt(name: str, values: Mapping[str, str], own: Mapping[str, str]) -> str:
-    """The text that is sent: a prompt with its placeholders filled.
+    """Return the text of the named prompt with its placeholders filled in.
 
-    A value is text and nothing else: braces in it stay as they are.
+    Values are inserted literally, so braces in a value are not expanded.
 
     Args:
-        name: of the prompt.
-        values: by placeholder.
-        own: the recipe's prompts, which go before the files.
+        name: the name of the prompt.
+        values: the text for each placeholder.
+        own: the recipe's prompt templates, which take precedence over the built-in files.
 
     Raises:
         UserError: there is no such prompt, or a placeholder has no value.
@@ -56,10 +58,10 @@ def fill_prompt(name: str, values: Mapping[str, str], own: Mapping[str, str]) ->
 
 
 def check_prompts(own: Mapping[str, str]) -> None:
-    """Make sure that each of the recipe's prompts replaces one that is asked.
+    """Check that each of the recipe's prompt overrides has the name of a built-in prompt.
 
     Raises:
-        UserError: names one that no stage knows.
+        UserError: an override has an unknown name.
     """
     for name in own:
         if name not in prompt_names():

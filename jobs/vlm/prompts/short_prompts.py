@@ -1,4 +1,4 @@
-"""Prompts for small models, which follow one plain sentence and repeat anything longer."""
+"""Define short prompts for small models, which can follow one plain sentence but echo anything longer."""
 
 SHORT_PROMPTS = {
     "caption": "Describe this image in one sentence.",
