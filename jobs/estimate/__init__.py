@@ -1,1 +1,10 @@
-"""What a recipe will take, before anything runs: `nextscale plan`. See docs/gpus.md."""
+"""Estimate a recipe's time, cost and memory before anything runs, for `nextscale plan`. See docs/gpus.md.
+
+For time and cost, start with `work.py`. It computes each asset's *work*: the records that it reads and its
+*passes* through networks (`networks.py`). `hours.py` converts work to hours and money, with each job's
+measured *rate* (`rates.py`).
+
+For memory, start with `memory_fit.py`. It *fits* a job to the GPUs by choosing settings that the recipe
+leaves unset. A *load* (`loads.py`) is the memory model of one kind of a job's processes, and a *need* is its
+peak memory for given settings. A *card* is a GPU model (`gpu_cards.py`).
+"""

@@ -1,7 +1,8 @@
-"""Bytes that passes through the networks take besides their weights, counted on the real modules.
+"""Measure the activation memory of each network by running its real modules on the meta device.
 
-A count takes a fraction of a second, and is cached. To need few of them, the transformer is counted with two
-layers, and the tokenizer at one size: its activations are in proportion to the pixels.
+A measurement takes a fraction of a second, and is cached. To need few of them, the transformer is measured
+with two layers and extrapolated. The tokenizer is measured at one image size, since its activations are
+proportional to the number of pixels.
 
 Shapes: B images, H W pixels, C or F features and h w cells of their codes, L channels and y x cells of their
 latents, N tokens of an image, T positions, E hidden width.
@@ -33,29 +34,32 @@ from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.session import Session
 
 PROMPT_TOKENS = 256
-"""Assumed for a text that an image is generated from."""
+"""The assumed length of the text prompt for a generated image, in tokens."""
 
 _SCORING_COPIES = 8
-"""Of a batch's logits in fp32, from GRPO's loss to its gradient."""
+"""The number of fp32 copies of a batch's logits that GRPO holds between its loss and its backward pass."""
 _IMAGES, _CELLS = 8, 64
-"""The batch that a tokenizer is counted on: so large that what does not grow with it is negligible."""
+"""The number of images, and of grid cells per side, in the batch on which a tokenizer is measured.
+
+The batch is large enough that memory which does not grow with it is negligible.
+"""
 
 
 @dataclass(frozen=True)
 class Learner:
-    """A transformer, and which of its weights learn."""
+    """A transformer's configuration, together with the choice of which weights are trained."""
 
     config: TransformerConfig
     frozen: bool = False
-    """Whether the weights of the language model are."""
+    """Whether the language model's weights are frozen."""
     images_learn: bool = True
-    """Whether those added for images learn."""
+    """Whether the weights added for images are trained, even if the language model is frozen."""
     rank: int = 0
-    """Of a LoRA, or of GRPO's adapter."""
+    """The rank of the LoRA or of GRPO's adapter, or 0 if there is none."""
     targets: tuple[str, ...] = ("attention", "feed_forward")
 
     def build(self, layers: int, dtype: torch.dtype = torch.bfloat16) -> NextScaleTransformer:
-        """With so many layers, on the meta device."""
+        """Build the transformer on the meta device with `layers` layers, and mark its trainable weights."""
         with unallocated():
             model = NextScaleTransformer(replace(self.config, layers=layers))
         model.to(dtype).requires_grad_(not self.frozen)
@@ -70,7 +74,10 @@ class Learner:
 def transformer_step(
     learner: Learner, positions: int, checkpointing: bool, dtype: torch.dtype, compiled: bool, scored: int = 0
 ) -> int:
-    """Of the loss of a pack and its gradient; or of GRPO's, which keeps the logits of `scored` positions."""
+    """Return the peak activation bytes of the transformer's forward and backward pass on one pack.
+
+    If `scored` is not 0, GRPO's loss is measured instead, which keeps the logits of that many positions.
+    """
     model, config = learner.build(2, dtype), learner.config
     model.model.set_checkpointing(checkpointing)
     model.model.register_forward_pre_hook(lambda _, inputs: (*inputs[:2], _attend, *inputs[3:]))
@@ -81,22 +88,29 @@ def transformer_step(
             layer.register_forward_pre_hook(lambda *_: before.append(memory.now))
         loss = model.hidden(batch).sum() if scored else model(batch).loss_sum
         torch.empty(_SCORING_COPIES, scored, config.codebook_size, device="meta")
-        kept = sum(before[1::2]) - sum(before[::2])  # by the first layer, in all passes
+        # This is the memory that the first layer keeps, summed over all passes.
+        kept = sum(before[1::2]) - sum(before[::2])
         torch.autograd.backward(loss)
     return memory.peak + (config.layers - 2) * kept
 
 
 def _attend(_layer: int, *heads: Tensor) -> Tensor:
-    """Like FlexAttention, which needs a GPU: one kernel for the whole pack, without a mask of all pairs."""
+    """Compute attention over the whole pack in one call, without a mask of all pairs.
+
+    This stands in for FlexAttention, which has the same memory use but needs a GPU.
+    """
     queries, keys, values = (one[None] for one in heads)
     return dot_product_attention(queries, keys, values, None)[0]
 
 
 @cache
 def generating(config: TransformerConfig, schedule: ScaleSchedule, rows: int) -> int:
-    """In bf16: the cache, and the pass of the finest scale. Guidance doubles the `rows`."""
+    """Return the peak bytes of generating an image in bf16: the KV cache and the finest scale's forward pass.
+
+    `rows` is the batch size, which classifier-free guidance doubles.
+    """
     model = Learner(config).build(1)
-    model.config = config  # the cache has all layers
+    model.config = config  # The KV cache is sized for all layers.
     with counting(model) as memory, torch.no_grad():
         session = Session(model, rows, PROMPT_TOKENS + schedule.tokens + 1)
         codes_BN = torch.empty(rows, schedule.tokens, dtype=torch.int64, device="meta")
@@ -114,7 +128,10 @@ def tokenizer_step(
     checkpointing: bool,
     autocast: bool,
 ) -> float:
-    """For each pixel, of the losses and their gradient. The teacher and the search for codes keep little."""
+    """Return the peak activation bytes per pixel of the image tokenizer's forward and backward pass.
+
+    The teacher and the codebook search are left out, because they keep little memory.
+    """
     with unallocated():
         tokenizer, judge = ImageTokenizer(config), PatchDiscriminator().requires_grad_(False)
     distances = [nn.MSELoss(), *([lpips()] if perceptual else [])]
@@ -136,7 +153,7 @@ def tokenizer_step(
 
 @cache
 def discriminator_step(autocast: bool) -> float:
-    """For each pixel, of the discriminator's own loss and its gradient."""
+    """Return the peak activation bytes per pixel of the discriminator's own loss and its backward pass."""
     with unallocated():
         loss = DiscriminatorLoss(PatchDiscriminator())
     images_BCHW = _images(square([1, _CELLS], 16))
@@ -148,19 +165,23 @@ def discriminator_step(autocast: bool) -> float:
 
 @cache
 def lpips() -> nn.Module:
-    """The perceptual loss, on the meta device."""
-    from torchvision.models import vgg16  # these take seconds to import
+    """Return the LPIPS perceptual loss network on the meta device."""
+    from torchvision.models import vgg16  # These modules take seconds to import.
 
     from nextscale.jobs.tokenizer.perceptual import Lpips
 
-    with unallocated(), warnings.catch_warnings(action="ignore"):  # that stored weights are not loaded
+    # torch warns that the state dict is not loaded into meta tensors.
+    with unallocated(), warnings.catch_warnings(action="ignore"):
         return Lpips(vgg16().state_dict()).to("meta")
 
 
 def coding(
     task: Literal["encode", "decode"], config: TokenizerConfig, schedule: ScaleSchedule, images: int
 ) -> float:
-    """Of a tokenizer in fp32, with its weights, for so many images at once; half of that in bf16."""
+    """Return the peak bytes, including weights, for an fp32 tokenizer to encode or decode a batch of images.
+
+    `images` is the batch size. In bf16, the tokenizer needs half of the result.
+    """
     return 4 * weights(config) + images * schedule.width * schedule.height * _coding(task, config)
 
 
@@ -178,25 +199,28 @@ def _coding(task: str, config: TokenizerConfig) -> float:
 
 @cache
 def outline(config: TokenizerConfig) -> ImageTokenizer:
-    """A tokenizer on the meta device, not to be changed."""
+    """Return an image tokenizer on the meta device. It is cached, so callers must not modify it."""
     with unallocated():
         return ImageTokenizer(config)
 
 
 @cache
 def weights(config: TokenizerConfig) -> int:
-    """The number of a tokenizer's weights."""
+    """Return the parameter count of an image tokenizer with this configuration."""
     return numbers(outline(config))
 
 
 def numbers(network: nn.Module | None) -> int:
-    """How many weights a network has."""
+    """Return a network's parameter count, or 0 for None."""
     return sum(weight.numel() for weight in network.parameters()) if network else 0
 
 
 @cache
 def embedding(width: int, wide: int, layers: int, tokens: int) -> tuple[int, float]:
-    """Of a vision transformer under autocast: its weights in fp32, and the activations for one image."""
+    """Return a vision transformer's weight bytes in fp32, and its activation bytes per image under autocast.
+
+    `wide` is the feed-forward width, and `tokens` is the number of tokens per image.
+    """
     config = TokenizerConfig(vision_width=width, vision_intermediate=wide, vision_heads=1, vision_layers=2)
     with unallocated():
         tower = build_vision_tower(config)
@@ -208,7 +232,7 @@ def embedding(width: int, wide: int, layers: int, tokens: int) -> tuple[int, flo
 
 @cache
 def training(build: Callable[[], tuple[nn.Module, Callable[[], Tensor]]]) -> int:
-    """Of a step of any training that `networks` builds, under autocast."""
+    """Return the peak activation bytes of one training step, under autocast, of the network from `build`."""
     with torch.device("meta"):
         network, forward = build()
     with counting(network, autocast=True) as memory:
@@ -218,13 +242,13 @@ def training(build: Callable[[], tuple[nn.Module, Callable[[], Tensor]]]) -> int
 
 @dataclass(frozen=True)
 class Denoising:
-    """Bytes of the diffusion decoder on a GPU."""
+    """The GPU memory that the diffusion decoder needs, in bytes."""
 
     weights: int
     learning: int
-    """Of those that change."""
+    """The bytes of the trainable weights."""
     image: int
-    """Of the activations for one."""
+    """The peak activation bytes for one image."""
 
 
 @cache
@@ -236,8 +260,11 @@ def diffusion_step(
     learns: bool = False,
     checkpointing: bool = False,
 ) -> Denoising:
-    """A step of training, or else of sampling. Of published backbones, only the configurations are read."""
-    from nextscale.jobs.diffusion import decoder as diffusion  # needs an extra
+    """Measure the diffusion decoder's memory in one training step, or one sampling step if not `learns`.
+
+    For a pretrained backbone, only its configuration is read.
+    """
+    from nextscale.jobs.diffusion import decoder as diffusion  # This import needs an optional dependency.
 
     config = diffusion.DecoderConfig(tokenizer.code_features, tokenizer.stride, UPSCALE[stage])
     decoder = diffusion.outline(backbone, config, "cuda").to("meta")

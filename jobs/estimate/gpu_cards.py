@@ -1,4 +1,4 @@
-"""Common GPUs, and the hardware that memory is planned for."""
+"""List common GPU models, and describe the hardware for which memory is planned."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from nextscale.infra.errors import UserError
 
 @dataclass(frozen=True)
 class Card:
-    """A kind of GPU."""
+    """A GPU model, with its memory and peak speed."""
 
     name: str
     gib: float
-    """What CUDA offers, a little less than the card's name says."""
+    """The memory that CUDA makes available, in GiB. It is a little less than the advertised size."""
     peak_tflops: float | None = None
-    """Of dense bf16 products."""
+    """The peak TFLOP/s of dense bf16 matrix multiplication, or None if it is unknown."""
 
     def __str__(self) -> str:
         return f"{self.name} ({self.gib:.1f} GiB)"
 
 
 H100 = Card("H100", 79.1, 989)
-"""Assumed where no card is known."""
+"""The GPU that is assumed if the actual model is unknown."""
 
 CARDS = (
     Card("RTX-3090", 23.6, 71),
@@ -41,30 +41,31 @@ CARDS = (
 )
 
 GPUS_PER_HOST = 8
-"""Assumed where no machine is known."""
+"""The number of GPUs per host that is assumed if no machine is known."""
 
 _MOST_GIB = 512
-"""A larger number is the name of a card, such as 3080."""
+"""The largest number that is read as GiB of GPU memory. A larger number, such as 3080, is a GPU's name."""
 
 
 @dataclass(frozen=True)
 class Hardware:
-    """The smallest card of a cluster, and how many cards there are."""
+    """The hardware for which memory is planned: a cluster's smallest GPU model, and its number of GPUs."""
 
     card: Card
     gpus: int
     gpus_per_host: int = GPUS_PER_HOST
     host_gib: float | None = None
-    """Main memory of such a host, if it is known."""
+    """The main memory of a GPU host in GiB, or None if it is unknown."""
     is_assumed: bool = False
-    """Whether nothing says which card it is."""
+    """Whether the GPU model is only an assumption, because it was neither detected nor named."""
 
 
 def card_named(name: str, where: str) -> Card:
-    """One of `CARDS`, such as `rtx4090` or `A100 80GB`, or a card with a number of GiB.
+    """Look up a GPU by a name such as `rtx4090` or `A100 80GB`, or build a generic one from a size in GiB.
 
     Raises:
-        UserError: it is neither; `where` is the option or variable that has the name.
+        UserError: the name is neither in `CARDS` nor a size. The error cites `where`, the option or
+            environment variable that gave the name.
     """
     if known := [card for card in CARDS if _plain(card.name) == _plain(name)]:
         return known[0]

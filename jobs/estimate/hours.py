@@ -1,4 +1,4 @@
-"""From work to hours and money on a cluster."""
+"""Convert an asset's estimated work into hours and money on a cluster."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from nextscale.jobs.estimate.work import Work
 from nextscale.jobs.vlm.settings import TransformersModel
 
 ASSUMED_TFLOPS = 400.0
-"""Of a GPU that trains the transformer: 40% of an H100's peak in bfloat16."""
+"""The assumed TFLOP/s of a GPU that trains the transformer: 40% of an H100's peak in bfloat16."""
 OTHER_NETWORKS = 0.25
-"""The share of that speed assumed for tokenizers and sampling, which have smaller operations."""
+"""The fraction of training speed assumed for tokenizers and sampling, whose operations are smaller."""
 ASSUMED_ANSWERS = 10.0
-"""Per second and GPU, of a 7B model that is asked about pictures."""
+"""The assumed number of answers per second and GPU from a 7B vision-language model."""
 _THREADS_GAIN = 0.65
-"""Assumed: a worker's speed grows with this power of its threads, so two make it 1.6 times as fast."""
+"""The assumed exponent of a worker's speed-up with threads: two threads make it 1.6 times as fast."""
 CORE_SECONDS_PER_ANSWER = 5.0
-"""Of a small model of transformers on a CPU."""
+"""The assumed CPU core-seconds per answer of a small vision-language model run with transformers."""
 
 
 @dataclass(frozen=True)
 class Cluster:
-    """Where a recipe runs, and the prices of an hour there."""
+    """The size and GPU speed of the cluster that a recipe runs on, with its hourly price per core and GPU."""
 
     cpus: int
     gpus: int = 0
@@ -31,12 +31,12 @@ class Cluster:
     cpu_price: float = 0
     gpu_price: float = 0
     runs: int = 1
-    """How many partitions are made at the same time."""
+    """The number of partitions that are built concurrently."""
 
 
 @dataclass(frozen=True)
 class Estimate:
-    """What an asset takes; `seconds` pass on the clock."""
+    """The estimated size, compute, time and cost of building one asset. `seconds` is wall-clock time."""
 
     asset: str
     records: float
@@ -51,10 +51,10 @@ class Estimate:
 
 
 def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
-    """What some work takes if it has the cluster to itself.
+    """Estimate the time and cost of one asset's work, assuming that it has the cluster to itself.
 
     Raises:
-        UserError: it needs more GPUs than there are.
+        UserError: the work needs more GPUs than the cluster has.
     """
     step, rate = work.step, rates.of(work.step.job)
     needed = work.workers if work.is_training else 1

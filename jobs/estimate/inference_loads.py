@@ -1,4 +1,4 @@
-"""The memory of the jobs that run trained networks."""
+"""Estimate the memory of inference jobs: token extraction, embedding, generation and reconstruction."""
 
 from __future__ import annotations
 
@@ -31,16 +31,23 @@ from nextscale.model.memory import GIB
 from nextscale.model.scales import ScaleSchedule
 
 _SO400M, _VIT_L = (1152, 4304, 27, 729), (1024, 4096, 24, 257)
-"""open_clip's default, which stands for any encoder of unknown size, and that of LAION's aesthetic score."""
+"""The (width, feed-forward width, layers, tokens) of two vision towers.
+
+SO400M is the default for open_clip, and is assumed for any encoder of unknown size. ViT-L is the tower behind
+LAION's aesthetic score.
+"""
 _EMBEDDED_AT_ONCE = 64
 _MEASURED_IMAGES, _MEASURED_TOKENS, _REPLAYED_TOKENS = 16, 2**14, 2**13
-"""Limits of the batches of `metrics` and of `replay`."""
+"""The batch limits of the jobs `metrics` (in images and in tokens) and `replay` (in tokens)."""
 _JUDGES_BYTES = 2 * GIB
-"""Assumed for the default judges of `metrics`."""
+"""The assumed GPU memory of the default scoring models of `metrics`."""
 
 
 def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Load]:
-    """Those of an asset's job; none if it is not known what it loads, as with plug-ins."""
+    """Yield the memory model of an asset's inference job, or nothing if its networks are unknown.
+
+    The networks that a plug-in loads are unknown, for example.
+    """
     recipe = setup.recipe
     match settings:
         case TokensSettings():
@@ -60,7 +67,7 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
         case InContextSettings():
             assert recipe.curation.edit is not None
             assert recipe.curation.edit.in_context is not None
-            # At most: every image that is read takes as much of the cache as one that is generated.
+            # This is an upper bound: each input image is taken to use as much KV cache as a generated one.
             read = 2 * recipe.curation.edit.in_context.examples + 1
             rows = read * rows_of(settings.sampling)
             cache = activations.generating(setup.transformer, largest(settings.level), rows)
@@ -81,19 +88,22 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
 
 
 def generating(setup: Setup, schedule: ScaleSchedule, sampling: Sampling, images: int) -> float:
-    """Bytes in bf16, without the transformer's weights. Images are decoded once the cache is freed."""
+    """Return the peak bytes of generating a batch of images in bf16, without the transformer's weights.
+
+    Images are decoded after the KV cache is freed, so the larger of the two phases counts.
+    """
     codes = activations.generating(setup.transformer, schedule, images * rows_of(sampling))
     decoded = coding("decode", setup.decoder, schedule, min(images, together(schedule))) / 2
     return max(codes + 2 * activations.weights(setup.decoder), decoded)
 
 
 def together(schedule: ScaleSchedule) -> int:
-    """The most images that codes are fitted to, or that are decoded, together."""
+    """Return the maximum batch size for decoding images of this size, or encoding them to fit a codebook."""
     return max(1, min(256, PIXELS_AT_ONCE // (schedule.width * schedule.height)))
 
 
 def rows_of(sampling: Sampling) -> int:
-    """How many documents the transformer computes for one image."""
+    """Return the number of batch rows per generated image: one, plus one for each kind of guidance in use."""
     is_guided = {sampling.guidance, sampling.final_guidance} - {None} != {1}
     return 1 + is_guided + (sampling.image_guidance is not None)
 
@@ -162,7 +172,7 @@ def _embedding(setup: Setup, settings: EmbedSettings | TopicSettings) -> Load:
 
 
 def _tower(setup: Setup, settings: EmbedSettings | TopicSettings) -> tuple[int, int, int, int]:
-    """The width, feed-forward width, layers and tokens of the vision transformer."""
+    """Return the width, feed-forward width, layers and tokens of the ViT that embeds the images."""
     encoder = settings.embedding.encoder if settings.embedding else None
     name = encoder.model if encoder and encoder.kind != "semantic" else settings.pretrained
     if name is None:

@@ -1,4 +1,4 @@
-"""What a job's processes need of a GPU and its host, and what the estimates for all jobs share."""
+"""Define the types and helpers that the GPU and host memory estimates of all jobs share."""
 
 from __future__ import annotations
 
@@ -20,71 +20,85 @@ from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.config import TransformerConfig
 
 USABLE = 0.9
-"""The share of a card that settings are chosen for; the rest is for the allocator's losses."""
+"""The fraction of a GPU's memory that settings are chosen to fill. The rest allows for fragmentation."""
 
 CUDA_GIB, NCCL_GIB, PROCESS_GIB = 0.75, 1.0, 3.0
-"""Assumed: CUDA's context and libraries and NCCL's buffers on a GPU, and a process with torch on its host."""
+"""The assumed fixed overheads, in GiB.
+
+They are CUDA's context and libraries on a GPU, NCCL's buffers on a GPU, and a torch process on its host.
+"""
 
 Changes = Mapping[str, Any]
-"""Values by their dotted keys in a section of the recipe."""
+"""Overrides for one section of the recipe, as values by their dotted keys."""
 
 
 @dataclass(frozen=True)
 class Need:
-    """GiB at the peak."""
+    """A job's peak memory on each GPU and on its host, in GiB."""
 
     gpu: float
     host: float
-    """Of all processes on a machine with GPUs."""
+    """The peak main memory of all the job's processes on one GPU host, in GiB."""
 
 
 @dataclass(frozen=True)
 class Load:
-    """One kind of process of a job."""
+    """The memory model of one kind of a job's processes, with the settings that can reduce their memory."""
 
     need: Callable[[Any], Need]
-    """Of the section, or of a changed copy."""
+    """A function that returns the peak memory for `section`, or for a modified copy of it."""
     section: BaseModel = field(default_factory=Section)
     where: str = ""
-    """The section's key in the recipe."""
+    """The dotted key of `section` in the recipe."""
     attribute: str = ""
-    """Its name in the job's settings, if there are `defaults`."""
+    """The name of the field that holds `section` in the job's settings. It is needed if there are `defaults`.
+    """
     defaults: Sequence[Changes] = ({},)
-    """Ways to run that give the same result up to rounding, the fastest first."""
+    """The automatic choices of settings, fastest first. All give the same result up to rounding."""
     remedies: Sequence[Changes] = ()
-    """What the user can change besides, the mildest first."""
+    """Further changes that the user could make to save memory, least intrusive first."""
     role: str = ""
-    """If the job has several kinds."""
+    """The name of this kind of process, such as `rollouts`, if the job has several kinds."""
 
 
 @dataclass(frozen=True)
 class Setup:
-    """A recipe on some hardware. Its sizes raise a `UserError` if a model's files cannot be had."""
+    """A recipe together with the hardware that it will run on, as the input of memory estimates.
+
+    The network configurations raise a `UserError` if a model's files are unavailable.
+    """
 
     recipe: Recipe
     hardware: Hardware
 
     @cached_property
     def transformer(self) -> TransformerConfig:
-        """Its sizes."""
+        """The configuration of the recipe's transformer."""
         return shapes_of(self.recipe)
 
     @cached_property
     def encoder(self) -> TokenizerConfig:
-        """The tokenizer that encodes."""
+        """The configuration of the image tokenizer that encodes images."""
         return tokenizer_shapes(self.recipe)
 
     @cached_property
     def decoder(self) -> TokenizerConfig:
-        """The tokenizer that decodes."""
+        """The configuration of the image tokenizer that decodes images."""
         return tokenizer_shapes(self.recipe, "decoder")
 
     def workers(self, wanted: int) -> int:
-        """Of a training. With `device: auto`, there are no more than GPUs."""
+        """Return the number of training workers: `wanted`, capped at the GPU count unless `device: cuda`."""
         return wanted if self.recipe.device == "cuda" else max(1, min(wanted, self.hardware.gpus))
 
     def of_training(self, peak: float, workers: int, each: float, first: float = 0) -> Need:
-        """From bytes: on a GPU, on the host for each worker, and more there for the first."""
+        """Convert a training's byte counts to its peak GPU and host memory in GiB, adding fixed overheads.
+
+        Args:
+            peak: the peak bytes on each GPU.
+            workers: the number of training workers.
+            each: the bytes of host memory for each worker.
+            first: the additional bytes of host memory for the first worker.
+        """
         here = min(workers, self.hardware.gpus_per_host)
         gpu = peak / GIB + CUDA_GIB + NCCL_GIB * (workers > 1)
         return Need(gpu, here * (PROCESS_GIB + each / GIB) + first / GIB)
@@ -92,11 +106,12 @@ class Setup:
     def of_batches(
         self, peak: Callable[[int], float], size: int, workers: int | None = 1, gpus_per_worker: float = 1
     ) -> Need:
-        """Of processes that halve their batches until they fit.
+        """Return the peak memory of inference workers that halve their batch size until it fits on the GPU.
 
         Args:
-            peak: the bytes of a process for a size of batches.
-            workers: None has as many as the GPUs hold.
+            peak: a function that returns one worker's peak bytes for a batch size.
+            size: the initial batch size.
+            workers: the number of workers, or None for as many as the GPUs hold.
         """
         sharing, hardware = max(1, int(1 / gpus_per_worker)), self.hardware
         for n in halves(size):
@@ -108,11 +123,11 @@ class Setup:
 
 
 def largest(*levels: Level) -> ScaleSchedule:
-    """The schedule of these levels that takes the most memory."""
+    """Return the scale schedule that needs the most memory among all schedules of these levels."""
     schedules = (one for level in levels for one in level.schedules())
     return max(schedules, key=lambda one: (one.lengths[-1], one.tokens))
 
 
 def halves(number: int) -> list[int]:
-    """A number, half of it, and so on down to 1; rounded up."""
+    """Return a list of the number and its repeated halves, each rounded up, down to 1."""
     return [number, *halves(-(-number // 2))] if number > 1 else [1]

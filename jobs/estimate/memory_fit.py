@@ -1,4 +1,7 @@
-"""Choose the settings that a recipe leaves open so that its jobs fit the GPUs, or say which would."""
+"""Choose the settings that a recipe leaves unset so that its jobs fit in GPU memory.
+
+If a job cannot fit, suggest the changes that would make it fit.
+"""
 
 from __future__ import annotations
 
@@ -23,32 +26,32 @@ S = TypeVar("S", bound=BaseModel)
 
 @dataclass(frozen=True)
 class Fit:
-    """How one kind of a job's processes will run."""
+    """The memory plan for one kind of a job's processes: peak memory, chosen settings and any problem."""
 
     name: str
-    """The asset's key, with the role of the processes if it has several kinds."""
+    """The asset's key, followed by the role of the processes if the job has several kinds."""
     need: Need
     chosen: list[str]
-    """What was chosen in place of a default, as for `--set`."""
+    """The settings that were chosen in place of their defaults, as `key=value` arguments for `--set`."""
     problem: UserError | None
-    """If it needs more than there is."""
+    """The error to raise if the job needs more memory than the hardware has, and otherwise None."""
     warning: str | None
-    """The same, or that it fits only narrowly."""
+    """A message if the job does not fit in memory or fits only narrowly, and otherwise None."""
 
 
 class Fitter:
-    """Fits a recipe's jobs to some hardware."""
+    """A planner that chooses memory-related settings so that a recipe's jobs fit on given hardware."""
 
     def __init__(self, recipe: Recipe, hardware: Hardware) -> None:
         self._setup, self._hardware = Setup(recipe, hardware), hardware
 
     def fit(self, key: str, settings: S) -> tuple[S, list[Fit]]:
-        """An asset's settings with those that were open, and what it then needs; nothing if that is unknown.
+        """Return an asset's settings with unset memory options filled in, and a `Fit` per kind of process.
 
-        No choice changes a fingerprint.
+        The list is empty if the job's memory use is unknown. No choice changes a fingerprint.
 
         Raises:
-            UserError: the sizes of a model cannot be had.
+            UserError: the configuration of a model is unavailable.
         """
         fits = []
         for load in [*training_loads(self._setup, settings), *inference_loads(self._setup, key, settings)]:
@@ -59,7 +62,7 @@ class Fitter:
         return settings, fits
 
     def _choose(self, load: Load) -> Changes:
-        """The fastest way that fits, or else the smallest."""
+        """Return the fastest of a load's default settings that fits on the GPU, or else the smallest."""
         ways = [{k: v for k, v in way.items() if _is_open(load.section, k)} for way in load.defaults]
         room = USABLE * self._hardware.card.gib
         found = next((way for way in ways if _need(load, way).gpu <= room), None)
@@ -128,7 +131,8 @@ def _changed(section: S, changes: Changes) -> S:
 def _as_options(load: Load, changes: Changes) -> list[str]:
     options = []
     for key, value in changes.items():
-        if isinstance(value, BaseModel):  # a section that was null: its first key stands for it
+        # The section was null, and setting its first key is enough to enable it.
+        if isinstance(value, BaseModel):
             (name, value), *_ = value
             key = f"{key}.{name}"
         options.append(f"{load.where}.{key}={json.dumps(to_jsonable_python(value)).strip(chr(34))}")

@@ -1,4 +1,7 @@
-"""The sizes of a recipe's networks. Those that the shipped recipes name are known without the hub."""
+"""Find the configurations of a recipe's networks without loading their weights.
+
+The pretrained models that the shipped recipes name are listed here, so that they need no access to the hub.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ _BACKBONES: dict[str, dict[str, Any]] = {
         **_SMALL_QWEN,
     },
 }
-"""How they differ from the preset `7b`."""
+"""The sizes in which known language models differ from the preset `7b`, by a pattern for their hub name."""
 
 _VAR_FILES = ("FoundationVision/var/vae_ch160v4096z32.pth", "yresearch/VQVAE-Switti/model.safetensors")
 _VAR = TokenizerConfig(
@@ -45,13 +48,13 @@ _VAR = TokenizerConfig(
 
 
 def tokenizer_shapes(recipe: Recipe, part: Literal["joint", "decoder"] = "joint") -> TokenizerConfig:
-    """The recipe's image tokenizer."""
+    """Return the configuration of the recipe's image tokenizer, after its stage `joint` or `decoder`."""
     is_var = _unpinned(recipe.tokenizer.pretrained) in _VAR_FILES
     return _VAR if is_var else config_of(recipe.tokenizer, part)
 
 
 def shapes_of(recipe: Recipe) -> TransformerConfig:
-    """The recipe's transformer."""
+    """Return the configuration of the recipe's transformer."""
     model, tokenizer = recipe.model, tokenizer_shapes(recipe)
     if (sizes := known_backbone(model.pretrained)) is None:
         return transformer_config(model, load_text(model.text_tokenizer), tokenizer)
@@ -60,12 +63,16 @@ def shapes_of(recipe: Recipe) -> TransformerConfig:
 
 
 def known_backbone(name: str | None) -> dict[str, Any] | None:
-    """The sizes of a published language model, if they are listed here."""
+    """Return how a known language model's sizes differ from the preset `7b`, or None if it is unlisted."""
     return next((sizes for known, sizes in _BACKBONES.items() if re.fullmatch(known, _unpinned(name))), None)
 
 
 def counting_text(recipe: Recipe) -> TextTokenizer:
-    """What the tokens of texts are counted with: the recipe's tokenizer, or ours if that is out of reach."""
+    """Return the text tokenizer with which to estimate token counts.
+
+    This is the recipe's tokenizer, or the built-in one if the recipe names a known backbone's tokenizer that
+    cannot be loaded.
+    """
     name = recipe.model.text_tokenizer
     try:
         return load_text(name)

@@ -1,7 +1,7 @@
-"""What one pass through a recipe's networks takes.
+"""Estimate the FLOPs and CPU time of one pass through each of a recipe's networks.
 
-FLOPs are counted without allocating any weights. Seconds of a CPU are measured on this machine, with random
-weights, as small networks are far from the speed that their FLOPs suggest.
+FLOPs are counted without allocating any weights. CPU time is measured on this machine with random weights,
+because small networks run far slower than their FLOPs suggest.
 
 Shapes: B batch, C channels, H W pixels, T text positions.
 """
@@ -37,30 +37,36 @@ from nextscale.model.transformer.layout import Part, pack
 from nextscale.model.transformer.model import NextScaleTransformer
 
 MOST_TIMED_FLOPS, MOST_TIMED_WEIGHTS = 3e11, 1e8
-"""Larger passes are not tried out: they take the time of their FLOPs in large matrix products."""
+"""The largest FLOPs and parameter count at which a pass is timed by running it.
+
+The time of a larger pass is computed from its FLOPs and the speed of a large matrix multiplication.
+"""
 TIMED_SECONDS = 0.3
 
 _VGG_FLOPS_PER_PIXEL = 2 * 15.35e9 / 224**2
 
 Build = Callable[[], tuple[nn.Module, Callable[[], Tensor]]]
-"""Makes a network on torch's default device, and its forward pass. A result with a gradient is a loss."""
+"""A function that builds a network on torch's default device, and returns it with its forward function.
+
+If the forward function's result requires a gradient, it is treated as a loss.
+"""
 
 
 @dataclass(frozen=True)
 class Pass:
-    """One pass through a network, with the backward pass if it learns."""
+    """The cost of one pass through a network, including the backward pass if the network is being trained."""
 
     flops: float
     weights: int = 0
     build: Build | None = None
     untimed_flops: float = 0
-    """The part of `flops` that `build` leaves out."""
+    """The part of `flops` that the network from `build` does not perform, and whose time is calculated."""
     stored: int | None = None
-    """The weights that a training stores, if not all."""
+    """The number of parameters that a training saves, or None if it saves all of them."""
 
     @cached_property
     def core_seconds(self) -> float:
-        """The time on one core of this machine."""
+        """The time that the pass takes on one CPU core of this machine, in seconds."""
         if self.build is None or self.flops > MOST_TIMED_FLOPS or self.weights > MOST_TIMED_WEIGHTS:
             return self.flops / core_flops()
         network, forward = self.build()
@@ -76,13 +82,16 @@ class Pass:
 
 @cache
 def core_flops() -> float:
-    """FLOP/s of one core in a large matrix product."""
+    """Measure the FLOP/s of one CPU core in a large matrix multiplication."""
     matrix = torch.ones(1024, 1024)
     return 2 * 1024**3 / _seconds(lambda: matrix @ matrix)
 
 
 def transformer_step(config: TransformerConfig, document: Sequence[Part], copies: int) -> Pass:
-    """Training on a pack of equal documents, by the cost model of packing."""
+    """Return the cost of training the transformer on one pack that holds `copies` copies of a document.
+
+    The FLOPs come from the cost model that packing uses.
+    """
 
     def build() -> tuple[nn.Module, Callable[[], Tensor]]:
         model, batch = NextScaleTransformer(config), pack([document] * copies, config)
@@ -100,9 +109,10 @@ def tokenizer_pass(
     judged: bool = False,
     perceptual: bool = False,
 ) -> Pass:
-    """Encoding or decoding pictures, or a step of a training, which may have a discriminator and LPIPS.
+    """Return the cost of the image tokenizer's encoding, decoding or training step on a batch of images.
 
-    A configuration in place of a preset's name is that of a finished tokenizer, and is taken as it is.
+    A training step includes the discriminator if `judged`, and LPIPS if `perceptual`. A preset's name is
+    adapted to the task. A configuration describes a finished tokenizer, and is used unchanged.
     """
     config, other = preset, {}
     if isinstance(config, str):
@@ -121,7 +131,7 @@ def tokenizer_pass(
                     images_BCHW.new_ones(1, config.codebook_width, *schedule.grids[-1]), schedule
                 )
             codes_BChw = tokenizer.features(images_BCHW)
-            if not codes_BChw.is_meta:  # the search for codes needs values, and has few FLOPs
+            if not codes_BChw.is_meta:  # The codebook search needs real values, and has few FLOPs.
                 codes_BChw = tokenizer.quantizer(codes_BChw, schedule.grids).features
             if task == "encode":
                 return codes_BChw
@@ -129,31 +139,31 @@ def tokenizer_pass(
             results = [made_BCHW, *(map(judge, (made_BCHW, made_BCHW, images_BCHW)) if judge else ())]
             if task == "joint" and tokenizer.semantic_decoder and tokenizer.semantic_encoder:
                 results.append(tokenizer.semantic_decoder(codes_BChw[:, : config.semantic_width]))
-                with torch.no_grad():  # the teacher
+                with torch.no_grad():  # This pass stands for the frozen teacher.
                     tokenizer.semantic_encoder(images_BCHW)
             return torch.stack([result.square().mean() for result in results]).sum()
 
         return tokenizer, forward
 
-    # VGG-16 sees the picture and its reconstruction, and passes a gradient back to the latter.
+    # VGG-16 runs on the image and on its reconstruction, and backpropagates to the reconstruction.
     return counted(build, perceptual * 3 * _VGG_FLOPS_PER_PIXEL * pictures * schedule.height * schedule.width)
 
 
 def encoder_pass(name: str) -> Pass | None:
-    """Embedding an image with a published vision transformer; None if its configuration cannot be had."""
+    """Return the cost of embedding one image with a pretrained encoder, or None if it is unavailable."""
     try:
         encoder = read_encoder_config(name)
     except ValueError:
         return None
     vision = encoder.vision
-    # DINOv2's configuration has the size of its position table; it sees 224 pixels.
+    # DINOv2's configuration gives the size of its position table, but its input is 224 pixels per side.
     side = 224 if encoder.family == "dinov2" else getattr(vision, "image_size", 256)
     tokens, width = (side // vision.patch_size) ** 2, vision.hidden_size
     return Pass(flops=vision.num_hidden_layers * tokens * (24 * width**2 + 4 * tokens * width))
 
 
 def semantic_step(recipe: Recipe) -> Pass:
-    """A step of the small semantic encoder's training."""
+    """Return the cost of one training step of the recipe's small semantic encoder."""
     tokenizer, settings = recipe.tokenizer, recipe.tokenizer.semantic
     return _semantic_step(
         tokenizer.semantic_preset, recipe.model.text_tokenizer, settings.batch_size, settings.side
@@ -167,7 +177,8 @@ def _semantic_step(preset: str, text_tokenizer: str, batch_size: int, side: int)
     def build() -> tuple[nn.Module, Callable[[], Tensor]]:
         config = preset_config(preset)
         encoder = new_semantic_encoder(config, text, 0)
-        encoder.vision_model = build_vision_tower(config)  # the same without masks, which need values
+        # This is the same tower without masks, which would need real values.
+        encoder.vision_model = build_vision_tower(config)
         images_BCHW = torch.rand(batch_size, 3, side, side)
         ids_BT = torch.zeros(batch_size, CONTEXT, dtype=torch.int64)
         return encoder, lambda: encoder.vision_model(images_BCHW).sum() + embed_texts(encoder, ids_BT).sum()
@@ -179,11 +190,12 @@ def _semantic_step(preset: str, text_tokenizer: str, batch_size: int, side: int)
 def diffusion_pass(
     settings: BackboneSettings, schedule: ScaleSchedule, upscale: int, learnt: int = 0
 ) -> Pass:
-    """A step of training the diffusion decoder on `learnt` pictures; with 0, a step of drawing one.
+    """Return the cost of one diffusion training step on `learnt` images, or of one sampling step if it is 0.
 
-    Text encoders are left out. Of published backbones, only the configurations are read.
+    Text encoders are not counted. For a pretrained backbone, only its configuration is read.
     """
-    from nextscale.jobs.diffusion.backbones import CONDITION_WIDTH, build_backbone  # needs an extra
+    # This import needs an optional dependency.
+    from nextscale.jobs.diffusion.backbones import CONDITION_WIDTH, build_backbone
 
     def build() -> tuple[nn.Module, Callable[[], Tensor]]:
         backbone, pictures = build_backbone(settings), max(1, learnt)
@@ -208,7 +220,7 @@ def diffusion_pass(
 
 
 def counted(build: Build, untimed_flops: float = 0) -> Pass:
-    """A pass whose FLOPs torch counts."""
+    """Build a network on the meta device, and return a `Pass` with the FLOPs that torch counts for it."""
     with torch.device("meta"):
         network, forward = build()
     with KnownShapes(), FlopCounterMode(display=False) as counter:
@@ -223,7 +235,10 @@ def _run(forward: Callable[[], Tensor]) -> None:
 
 
 def _seconds(call: Callable[[], object]) -> float:
-    """Mean seconds of work on one thread, after a warm-up; waiting for a busy core does not count."""
+    """Return the mean CPU time of a call on one thread, in seconds, after a warm-up.
+
+    Time spent waiting for a busy core is not counted.
+    """
     with computing_on(1):
         call()
         start, calls = time.thread_time(), 0

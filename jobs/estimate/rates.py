@@ -1,4 +1,7 @@
-"""What jobs take besides their networks. `bench/orchestration/plan.py` measures it into `rates.json`."""
+"""Define the measured costs of each job apart from its networks, such as start-up and time per record.
+
+`bench/orchestration/plan.py` measures them and writes `rates.json`.
+"""
 
 from __future__ import annotations
 
@@ -10,31 +13,31 @@ RATES = Path(__file__).with_name("rates.json")
 
 
 class Rate(BaseModel):
-    """Of one job."""
+    """The measured start-up time, processing time and output size of one job."""
 
     start: float = 0
-    """Seconds that it takes with nothing to do."""
+    """The seconds that the job takes when it has no records to process."""
     per_record: float = 0
     per_megapixel: float = 0
-    """Both in seconds of one core."""
+    """The CPU core-seconds per megapixel of input. `per_record` is in core-seconds too."""
     kept: float = 1
-    """Records that it passes on, for each that it reads."""
+    """The number of records that the job outputs for each record that it reads."""
     bytes: float = 0
-    """For each record, without copies of pictures."""
+    """The output bytes per record, not counting copies of images."""
 
 
 ASSUMED = Rate(start=5, per_record=0.02, bytes=200)
-"""For jobs that were not measured, such as fetching: 50 records per second and core."""
+"""The rate assumed for jobs that were not measured, such as fetching: 50 records per second and core."""
 
 
 class Rates(BaseModel):
-    """Of all jobs, on one machine."""
+    """The measured rates of all jobs on one machine."""
 
     machine: str = ""
     workers_start: float = 0
-    """Seconds that a training takes longer to start if it has workers."""
+    """The extra start-up seconds of a training that launches separate workers."""
     jobs: dict[str, Rate] = {}
 
     def of(self, job: str) -> Rate:
-        """The rate of a job, by its module below `jobs`."""
+        """Return a job's measured rate, or the assumed default. `job` is its module name below `jobs`."""
         return self.jobs.get(job, ASSUMED)

@@ -1,4 +1,4 @@
-"""The recipe's section `expected`, which only `nextscale plan` reads."""
+"""Define the recipe's section `expected`, which gives `nextscale plan` the sizes of sources."""
 
 from __future__ import annotations
 
@@ -11,30 +11,30 @@ class Records(Section):
     """The expected size of a source, for cost estimates."""
 
     count: float = Field(ge=0)
-    """Number of records."""
+    """The number of records."""
     kilobytes: float = Field(default=100, ge=0)
-    """Mean size of a record in kB."""
+    """The mean size of a record in kB."""
     megapixels: float = Field(default=0.5, ge=0)
-    """Mean megapixels of a record, over all its images or frames."""
+    """The mean megapixels of a record, summed over all its images or frames."""
     text_tokens: float = Field(default=150, ge=0)
-    """Mean text tokens of a record."""
+    """The mean number of text tokens in a record."""
     per_shard: float = Field(default=2000, ge=0)
-    """Records per shard."""
+    """The number of records per shard."""
     per_drop: float = Field(default=128_000, ge=0)
-    """Records per drop (data partition)."""
+    """The number of records per drop (data partition)."""
 
     @property
     def shards(self) -> float:
-        """Units of work."""
+        """The expected number of shards (work units), which is at least 1 and may be fractional."""
         return max(1, self.count / self.per_shard) if self.per_shard else 1
 
     @property
     def drops(self) -> float:
-        """Partitions."""
+        """The expected number of drops (data partitions), which is at least 1 and may be fractional."""
         return max(1, self.count / self.per_drop) if self.per_drop else 1
 
     def times(self, share: float) -> Records:
-        """A share of these records, in as many shards and drops."""
+        """Return a copy with the record count scaled by `share`, and the same number of shards and drops."""
         return self.model_copy(
             update={n: getattr(self, n) * share for n in ("count", "per_shard", "per_drop")}
         )

@@ -1,4 +1,7 @@
-"""The size of a source, from its listing and a few of its records. Nothing is written or fetched."""
+"""Estimate the size of a source from its file listing and a sample of its records.
+
+Nothing is written, and no image is downloaded from a URL list.
+"""
 
 from __future__ import annotations
 
@@ -26,23 +29,26 @@ if TYPE_CHECKING:
     from nextscale.model.text import TextTokenizer
 
 SHARDS, RECORDS = 4, 16
-"""The sample of each part of a source: the first records of some shards, spread over all."""
+"""The sample for each part of a source: the first `RECORDS` records of `SHARDS` evenly spaced shards."""
 
 _SIZED, _SIZED_SHARDS, _MOST_APART = 96, 12, 4
-"""Images whose sizes are read, from how many shards, and how far apart: neighbours in a folder are alike."""
+"""The sample for image sizes: the number of images, the number of shards, and the largest stride.
+
+The stride skips neighbouring images in a folder, which tend to be alike.
+"""
 
 _MAX_BYTES = 1 << 30
 _SIZES = ("kilobytes", "megapixels", "text_tokens")
 
 
 def survey(recipe: Recipe, family: Family) -> Records:
-    """The records of a family's source, or what the recipe expects of it.
+    """Estimate the record count and mean record size of a family's source, unless `expected` states them.
 
     Raises:
-        UserError: the source has nothing to read, or cannot be reached.
+        UserError: the source is empty, cannot be reached, or is a plug-in whose size is not stated.
     """
     from nextscale.jobs.estimate.network_sizes import (
-        counting_text,  # torch, which `shorter_sides` does not need
+        counting_text,  # This import loads torch, which `shorter_sides` does not need.
     )
 
     if family in recipe.expected:
@@ -64,10 +70,10 @@ def survey(recipe: Recipe, family: Family) -> Records:
 
 
 def shorter_sides(source: Source, max_bytes: int) -> list[int]:
-    """The shorter sides in pixels of a sample of a source's images; none of those that are only links.
+    """Return the shorter side, in pixels, of each image in a sample of a source. URL lists are skipped.
 
     Raises:
-        UserError: the source has nothing to read, or cannot be reached.
+        UserError: the source is empty, or cannot be reached.
     """
     shards = list_shards("t2i", source)
     shards = [shard for shard in shards if not isinstance(part_of(source, shard.part), UrlSource)]
@@ -83,7 +89,7 @@ def shorter_sides(source: Source, max_bytes: int) -> list[int]:
 
 
 def merged(parts: Sequence[Records]) -> Records:
-    """Several sets of records as one."""
+    """Combine the size estimates of several sets of records, adding counts and averaging sizes."""
     count = sum(part.count for part in parts)
     means = {name: sum(getattr(p, name) * p.count for p in parts) / (count or 1) for name in _SIZES}
     shards, drops = sum(part.shards for part in parts), sum(part.drops for part in parts)
@@ -96,7 +102,8 @@ def _part(family: Family, source: Source, shards: list[Shard], text: TextTokeniz
         return Records(count=count or len(shards) * sum(1 for _ in read.read_links(source, shards[0])))
     reader = partial(read.read_records, family)
     if uncounted := [shard for shard in shards if not shard.records]:
-        # Archives do not say how many records they hold: one is read, and the others count by their bytes.
+        # Archives do not state their record count. One is read, and the others are extrapolated from their
+        # bytes.
         one = sorted(uncounted, key=_bytes)[len(uncounted) // 2]
         count += sum(1 for _ in reader(source, one, _MAX_BYTES)) * sum(map(_bytes, uncounted)) / _bytes(one)
     spread = shards[:: math.ceil(len(shards) / SHARDS)]
@@ -110,7 +117,7 @@ def _bytes(shard: Shard) -> int:
 
 
 def _sizes(record: AnyRecord, text: TextTokenizer) -> tuple[float, float, float] | None:
-    """Kilobytes, megapixels and text tokens; None for a record that cannot be read."""
+    """Return a record's kilobytes, megapixels and text tokens, or None if it cannot be read."""
     from nextscale.jobs.curate.video.clips import open_video
 
     if record.reason is not None:

@@ -1,4 +1,4 @@
-"""The memory of the trainings, and the settings that change it."""
+"""Estimate the memory of each training job, and list the settings that can reduce it."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from nextscale.jobs.train.settings import Lora, Stage, TrainSettings
 from nextscale.model.memory import GIB
 
 _REWARD_BYTES = 5 * GIB
-"""Assumed for the networks of a reward, such as both towers of SigLIP2-SO400M in fp32."""
+"""The assumed GPU memory of one reward's networks, such as both towers of SigLIP2-SO400M in fp32."""
 
 
 def training_loads(setup: Setup, settings: BaseModel) -> Iterator[Load]:
-    """Those of a job; none if it is no training."""
+    """Yield the memory model of each kind of process in a training job, or nothing for any other job."""
     match settings:
         case TrainSettings():
             yield _stage(setup, settings)
@@ -154,13 +154,13 @@ def _tokenizer(setup: Setup, settings: TokenizerSettings) -> Load:
             workers=workers,
         )
         peaks = [training.peak(one, max(1, n // workers), shared.at_once(n, workers)) for one, n in steps]
-        # Each process builds the tokenizer and its teacher, and later holds its part of a checkpoint.
+        # Each process builds the tokenizer and its teacher, and later holds its shard of a checkpoint.
         host = max(8 * activations.weights(config), training.state / workers)
         return setup.of_training(max(*peaks, training.state + fitting_codes), workers, host)
 
     sizes = [None, *halves(own.batch_size // setup.workers(own.workers))[1:]]
     defaults = [{"gradient_checkpointing": on, "micro_batch": n} for on, n in product((None, True), sizes)]
-    # The discriminator sees a worker's whole share, which only more workers make smaller.
+    # The discriminator runs on a worker's whole batch, which only more workers can make smaller.
     twice = 2 * own.workers
     can_double = twice <= setup.hardware.gpus and not any(images % twice for _, images in steps)
     return Load(need, own, "tokenizer", "tokenizer", defaults, [{"workers": twice}] * can_double)
@@ -175,7 +175,7 @@ def _semantic(setup: Setup, settings: SemanticSettings) -> Load:
         peak = 16 * step.weights + own.batch_size * pair
         return setup.of_training(peak, 1, 12 * step.weights + 3 * own.pictures * own.side**2)
 
-    # Every pair is a negative for all others, so there are no micro-batches.
+    # Every pair is a contrastive negative for all others, so the batch cannot be split into micro-batches.
     remedies = [{"batch_size": n} for n in halves(settings.semantic.batch_size)[1:-1]]
     return Load(need, settings.semantic, "tokenizer.semantic", remedies=remedies)
 

@@ -1,4 +1,4 @@
-"""Bytes of a training worker at its peak: the counted activations, and what is stored for each weight."""
+"""Estimate a training worker's peak memory: measured activations plus weights and optimizer state."""
 
 from __future__ import annotations
 
@@ -18,25 +18,25 @@ from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.tokenizer.losses import PatchDiscriminator
 
 _MOST_GATHERED = 1e9
-"""Weights that ZeRO 3 keeps whole."""
+"""The maximum number of parameters that ZeRO 3 keeps gathered on a worker at once."""
 
 
 @dataclass(frozen=True)
 class Weights:
-    """Numbers of a transformer's weights."""
+    """The parameter counts of a transformer: total, trainable, and subsets that affect training memory."""
 
     whole: int
     learning: int
     matrices: int
-    """Of the decoder's layers, that learn."""
+    """The number of trainable parameters in the weight matrices of the decoder layers."""
     largest: int
-    """Of the largest tensor that learns."""
+    """The number of parameters in the largest trainable tensor."""
     heads: int
 
 
 @cache
 def weights_of(learner: Learner) -> Weights:
-    """Count them on a model with one layer, which stands for all."""
+    """Count a transformer's parameters by building it with one layer and multiplying by the layer count."""
     model = learner.build(1)
     in_layer = set(model.model.layers.parameters())
 
@@ -55,26 +55,26 @@ def weights_of(learner: Learner) -> Weights:
 
 @dataclass(frozen=True)
 class TransformerTraining:
-    """What a worker computes that trains the transformer."""
+    """The settings of a transformer training that determine one worker's memory use."""
 
     learner: Learner
     positions: int
-    """Of a batch, with padding."""
+    """The number of token positions in a batch, including padding."""
     checkpointing: bool = False
     zero_stage: int | None = 1
-    """None without DeepSpeed: every worker has everything, in fp32."""
+    """The ZeRO stage, or None without DeepSpeed, where every worker holds the full state in fp32."""
     offload: bool = False
     muon: bool = False
     workers: int = 1
     batches: int = 1
-    """Of each worker in a step."""
+    """The number of batches that each worker accumulates in one step."""
     compiled: bool = True
     scored: int = 0
-    """For GRPO: the positions whose logits it keeps."""
+    """The number of positions whose logits GRPO keeps, or 0 for other trainings."""
 
     @property
     def peak(self) -> float:
-        """On the worker's GPU."""
+        """The peak bytes on the worker's GPU."""
         dtype = torch.bfloat16 if self.zero_stage else torch.float32
         step = activations.transformer_step(
             self.learner, self.positions, self.checkpointing, dtype, self.compiled, self.scored
@@ -85,7 +85,10 @@ class TransformerTraining:
 
     @property
     def host(self) -> tuple[float, float]:
-        """In main memory: for each worker, and more for the first, which gathers the model to publish it."""
+        """The bytes of main memory for each worker, and the extra bytes for the first worker.
+
+        The first worker gathers the whole model to publish it.
+        """
         weights = weights_of(self.learner)
         share = weights.learning / self.workers
         checkpoint, offloaded = 12 * share, 18 * share * self.offload
@@ -93,7 +96,7 @@ class TransformerTraining:
 
     @property
     def state(self) -> float:
-        """Weights, gradients and the optimizer's state, between two batches of a step."""
+        """The GPU bytes of weights, gradients and optimizer state, between two batches of a step."""
         weights = weights_of(self.learner)
         whole, learning = weights.whole, weights.learning
         if self.zero_stage is None:
@@ -105,8 +108,9 @@ class TransformerTraining:
             gathered = min(whole, _MOST_GATHERED + weights.heads)
             return 2 * whole / self.workers + 2 * gathered + sharded + 14 * bucket
         if self.workers == 1 and self.zero_stage == 1 and not self.offload:
-            return 2 * whole + sharded  # nothing is reduced
-        # Two buckets and a flat copy: in bf16 with one more in fp32, or all in fp32.
+            return 2 * whole + sharded  # A single worker needs no buffers for gradient reduction.
+        # Gradient reduction needs two buckets and a flat copy. ZeRO 2 has them in bf16 with one more copy in
+        # fp32, and ZeRO 1 has them all in fp32.
         if self.zero_stage == 2:
             return 2 * whole + sharded + 10 * bucket
         return 2 * whole + sharded + 12 * bucket + 4 * learning * (self.batches > 1 and self.workers > 1)
@@ -114,7 +118,7 @@ class TransformerTraining:
 
 @dataclass(frozen=True)
 class TokenizerTraining:
-    """What a worker of one of the tokenizer's stages computes."""
+    """The settings of an image tokenizer's training stage that determine one worker's memory use."""
 
     config: TokenizerConfig
     decoder_alone: bool = False
@@ -126,17 +130,18 @@ class TokenizerTraining:
     autocast: bool = True
 
     def peak(self, schedule: ScaleSchedule, share: int, at_once: int) -> float:
-        """In a step with `share` images of a schedule, in micro-batches of `at_once`."""
+        """Return the peak GPU bytes of a step of `share` images per worker, `at_once` per micro-batch."""
         step = at_once * activations.tokenizer_step(
             self.config, self.decoder_alone, self.perceptual, self.judged, self.checkpointing, self.autocast
         )
         judging = share * activations.discriminator_step(self.autocast) if self.judged else 0
-        images = 3 * share * 3 * 4  # in fp32, with their reconstructions and the gradients of those
+        # Per pixel, the images, their reconstructions and the reconstructions' gradients are held in fp32.
+        images = 3 * share * 3 * 4
         return self.state + schedule.width * schedule.height * (images + max(step, judging))
 
     @property
     def state(self) -> float:
-        """Of weights, gradients, moments and all their copies."""
+        """The GPU bytes of weights, gradients and optimizer state, including all their copies."""
         tokenizer, whole = activations.outline(self.config), activations.weights(self.config)
         learning = numbers(tokenizer.pixel_decoder) if self.decoder_alone else whole
         teacher = 0 if self.decoder_alone else numbers(tokenizer.semantic_encoder)

@@ -1,4 +1,7 @@
-"""The work of every asset of a recipe: records flow through the graph, and networks see some of them."""
+"""Estimate the work of every asset in a recipe: the records that it processes and the networks that it runs.
+
+Record counts are propagated from the sources through the asset graph.
+"""
 
 from __future__ import annotations
 
@@ -46,31 +49,37 @@ from nextscale.model.transformer.layout import ImagePart, Part, TextPart, positi
 PICTURES: dict[str, int] = {
     spec.name: spec.images for spec in FAMILY_SPECS if spec.images is not None and spec.images != 1
 }
-"""In a usual document of a family, if not one."""
+"""The number of images in a typical document, for each family in which it is not 1."""
 READ: dict[str, int] = {spec.name: spec.input_images for spec in FAMILY_SPECS if spec.input_images}
-"""How many of them are only read, which takes as many positions as `model.context_mode` says."""
+"""The number of input-only images in a document, by family. `model.context_mode` decides their positions."""
 DRAWING = 2 * 2.6 / 3
-"""Drawing a picture over training on it: two forward passes for guidance, at 2.6 times the time of their
-arithmetic (bench/results/generate-cpu.json), against one forward and one backward pass."""
+"""The time to generate an image, divided by the time to train on it.
+
+Generation takes two forward passes for guidance, each 2.6 times slower than its FLOPs suggest
+(bench/results/generate-cpu.json). Training takes one forward and one backward pass.
+"""
 BYTES_PER_WEIGHT = 4 + 2 * 12
-"""Of a training: the model, and two checkpoints with moments."""
+"""The bytes that a training stores per parameter: the model, and two checkpoints with optimizer state."""
 PUBLISHED_ENCODER = Pass(flops=162e9)
-"""Embedding one picture with a ViT-L/14, which stands for an encoder of unknown size."""
+"""The cost of embedding one image with a ViT-L/14, which is assumed for any encoder of unknown size."""
 _JUDGE_FLOPS = {ENCODER: 14e9, TEXT_ENCODER: 45e9, FID: 11e9}
-"""For one image: DINOv2-S and SigLIP-B at 224 pixels, the latter with its share of the texts; Inception."""
+"""The FLOPs per image of the default scoring models of `metrics`.
+
+They are DINOv2-S and SigLIP-B at 224 pixels, and Inception. SigLIP-B's count includes its share of the texts.
+"""
 _COPY_PICTURES = ("fetch.run", "fetch.import_plugin", "curate.edit.synthetic", "curate.edit.audit")
 _SCENE_TAGS, _SCENE_PROMPTS = 6, 100
 
 
 @dataclass(frozen=True)
 class Step:
-    """What an estimate needs to know of an asset; see `JobAsset`."""
+    """The properties of an asset that are needed to estimate its work. See `JobAsset` for the fields."""
 
     key: str
     job: str
-    """The module below `jobs`."""
+    """The module name of the asset's job, relative to `jobs`."""
     inputs: tuple[str, ...]
-    """What its records come from."""
+    """The keys of the upstream assets from which this asset's records come."""
     settings: Any
     levels: tuple[str, ...]
     by_drop: bool
@@ -81,7 +90,7 @@ class Step:
 
 @dataclass(frozen=True)
 class Work:
-    """What an asset has to do, wherever it runs."""
+    """The amount of work needed to build one asset, independent of the hardware."""
 
     step: Step
     records: float = 0
@@ -89,26 +98,26 @@ class Work:
     tokens: float = 0
     bytes: float = 0
     passes: tuple[tuple[float, Pass], ...] = ()
-    """How often it runs which network."""
+    """The network passes that the asset runs, as (number of repetitions, cost of one pass) pairs."""
     answers: float = 0
-    """Of the model that is asked about pictures."""
+    """The number of answers that the asset requests from a vision-language model."""
     jobs: float = 1
-    """One for each partition."""
+    """The number of jobs, one for each partition."""
     workers: float = 1
-    """How many can share one job."""
+    """The maximum number of workers that can share one job."""
     threads: int = 1
     is_training: bool = False
     note: str = ""
     core_seconds: float = 0
-    """In addition to its job's rate and its networks."""
+    """The CPU core-seconds needed in addition to the job's measured rate and its network passes."""
     in_order: bool = False
-    """Whether each job waits for the one before it."""
+    """Whether the partitions' jobs must run one after another."""
 
 
 def work_of(
     recipe: Recipe, steps: Iterable[Step], sources: Mapping[Family, Records], rates: Rates
 ) -> list[Work]:
-    """The work of a recipe's assets, which are given inputs first.
+    """Estimate the work of each of a recipe's assets. `steps` must list upstream assets first.
 
     Raises:
         UserError: the recipe names an unknown model.
@@ -146,7 +155,7 @@ def work_of(
 
 
 class _Flow:
-    """Remembers what each asset passes on."""
+    """An estimator of each asset's work, which tracks the records that every asset passes downstream."""
 
     def __init__(self, recipe: Recipe, sources: Mapping[Family, Records], rates: Rates) -> None:
         self._recipe, self._rates = recipe, rates
@@ -196,7 +205,7 @@ class _Flow:
 
     def locate(self, step: Step) -> Work:
         work, encoder = self.curate(step), encoder_pass(step.settings.encoder) or PUBLISHED_ENCODER
-        # That pass is for 256 patches. A photo of 4:3 has 192 here.
+        # `encoder_pass` assumes 256 patches, but a 4:3 photo has 192 here.
         return replace(work, passes=((0.75 * work.records, encoder),))
 
     def typical(self, step: Step) -> Work:
@@ -262,7 +271,10 @@ class _Flow:
         return Work(step, records=pictures, passes=passes, note="not included: OCR")
 
     def _refine(self, pictures: float, level: str, stage: StageName | None = None) -> tuple[float, Pass]:
-        """Drawing with the diffusion decoder of a stage; by default, of the last."""
+        """Return the number of diffusion sampling passes for decoding these images, and the cost of one pass.
+
+        The decoder is that of the diffusion stage `stage`, or of the last stage by default.
+        """
         diffusion = self._recipe.diffusion
         assert diffusion is not None
         how, upscale = diffusion.sampling, UPSCALE[stage or list(diffusion.stages)[-1]]
@@ -277,7 +289,7 @@ class _Flow:
     def extract(self, step: Step) -> Work:
         family, found = step.inputs[0].partition("/")[0], self._kept[step.inputs[0]]
         self._documents.setdefault(family, []).append(found)
-        levels = step.levels or tuple(self._recipe.levels)[:1]  # texts are the same at every level
+        levels = step.levels or tuple(self._recipe.levels)[:1]  # Text tokens are the same at every level.
         drops = found.drops if step.by_drop else 1
         counts = {one: found.count * (self._used(family, one, found) if step.levels else 1) for one in levels}
         tokens = sum(count * self._length(family, level) for level, count in counts.items())
@@ -295,7 +307,7 @@ class _Flow:
         images, tokens, config = self._pictures(family, level), self._recipe.tokens, self._tokenizer("joint")
         views = tokens.views if images == 1 else None
         passes = documents * images * (2 if views and views.flip else 1)
-        # Its images are those of t2i, whose latents a CPU has cached.
+        # `understanding/written` uses the images of t2i, whose latents are already cached on a CPU.
         is_cached = (
             config.autoencoder and tokens.device == "cpu" and step.inputs[0] == "understanding/written"
         )
@@ -305,7 +317,10 @@ class _Flow:
         )
 
     def _used(self, family: str, level: str, found: Records) -> float:
-        """The share of the documents that is encoded, if all met every condition and were large enough."""
+        """Return the fraction of a family's documents that will be tokenised at a level.
+
+        This assumes that all documents pass every selection condition and are large enough.
+        """
         if not self._recipe.tokens.only_used:
             return 1.0
         wanted = sum(
@@ -363,7 +378,8 @@ class _Flow:
     def in_context(self, step: Step) -> Work:
         level = self._recipe.training(step.key.split("/")[1]).level
         queries = min(step.settings.queries, self._kept["in_context/composed"].count * step.settings.held_out)
-        work = self._draw(step, 3 * queries, level)  # after its own examples, after others, and without
+        # Each query is generated three times: with its own examples, with other examples, and with none.
+        work = self._draw(step, 3 * queries, level)
         return replace(
             work, passes=(*work.passes, (2 * queries * DRAWING, self._pack("in_context", level, 1)))
         )
@@ -415,7 +431,7 @@ class _Flow:
         refines = getattr(step.settings, "refinement", None)
         decoding = self._refine(pictures, level) if refines else (pictures, self._decode(level))
         passes = ((pictures * DRAWING, self._pack("t2i", level, 1)), decoding)
-        size = 1.5 * pictures * schedule.width * schedule.height  # as PNG
+        size = 1.5 * pictures * schedule.width * schedule.height  # The images are stored as PNG.
         return Work(step, records=pictures, tokens=pictures * schedule.tokens, bytes=size, passes=passes)
 
     @cached_property
@@ -435,7 +451,7 @@ class _Flow:
         return transformer_step(self._config, self._document(family, level), copies)
 
     def _document(self, family: str, level: str) -> list[Part]:
-        """An average document of a family."""
+        """Build a dummy document with a family's average text length and typical number of images."""
         words = merged(self._documents.get(family, [self._kept[raw_asset("t2i")]])).text_tokens
         schedule = self._schedule(level)
         pictures = self._pictures(family, level)
@@ -449,7 +465,7 @@ class _Flow:
         ]
 
     def _pictures(self, family: str, level: str) -> int:
-        """In a document; a video is taken to have as many frames as it may."""
+        """Return the number of images in a family's document, assuming that videos have the most frames."""
         if family == "in_context" and (edit := self._recipe.curation.edit) and edit.in_context:
             return 2 * (edit.in_context.examples + 1)
         frames = min(self._recipe.levels[level].max_frames, self._recipe.curation.video.max_frames)
@@ -459,7 +475,7 @@ class _Flow:
         return position_count(self._document(family, level), self._recipe.model.context_mode)
 
     def _epoch(self, stage: Stage) -> float:
-        """Tokens of a stage's packs: the scarcest portion limits the others."""
+        """Return the tokens in one epoch of a stage, where the scarcest portion limits the others."""
         available = {
             name: round(
                 merged(self._documents[str(one.family)]).count * self._length(str(one.family), str(one.level))
@@ -472,25 +488,26 @@ class _Flow:
         )
 
     def _stored(self, tokens: float) -> float:
-        """Bytes of targets and of the inputs that differ from them."""
+        """Return the bytes needed to store this many tokens, with their views and self-correction inputs."""
         correction, views = self._recipe.tokens.self_correction, self._recipe.tokens.views
         return 2 * tokens * (views.count if views else 1) * (1 + correction.probability * correction.share)
 
 
 def _copy_search(step: Step, drop: float, has_earlier_drops: bool) -> tuple[float, float]:
-    """Core-seconds and bytes for each image that a stage's rate leaves out; `drop` is the size of one.
+    """Return the core-seconds and bytes per image of duplicate search, which a job's measured rate omits.
 
-    The rates are rounded up from `bench/curation/duplicates.py`. Looks and embeddings count as uncompressed.
+    `drop` is the number of images in one drop. The constants are rounded up from
+    `bench/curation/duplicates.py`. Perceptual signatures and embeddings are counted as uncompressed.
     """
     if step.job == "curate.t2i.select" and step.settings.selection.min_similarity is not None:
-        return drop / 2 / 40e6, 0  # all pairs within the drop
+        return drop / 2 / 40e6, 0  # All pairs within the drop are compared.
     if not has_earlier_drops:
         return 0, 0
     return (1e-5, 1300) if step.settings.min_similarity is None else (2.5e-4, 1300 + 4800)
 
 
 def _chosen_share(step: Step) -> float | None:
-    """Documents for each curated picture, for the stages where the recipe says so."""
+    """Return the number of documents that a step makes per input record, if the recipe sets it, or None."""
     settings = step.settings
     if step.job == "curate.understanding.write":
         return float(settings.rewritten + settings.knowledge + settings.inverted)
