@@ -1,1 +1,11 @@
-"""The embedded world: pictures of coloured shapes, their captions, and the truth as read from the pixels."""
+"""Generate the synthetic dataset of coloured shapes, and verify images of it from their pixels.
+
+Start with `world.py`. A *scene* is one to four shapes on a plain background, determined by a seed and an
+index. A shape's *kind* is its form, such as `circle`, and its *look* is its kind and colour, in some places
+with its size. A *truth* (`truth.py`) is a list of checkable claims about an image, which `verify.py` tests
+against the shapes that `find.py` detects.
+
+`source.py` offers the dataset as sources: captioned images, edits, albums with a shared subject, videos,
+texts and dialogues. `prompts.py` has the evaluation prompts, and `oracle.py` answers curation's questions
+without a model.
+"""

@@ -1,8 +1,8 @@
-"""Albums: pictures that appeared together, most of which show the same shape.
+"""Generate albums for subject-driven generation: groups of scene images, most of which show the same shape.
 
-This shape is the album's *subject*: it keeps its kind, colour and size, while its place, its neighbours and
-the background change. The other pictures of the album do not show it. No other look occurs twice in an album,
-so two of its pictures share either the subject or nothing.
+This shape is the album's *subject*. It keeps its kind, colour and size, while its position, its neighbours
+and the background change. The remaining images of the album do not show it. No other look (kind and colour)
+occurs twice in an album, so two of its images share either the subject or nothing.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from nextscale.jobs.scenes.truth import Clause, Truth, truth_of
 from nextscale.jobs.scenes.world import COLORS, KINDS, SIZES, Scene, Scenes, random_for, sample_scene
 
 MAX_PICTURES = 13
-"""Limit for one album: each picture takes up to three looks that no other picture of the album has."""
+"""The maximum number of images in an album. Each image needs up to three looks that no other image uses."""
 
 _OTHERS = 3
-"""Looks set aside for each picture."""
+"""The number of looks (kind and colour) reserved for each image's shapes other than the subject."""
 _PICTURES_PER_STRANGER = 3
 
 Look = tuple[str, str]
-"""Kind and colour."""
+"""A shape's appearance, as (kind, colour)."""
 
 
 class AlbumTruth(BaseModel):
-    """What is true of one picture, and the subject of its album, which the picture need not show."""
+    """The ground truth of one album image: its own scene, and the album's subject, which it may not show."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     scene: Truth
@@ -38,28 +38,28 @@ class AlbumTruth(BaseModel):
 
     @property
     def shows_subject(self) -> bool:
-        """Whether the picture shows the album's subject."""
+        """Whether the image shows the album's subject."""
         looks = [(clause.kind, clause.color, clause.size) for clause in self.scene.include]
         return (self.subject.kind, self.subject.color, self.subject.size) in looks
 
 
 @dataclass(frozen=True)
 class Album:
-    """What the pictures of one album have in common, and which of them lack the subject."""
+    """The plan of one album: its subject, the looks of other shapes, and the images without the subject."""
 
     look: Look
     size: str
     others: tuple[Look, ...]
-    """Every other look, in random order."""
+    """All (kind, colour) pairs other than the subject's, in random order."""
     strangers: frozenset[int]
-    """Positions of the pictures without the subject."""
+    """The indices within the album of the images that do not show the subject."""
 
 
 def sample_album(seed: int, number: int, pictures: int) -> Album:
-    """Album number `number` of the world `seed`; a third of its pictures lack the subject.
+    """Sample the plan of album `number` for a seed. A third of its images do not show the subject.
 
     Raises:
-        ValueError: an album needs at least two pictures, and no more than there are looks for.
+        ValueError: the number of images is below 2 or above `MAX_PICTURES`.
     """
     if not 2 <= pictures <= MAX_PICTURES:
         raise ValueError(f"an album has 2 to {MAX_PICTURES} images, got {pictures}")
@@ -71,15 +71,16 @@ def sample_album(seed: int, number: int, pictures: int) -> Album:
 
 
 def album_scene(seed: int, index: int, pictures: int, scenes: Scenes = sample_scene) -> tuple[Scene, Album]:
-    """Scene number `index`, where every `pictures` scenes in a row form an album."""
+    """Return scene `index` and its album's plan, where `pictures` consecutive scenes form an album."""
     number, position = divmod(index, pictures)
     album = sample_album(seed, number, pictures)
     looks = list(album.others[_OTHERS * position : _OTHERS * (position + 1)])
     rng = random_for("album picture", seed, index)
-    # Only the first picture with the subject may show it alone.
+    # Only the first image with the subject may show the subject alone.
     fewest = 1 if position == min(set(range(pictures)) - album.strangers) else 2
     while True:
-        layout = scenes(rng.getrandbits(31), 0)  # places and sizes of shapes, as in any scene
+        # An ordinary scene provides the positions and sizes of the shapes.
+        layout = scenes(rng.getrandbits(31), 0)
         if position in album.strangers:
             if len(layout.shapes) <= len(looks):
                 break
@@ -103,7 +104,7 @@ def make_album_sample(
     scenes: Scenes = sample_scene,
     captions: Captions = caption,
 ) -> Sample:
-    """Record number `index`, size x size pixels; its truth is an `AlbumTruth` as JSON."""
+    """Render album image `index` at `size` pixels per side, with its caption and its `AlbumTruth` as JSON."""
     scene, album = album_scene(seed, index, pictures, scenes)
     kind, color = album.look
     truth = AlbumTruth(scene=truth_of(scene), subject=Clause(kind=kind, color=color, size=album.size))

@@ -1,4 +1,4 @@
-"""Captions of scenes: short or long, with or without sizes and backgrounds, and always true."""
+"""Write captions for scenes. They vary in wording and in detail, but are always true."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from nextscale.jobs.scenes.truth import Relation, groups_of, relation_between
 from nextscale.jobs.scenes.world import Scene, place_name, random_for
 
 Captions = Callable[[Scene, int, int], str]
-"""The caption of a scene for a seed and an index."""
+"""A function that returns the caption of a scene, given a seed and an index."""
 
 RELATION_WORDS: dict[Relation, tuple[str, ...]] = {
     "left of": ("left of", "to the left of"),
@@ -17,24 +17,30 @@ RELATION_WORDS: dict[Relation, tuple[str, ...]] = {
     "above": ("above",),
     "below": ("below",),
 }
-"""Ways to say each relation; the last one fits in every sentence."""
+"""The wordings of each spatial relation. The last wording fits in every sentence."""
 
 FRAMES = ("a photo of {}", "a photo of {}", "{}", "a picture of {}", "an image of {}", "a drawing of {}")
-"""How captions begin; one is twice as frequent."""
+"""The templates that wrap a caption. The first is listed twice, to double its frequency."""
 _NUMBERS = {2: "two", 3: "three", 4: "four"}
 _COLOR_SHARE = 0.75
 _SIZE_SHARE = 0.4
 _BACKGROUND_SHARE = 0.4
 _MIDDLE_TOLD_SHARE = 0.2
-"""How often a caption says that a shape is in the middle; any other place is always mentioned."""
+"""The probability that a caption says that a shape is in the centre. Other positions are always stated."""
 _RELATION_TOLD_SHARE = 0.4
-"""How often it says that the first of two is left of the second; any other relation is always mentioned."""
+"""The probability that a caption states the relation of two side-by-side shapes.
+
+Any other arrangement of two different shapes is always stated.
+"""
 _GROUPS_TOLD_SHARE = 0.7
-"""The same for two groups."""
+"""The probability that a caption states that the first of two groups is left of the second.
+
+Any other relation between two groups is always stated.
+"""
 
 
 def caption(scene: Scene, seed: int, index: int) -> str:
-    """A caption of the scene; its wording is a pure function of (seed, index)."""
+    """Return a true caption of the scene, with a wording that depends only on the seed and the index."""
     rng = random_for("caption", seed, index)
     frame = rng.choice(FRAMES)
     text = frame.format(_describe(rng, scene))
@@ -44,7 +50,7 @@ def caption(scene: Scene, seed: int, index: int) -> str:
 
 
 def phrase(kind: str, count: int = 1, color: str = "", size: str = "") -> str:
-    """A noun phrase, such as `an orange star` or `two small red crosses`."""
+    """Return a noun phrase for shapes, such as `an orange star` or `two small red crosses`."""
     plural = kind + ("es" if kind.endswith("s") else "s")
     words = [word for word in (size, color, kind if count == 1 else plural) if word]
     article = "an" if words[0][0] in "aeiou" else "a"
@@ -59,7 +65,7 @@ def listed(phrases: list[str]) -> str:
 
 def _describe(rng: random.Random, scene: Scene) -> str:
     groups = groups_of(scene)
-    # Colours are left out only if the kinds alone tell the groups apart.
+    # Colours are omitted only if the kinds alone distinguish the groups.
     kinds_differ = len({shape.kind for shape, _ in groups}) == len(groups)
     with_color = rng.random() < _COLOR_SHARE or not kinds_differ
     with_size = rng.random() < _SIZE_SHARE

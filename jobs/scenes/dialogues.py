@@ -1,6 +1,7 @@
-"""Dialogues that teach a model to see scenes: what is there, where a shape is, and what an edit changes.
+"""Generate dialogues about scenes: which shapes there are, where they are, and what an edit would change.
 
-An edited image teaches this only through a few noisy codes, but here every word of an answer depends on it.
+They teach a model to read its input image. An edited image gives that signal only through a few noisy codes,
+whereas every word of these answers depends on the image.
 """
 
 from __future__ import annotations
@@ -22,7 +23,10 @@ _DESCRIBED_SHARE = 0.3
 
 
 def dialogue(seed: int, index: int, size: int, listing: bool) -> dict[str, Any]:
-    """Dialogue number `index` of a seed, as a source plug-in yields it. Nothing in it is held out."""
+    """Generate dialogue `index` for a seed, as the record of a source plug-in: a name, an image and turns.
+
+    The dialogue never shows a held-out combination of kind, colour and position.
+    """
     rng = random_for("dialogue", seed, index)
     is_described = rng.random() < _DESCRIBED_SHARE
     ask = _listing if listing else _questions
@@ -43,7 +47,10 @@ def _description(scene: Scene) -> str:
 
 
 def _questions(scene: Scene, rng: random.Random) -> list[str]:
-    """What an edit would change, then where each shape is; nothing if the scene has no room for the edit."""
+    """Return dialogue turns that ask what a random edit would change, and then where each shape is.
+
+    The list is empty if the edit is impossible in this scene, or would show a held-out combination.
+    """
     edit = draw_edit(scene, rng.choice(_TASKS), rng)
     if edit is None or _any_held_out(edit.after):
         return []
@@ -57,9 +64,10 @@ def _questions(scene: Scene, rng: random.Random) -> list[str]:
 
 
 def _listing(scene: Scene, rng: random.Random) -> list[str]:
-    """Where each shape is, in a random order; nothing if no shape has a look of its own.
+    """Return a question and an answer that lists the position of each unique shape, in random order.
 
-    A place follows its shape's name at once. So the name itself has to find the shape, as in an instruction.
+    The list is empty if no shape has a unique look. Each position directly follows its shape's name, so the
+    model must locate the shape from the name, as it must for an edit instruction.
     """
     targets = single_targets(scene, rng)
     shapes = ((one.words, scene.shapes[min(one.members)]) for one in rng.sample(targets, len(targets)))
@@ -68,7 +76,7 @@ def _listing(scene: Scene, rng: random.Random) -> list[str]:
 
 
 def _placed(shapes: Iterable[Shape]) -> str:
-    """Such as `top left: red star, bottom: blue cross`."""
+    """List shapes with their positions, as in `top left: red star, bottom: blue cross`."""
     named = (f"{place_name(one.x, one.y)}: {one.color} {one.kind}" for one in _in_reading_order(shapes))
     return ", ".join(named) or "nothing"
 

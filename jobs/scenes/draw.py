@@ -1,4 +1,4 @@
-"""Draw scenes, antialiased by drawing larger and averaging."""
+"""Render scenes as images, antialiased by supersampling."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ MIN_SIZE = 32
 MAX_SIZE = 1024
 
 _LINE = 0.05
-"""Width of outlines, as a share of the picture's side."""
+"""The width of a shape's outline, as a fraction of the image's side."""
 
 Point = tuple[float, float]
 
 
 def draw(scene: Scene, size: int, outlines: bool = False) -> Image.Image:
-    """Draw a scene as an RGB picture of size x size pixels, with filled shapes or only their outlines.
+    """Render a scene as an RGB image of `size` pixels per side, with filled shapes or only their outlines.
 
     Raises:
         ValueError: the size is not within 32..1024.
@@ -42,17 +42,23 @@ def draw(scene: Scene, size: int, outlines: bool = False) -> Image.Image:
 
 
 def place(kind: str, x: float, y: float, side: float, pixels: int) -> list[Point]:
-    """The corners of a shape in pixels; x, y, side are shares of a picture of `pixels` per side."""
+    """Return a shape's polygon corners in pixels, in a square image with `pixels` per side.
+
+    `x`, `y` and `side` are fractions of the image's side.
+    """
     return [((x + side * u) * pixels - 0.5, (y + side * v) * pixels - 0.5) for u, v in _OUTLINES[kind]]
 
 
 def png_bytes(image: Image.Image) -> bytes:
-    """Encode as PNG; equal pictures give equal bytes."""
+    """Encode an image as PNG. Equal images give equal bytes."""
     return encoded(image, "PNG", compress_level=6)
 
 
 def _ring(corners: int, *radii: float) -> list[Point]:
-    """Corners on circles around the centre, the first one at the top, stretched to fill the unit box."""
+    """Return the corners of a regular polygon or star, stretched to fill the unit box.
+
+    The first corner is at the top, and successive corners cycle through `radii`.
+    """
     points = []
     for n in range(corners):
         angle, radius = 2 * math.pi * n / corners, radii[n % len(radii)]

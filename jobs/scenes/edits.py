@@ -1,8 +1,8 @@
-"""Edits of scenes with their truth, including deliberately wrong ones.
+"""Sample edits of scenes with their ground truth, including deliberately wrong edits.
 
-Every instruction is true, refers to one shape (or to all that look alike), and has a visible effect:
-`jobs.scenes.verify` confirms the edit's claims on the picture after it and rejects them on the one before. If
-a scene has no room for an edit of a task, or nothing to recognise it by, there is no such edit.
+Every instruction is true, refers to one shape or to a group of identical shapes, and has a visible effect:
+`jobs.scenes.verify` confirms the edit's claims on the edited image and rejects them on the original. A task
+has no edit for a scene if there is no room for it, or if the result could not be verified.
 """
 
 from __future__ import annotations
@@ -22,11 +22,14 @@ from nextscale.jobs.scenes.world import Scene, Scenes, random_for, sample_scene
 from nextscale.jobs.sources.settings import EditTask
 
 ALWAYS_WRONG = ("nothing", "scene")
-"""Ways in which any edit can be wrong: nothing changed, or the result shows another scene. Others are an
-edit's own `mistakes`: the wrong `shape` changed, or it got the wrong `color`."""
+"""The mistakes that are possible for any edit: `nothing` changed, or the result shows another `scene`.
+
+An edit can add its own `mistakes`: the wrong `shape` changed, or it got the wrong `color`.
+"""
 
 USUAL: dict[EditTask, float] = {"add": 4, "remove": 4, "replace": 4, "recolour": 2, "background": 2}
-"""Weights of tasks in a source of edits, 1 by default: as in public data, a few tasks dominate."""
+"""The default sampling weights of edit tasks. Unlisted tasks have 1. As in public data, a few tasks dominate.
+"""
 
 _KEPT_BY_LOOKS = {1: 0.1, 2: 0.5}
 
@@ -48,27 +51,33 @@ _MAKERS: dict[EditTask, Callable[[Scene, random.Random], SceneEdit | None]] = {
 
 @dataclass(frozen=True)
 class EditSample:
-    """Two pictures and an instruction as a source delivers them."""
+    """An editing example as a source yields it: the images before and after as PNG, and the instruction."""
 
     before: bytes
     after: bytes
     instruction: str
     task: EditTask
     truth: str
-    """JSON with `task`, the truths `before` and `after` (the expected one), and `wrong`: null, or how the
-    result is wrong."""
+    """The ground truth as JSON, with the keys `task`, `before`, `after` and `wrong`.
+
+    `before` and `after` are the truths of the input and of the expected result. `wrong` names the mistake in
+    the actual result, or is null.
+    """
 
 
 def draw_edit(scene: Scene, task: EditTask, rng: random.Random) -> SceneEdit | None:
-    """An edit of this task, or None if the scene allows none."""
+    """Sample a random edit of a scene for this task, or return None if the scene allows none."""
     return _MAKERS[task](scene, rng)
 
 
 def sample_edit(
     seed: int, index: int, tasks: Mapping[EditTask, float] | None = None, crowded: bool = False
 ) -> SceneEdit:
-    """Edit number `index` of the world `seed`: a task drawn with the weights in `tasks`, or else in USUAL,
-    and a scene with room for it. With `crowded`, most scenes have several different shapes."""
+    """Sample edit `index` for a seed: first a task, and then a scene in which that task is possible.
+
+    Tasks are weighted by `tasks`, or else by `USUAL`. With `crowded`, most scenes have several different
+    shapes.
+    """
     rng = random_for("edit", seed, index)
     (task,) = rng.choices(
         list(TASKS), [tasks.get(task, 0) if tasks else USUAL.get(task, 1) for task in TASKS]
@@ -79,7 +88,7 @@ def sample_edit(
 
 
 def _crowded_scenes(rng: random.Random) -> Iterator[Scene]:
-    """Random scenes, without most of those whose shapes have only one or two looks."""
+    """Yield random scenes endlessly, skipping many that have only one or two different-looking shapes."""
     for scene in (sample_scene(rng.getrandbits(31), 0) for _ in itertools.count()):
         if rng.random() < _KEPT_BY_LOOKS.get(len(groups_of(scene)), 1):
             yield scene
@@ -88,13 +97,16 @@ def _crowded_scenes(rng: random.Random) -> Iterator[Scene]:
 def make_edit(
     edit: SceneEdit, size: int, rng: random.Random, wrong: bool = False, scenes: Scenes = sample_scene
 ) -> EditSample:
-    """Draw both pictures, size x size pixels; if `wrong`, the second does not follow the instruction."""
+    """Render an edit's two images at `size` pixels per side, and return them with its instruction and truth.
+
+    If `wrong`, the second image deliberately does not follow the instruction.
+    """
     way = rng.choice([*ALWAYS_WRONG, *edit.mistakes]) if wrong else None
     if way is None:
         after = edit.picture_after(size)
     elif way == "nothing":
         after = edit.picture_before(size)
-    elif way == "scene":  # without any kind of shape that the result should have
+    elif way == "scene":  # The other scene has none of the kinds of shape that the result should have.
         kinds = {shape.kind for shape in edit.after.shapes}
         others = (scenes(rng.getrandbits(32), 0) for _ in itertools.count())
         after = draw(next(o for o in others if kinds.isdisjoint(shape.kind for shape in o.shapes)), size)
@@ -105,7 +117,7 @@ def make_edit(
 
 
 def edit_truth(edit: SceneEdit, wrong: str | None = None) -> str:
-    """What is true of an edit, as one line of JSON."""
+    """Return an edit's ground truth as one line of JSON. `wrong` names the mistake in the result, if any."""
     truth = {
         "task": edit.task,
         "before": truth_of(edit.before).to_dict(),

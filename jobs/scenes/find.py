@@ -1,15 +1,16 @@
-"""Find the background and each shape in a picture of the world, from the pixels alone.
+"""Detect the background and the shapes in an image of a synthetic scene, from its pixels alone.
 
-The picture may be a soft and noisy reconstruction, or a generated one. A pixel's *cover* is how far its
-colour has moved from the background's towards the shape's; it stays correct at soft edges.
+The image may be a blurry and noisy reconstruction, or a generated one. A pixel's *cover* is a soft mask
+value: how far its colour has moved from the background's towards the shape's. It stays correct at blurred
+edges.
 
-A region is classified by the best match among outlines of every kind, size and softness. All are first
-normalised to small patches with centred mass and equal area, so that only the form counts. Soft outlines are
-included: a blurred star is compared with blurred stars, and not mistaken for the circle it begins to
-resemble.
+A region is classified by template matching against outlines of every kind, size and blur. Regions and
+templates are first normalised to small patches with centred mass and equal area, so that only the form
+counts. Because of the blurred templates, a blurred star is compared with blurred stars, and is not mistaken
+for the circle that it begins to resemble.
 
-Legend: H, W pixels of the working copy (SIDE x SIDE); 3 is RGB; N any pixels; P colours of the palette, or
-pixels of a patch, flat; O outlines to choose from.
+Shapes: H, W pixels of the working copy (SIDE x SIDE); 3 is RGB; N any pixels; P colours of the palette, or
+pixels of a patch, flat; O template outlines.
 """
 
 from __future__ import annotations
@@ -32,57 +33,59 @@ Pixels = npt.NDArray[np.uint8]
 Mask = npt.NDArray[np.bool_]
 
 SIDE = 128
-"""Every picture is resized to this many pixels a side."""
+"""The side length in pixels of the working copy, to which every image is resized for detection."""
 
 _MIN_SIDE = 0.75 * min(SIZES.values())
 _MAX_SIDE = 1.25 * max(SIZES.values())
 _SOME_CONTRAST = 55.0
-"""Euclidean RGB distance from the background that makes a pixel part of a shape."""
+"""The Euclidean RGB distance from the background above which a pixel is part of a shape."""
 _CLEAR_CONTRAST = 75.0
-"""The distance that at least _MIN_AREA pixels of every shape have."""
+"""The RGB distance from the background that at least `_MIN_AREA` pixels of every shape must exceed."""
 _MIN_AREA = 60
-"""Pixels of the working copy; the smallest star has 250."""
+"""The minimum area of a shape, in pixels of the working copy. The smallest star has 250."""
 
 _MIN_LIKENESS = 0.95
-"""Correlation with the best outline below which the kind of a region is unknown."""
+"""The correlation with the best template below which a region's kind is unknown."""
 _PATCH = 40
 _ROOT_AREA = 16.0
-"""Square root of the area of every shape in its patch."""
+"""The square root of the area, in pixels, to which every shape is scaled in its patch."""
 _SOFTNESS = (0.0, 0.006, 0.012, 0.02, 0.028)
-"""Blurs of the outlines, as shares of the picture's side: from sharp pictures to poor reconstructions."""
+"""The templates' blur radii as fractions of the image's side, from sharp images to poor reconstructions."""
 _CANVAS = 512
-"""Outlines are drawn at this size, then reduced to that of the working copy."""
+"""The size in pixels at which templates are rendered, before they are reduced to the working copy's size."""
 
 
 @dataclass(frozen=True)
 class Region:
-    """One shape as detected. Lengths are shares of the picture's side."""
+    """One detected shape. Coordinates are fractions of the image's side."""
 
     kind: str | None
-    """None if no known kind fits, or the region is far too small or large."""
+    """The kind of shape, or None if no template matches or the region is far too small or large."""
     color: str
     size: str
     x: float
     y: float
     likeness: float
-    """Correlation with the outline of the best kind, at most 1."""
+    """The correlation with the best-matching template, which is at most 1."""
     box: tuple[float, float, float, float] = (0, 0, 1, 1)
-    """Left, top, right, bottom."""
+    """The bounding box as (left, top, right, bottom)."""
 
 
 @dataclass(frozen=True)
 class Found:
-    """What was found in a picture."""
+    """The result of shape detection in one image: the background's colour name and the detected shapes."""
 
     background: str
     regions: tuple[Region, ...]
 
 
 def find_shapes(image: Image.Image) -> Found:
-    """Find the background and the shapes of a square picture of any size."""
+    """Detect the background and the shapes in a square image of any size."""
     resized = image.convert("RGB").resize((SIDE, SIDE), Image.Resampling.BICUBIC)
-    pixels_HW3 = np.asarray(cv2.medianBlur(np.asarray(resized), 3), np.uint8)  # without outlier pixels
-    planes_3N = pixels_HW3.reshape(-1, 3).T.astype(np.float32, order="C")  # numpy is slow along short rows
+    # The median filter removes outlier pixels.
+    pixels_HW3 = np.asarray(cv2.medianBlur(np.asarray(resized), 3), np.uint8)
+    # Channels come first, because numpy is slow along short rows.
+    planes_3N = pixels_HW3.reshape(-1, 3).T.astype(np.float32, order="C")
     background, ground_3 = _find_background(pixels_HW3, planes_3N)
     away_3N = planes_3N - ground_3[:, None]
     distance_HW = np.sqrt((away_3N * away_3N).sum(axis=0)).reshape(SIDE, SIDE)
@@ -95,14 +98,15 @@ def find_shapes(image: Image.Image) -> Found:
 
 
 def _find_background(pixels_HW3: Pixels, planes_3N: Array) -> tuple[str, Array]:
-    """The background's name, and its actual colour in this picture."""
+    """Return the name of the background that most pixels are closest to, and its actual RGB in this image."""
     palette_P3 = np.array([*BACKGROUNDS.values(), *COLORS.values()], np.float32)
-    # |pixel - color|^2 is smallest where pixel . color - |color|^2 / 2 is largest, which takes one product.
+    # |pixel - color|^2 is smallest where pixel . color - |color|^2 / 2 is largest, which needs only one
+    # matrix product.
     nearness_PN = palette_P3 @ planes_3N
     nearness_PN -= (palette_P3**2).sum(axis=1, keepdims=True) / 2
     nearest_N = nearness_PN.max(axis=0)
     members: dict[str, Mask] = {}
-    taken_N = np.zeros(len(nearest_N), np.bool_)  # a pixel between two backgrounds counts for the first
+    taken_N = np.zeros(len(nearest_N), np.bool_)  # A pixel equally near two backgrounds counts for the first.
     for name, nearness_N in zip(BACKGROUNDS, nearness_PN, strict=False):
         members[name] = (nearness_N == nearest_N) & ~taken_N
         taken_N |= members[name]
@@ -113,7 +117,7 @@ def _find_background(pixels_HW3: Pixels, planes_3N: Array) -> tuple[str, Array]:
 
 
 def _median(pixels_HW3: Pixels, mask_HW: Mask) -> Array:
-    """The median of each channel over at least one pixel; counting is faster than sorting."""
+    """Return each channel's median over a non-empty mask, using histograms, which are faster than sorting."""
     chosen_HW, count = mask_HW.astype(np.uint8), np.count_nonzero(mask_HW)
     counts = (cv2.calcHist([pixels_HW3], [channel], chosen_HW, [256], [0, 256]) for channel in range(3))
     middles = [one.cumsum().searchsorted([(count - 1) // 2, count // 2], side="right") for one in counts]
@@ -121,7 +125,7 @@ def _median(pixels_HW3: Pixels, mask_HW: Mask) -> Array:
 
 
 def _look_at(pixels_HW3: Pixels, away_3N: Array, ground_3: Array, mask_HW: Mask) -> Region:
-    """Name the colour, size and kind of one region; `away_3N` is each pixel minus the background."""
+    """Classify the colour, size and kind of one region. `away_3N` is each pixel minus the background."""
     # The colour is the median of the innermost quarter, away from the soft edge.
     padded_HW = cv2.copyMakeBorder(mask_HW.astype(np.uint8), 1, 1, 1, 1, cv2.BORDER_CONSTANT)
     depth_HW = cv2.distanceTransform(padded_HW, cv2.DIST_L2, 3)[1:-1, 1:-1]
@@ -148,9 +152,9 @@ def _look_at(pixels_HW3: Pixels, away_3N: Array, ground_3: Array, mask_HW: Mask)
 
 
 def _cover(away_3N: Array, towards_3: Array, mask_HW: Mask) -> Array:
-    """The cover in and just around a region, from 0 on the background to 1 on the shape."""
+    """Return a region's soft mask, from 0 on the background to 1 on the shape, within a few pixels of it."""
     length_squared = towards_3 @ towards_3
-    if length_squared < 1:  # specks scattered around the background's colour have no direction
+    if length_squared < 1:  # Specks scattered around the background's colour have no direction.
         return mask_HW.astype(np.float32)
     share_HW = (towards_3 @ away_3N / length_squared).reshape(SIDE, SIDE)
     around_HW = cv2.dilate(mask_HW.astype(np.uint8), np.ones((9, 9), np.uint8))
@@ -159,7 +163,7 @@ def _cover(away_3N: Array, towards_3: Array, mask_HW: Mask) -> Array:
 
 @functools.cache
 def _outlines() -> tuple[list[str], Array, Array]:
-    """Outlines to choose from: kinds, patches [O, P], and sides [O] over the square roots of the areas."""
+    """Build the shape templates: their kinds, patches [O, P] and ratios of side to root area [O]."""
     kinds: list[str] = []
     patches: list[Array] = []
     sides: list[float] = []
@@ -176,7 +180,7 @@ def _outlines() -> tuple[list[str], Array, Array]:
 
 
 def _patch(cover_HW: Array) -> Array:
-    """Normalise a cover to a patch: centred, with equal area, then with zero mean and unit length."""
+    """Normalise a soft mask to a flat patch: centred, of fixed area, with zero mean and unit length."""
     x, y = _centre_of_mass(cover_HW)
     zoom = _ROOT_AREA / float(np.sqrt(cover_HW.sum()))
     shift = [_PATCH / 2 - zoom * x + (zoom - 1) / 2, _PATCH / 2 - zoom * y + (zoom - 1) / 2]
@@ -187,7 +191,7 @@ def _patch(cover_HW: Array) -> Array:
 
 
 def _centre_of_mass(cover_HW: Array) -> tuple[float, float]:
-    """x and y in pixels; the centre of the first pixel is 0.5."""
+    """Return a soft mask's centre of mass as (x, y) in pixels. The centre of the first pixel is at 0.5."""
     at_H, at_W = (np.arange(length) + 0.5 for length in cover_HW.shape)
     total = cover_HW.sum()
     return float(cover_HW.sum(axis=0) @ at_W / total), float(cover_HW.sum(axis=1) @ at_H / total)

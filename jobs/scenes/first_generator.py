@@ -1,7 +1,8 @@
-"""The first generator of scenes, that of release 0.1.0, for sources with `generator: 1`.
+"""Generate scenes exactly as release 0.1.0 did, for sources with `generator: 1`.
 
-Homes and `forget` lists name its records, so their bytes must never change, nor the order of random draws.
-Drawing, albums, texts and the edits themselves are shared with today's generator.
+Existing outputs and `forget` lists refer to these records, so neither their bytes nor the order of random
+calls may ever change. Rendering, albums, texts and the edits themselves are shared with the current
+generator.
 """
 
 from __future__ import annotations
@@ -33,7 +34,11 @@ _MIDDLE = [4]
 
 
 def sample_scene(seed: int, index: int) -> Scene:
-    """Half of the scenes have a single shape, a quarter identical shapes, and a quarter different ones."""
+    """Sample scene `index` for a seed, as release 0.1.0 did.
+
+    Half of the scenes have a single shape, a quarter have identical shapes, and a quarter have different
+    ones.
+    """
     rng = random_for("scene", seed, index)
     background = rng.choice(list(BACKGROUNDS))
     plan = rng.choice(("single", "single", "equal", "different"))
@@ -45,7 +50,7 @@ def sample_scene(seed: int, index: int) -> Scene:
 
 
 def _place(rng: random.Random, looks: list[tuple[str, str]]) -> tuple[Shape, ...] | None:
-    """Give each shape a size and a cell of the layout; None if two are too close."""
+    """Return a shape for each (kind, colour), with a size and a grid cell, or None if two are too close."""
     cells = _MIDDLE if len(looks) == 1 and rng.random() < 0.7 else rng.sample(range(9), len(looks))
     size_of = {
         look: "large" if cells == _MIDDLE else rng.choice(list(SIZES)) for look in dict.fromkeys(looks)
@@ -62,7 +67,7 @@ def _place(rng: random.Random, looks: list[tuple[str, str]]) -> tuple[Shape, ...
 
 
 def caption(scene: Scene, seed: int, index: int) -> str:
-    """A true caption of the scene."""
+    """Return a true caption of the scene, worded as in release 0.1.0."""
     rng = random_for("caption", seed, index)
     text = rng.choice(FRAMES).format(_describe(rng, scene))
     return f"{text} on a {scene.background} background" if rng.random() < 0.4 else text
@@ -88,13 +93,13 @@ def _describe(rng: random.Random, scene: Scene) -> str:
 
 
 def make_sample(seed: int, index: int, size: int) -> Sample:
-    """Record number `index`, size x size pixels."""
+    """Render record `index` for a seed at `size` pixels per side, with its caption and truth, as in 0.1.0."""
     scene = sample_scene(seed, index)
     return Sample(png_bytes(draw(scene, size)), caption(scene, seed, index), truth_of(scene).to_json())
 
 
 def sample_edit(seed: int, index: int) -> SceneEdit:
-    """An edit of scene number `index`: the first task that it has room for, in a weighted random order."""
+    """Sample an edit of scene `index`, using the first possible task in a weighted random order."""
     scene, rng = sample_scene(seed, index), random_for("edit", seed, index)
     order = sorted(TASKS, key=lambda task: rng.random() ** (1 / USUAL.get(task, 1)), reverse=True)
     return next(edit for task in order if (edit := draw_edit(scene, task, rng)))

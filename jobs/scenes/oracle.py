@@ -1,4 +1,7 @@
-"""The scenes' answers to what curation asks about them; `jobs.curate.oracle.Oracle` describes each."""
+"""Answer curation's questions about synthetic scenes exactly, without a model.
+
+`jobs.curate.oracle.Oracle` documents each method of the interface.
+"""
 
 from __future__ import annotations
 
@@ -28,14 +31,18 @@ _NUMBERS = {1: "One.", 2: "Two.", 3: "Three.", 4: "Four."}
 
 
 class SceneOracle:
-    """Knows every generated scene, and finds shapes in pixels."""
+    """A curation oracle for synthetic scenes, which answers from ground truth and by detecting shapes."""
 
     def claims(self, image: Image.Image, truth: Mapping[str, Any]) -> list[tuple[str, bool]]:
-        """Return the text of each claim of a truth, and whether the image confirms the claim."""
+        """Return the text of each claim in a ground truth, and whether the image confirms the claim."""
         return [(one.text, one.passed) for one in verify(image, Truth.model_validate(truth)).clauses]
 
     def subject(self, reference: str, target: str) -> tuple[Clause, str, bool] | None:
-        """Return the target's subject, its name, and whether both images show it; None outside albums."""
+        """Return the target album's subject, a phrase for it, and whether both images show it.
+
+        The arguments are the two images' truths as JSON. The result is None unless both images are from
+        albums.
+        """
         try:
             first, second = map(AlbumTruth.model_validate_json, (reference, target))
         except ValidationError:
@@ -58,11 +65,14 @@ class SceneOracle:
         return "How many shapes are there?", _NUMBERS.get(total, f"{total}.")
 
     def riddle(self, truth: Mapping[str, Any], seed: int, sample_id: int) -> tuple[str, str]:
-        """Return an indirect instruction for the scene, and the reasoning that solves it."""
+        """Return an instruction that describes the scene indirectly, and the reasoning that solves it."""
         return riddle(Truth.model_validate(truth), seed, sample_id)
 
     def story(self, truth: Mapping[str, Any], times: Sequence[float]) -> list[str]:
-        """Describe a video at the first of these times, in seconds, and its change until each later one."""
+        """Return a description of a video at the first time, and of each change between consecutive times.
+
+        The times are in seconds.
+        """
         video = sample_video(truth["seed"], truth["index"], truth["motion"])
         scene = video.scene(times[0])
         shown = listed([phrase(shape.kind, count, shape.color) for shape, count in groups_of(scene)])
@@ -70,7 +80,7 @@ class SceneOracle:
         return [f"a story about {shown} on a {scene.background} background", *changes]
 
     def scene(self, source: str, side: int, image: bytes) -> Scene | None:
-        """Return the scene that a record's name stands for, if rendering it gives exactly `image`."""
+        """Return the scene that a record's name refers to, or None unless it renders exactly as `image`."""
         found = _PLACE.match(source)
         if not found:
             return None

@@ -1,4 +1,4 @@
-"""Fixed prompts for a trained model, with what must be true of its pictures (after GenEval)."""
+"""Generate evaluation prompts about scenes, each with claims that its images must satisfy (after GenEval)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from nextscale.jobs.scenes.world import (
 
 @dataclass(frozen=True)
 class Prompt:
-    """A text, and the truth that its pictures are checked against."""
+    """An evaluation prompt's text, with the ground truth against which its generated images are checked."""
 
     text: str
     truth: Truth
@@ -35,10 +35,10 @@ _TRIES = 100
 
 HELD_OUT = "held_out"
 TAGS = ("single_object", "colors", "two_object", "counting", "position", "color_attr", "place", HELD_OUT)
-"""Kinds of prompts."""
+"""The categories of evaluation prompts."""
 
 Look = tuple[str, str]
-"""Colour and kind; an empty colour matches any."""
+"""A shape's (colour, kind), in which an empty colour matches any colour."""
 
 _COLORED: list[Look] = [
     ("red", "circle"),
@@ -67,9 +67,10 @@ _COLOR_PAIRS: list[tuple[Look, Look]] = [
 
 
 def fixed_prompts() -> list[Prompt]:
-    """All prompts, always in this order: single_object, colors, two_object, counting, position, color_attr.
+    """Return the fixed list of evaluation prompts about scenes, always in the same order.
 
-    Every prompt names everything in its picture: an extra shape makes the picture wrong.
+    The categories are single_object, colors, two_object, counting, position and color_attr. Every prompt
+    names all shapes in its image, so an extra shape makes the image wrong.
     """
     return [
         *(_prompt("single_object", [("", kind)]) for kind in KINDS),
@@ -82,27 +83,27 @@ def fixed_prompts() -> list[Prompt]:
 
 
 def evaluated_prompts(seed: int, which: Literal["scenes"] | int) -> list[Prompt]:
-    """The prompts that an evaluation asks: the fixed ones, or so many random ones."""
+    """Return the fixed evaluation prompts if `which` is "scenes", or else that many random prompts."""
     return fixed_prompts() if which == "scenes" else random_prompts(seed, which)
 
 
 def random_prompts(
     seed: int, count: int, tags: Sequence[str] = TAGS, without: Collection[str] = ()
 ) -> list[Prompt]:
-    """Different prompts about random shapes, in the words of captions: one of each tag in turn.
+    """Generate `count` distinct prompts about random shapes, worded like captions and cycling through `tags`.
 
-    `place` and `held_out` say where a single shape is: in combinations of kind, colour and place that sources
-    with `hold_out` show, and in those that they never show.
+    The tags `place` and `held_out` state where a single shape is. `place` uses combinations of kind, colour
+    and position that sources with `hold_out` show, and `held_out` uses those that they never show.
 
     Args:
-        without: texts to leave out.
+        without: prompt texts to exclude.
     """
     found: dict[str, Prompt] = {}
     rng = random_for("prompt", seed, 0)
     in_turn = itertools.cycle(tags)
     while len(found) < count:
         tag = next(in_turn)
-        for _ in range(_TRIES):  # a tag may have no others
+        for _ in range(_TRIES):  # A tag may have no unused prompts left.
             prompt = _random_prompt(tag, rng)
             if prompt.text not in found and prompt.text not in without:
                 found[prompt.text] = prompt
@@ -114,7 +115,7 @@ def _random_prompt(tag: str, rng: random.Random) -> Prompt:
     kinds, colors = rng.sample(KINDS, 2), rng.sample(list(COLORS), 2)
     looks = list(zip(colors, kinds, strict=True))
     if tag == "single_object":
-        # Captions name the place of any smaller shape, or it is among others.
+        # In captions, a smaller shape always has a stated position or other shapes beside it.
         prompt = _prompt(tag, [("", kinds[0])], size=rng.choice(["", "large"]))
     elif tag == "colors":
         prompt = _prompt(tag, looks[:1])
@@ -137,24 +138,25 @@ def _random_prompt(tag: str, rng: random.Random) -> Prompt:
 
 
 def chance(truth: Truth) -> float:
-    """How often a random picture of the world satisfies a prompt: `chance_level`, and what else it names."""
+    """Return the probability that a random scene satisfies a prompt, including its size and background."""
     sizes = len(SIZES) if any(clause.size for clause in truth.include) else 1
     backgrounds = len(BACKGROUNDS) if truth.background else 1
     return chance_level(truth.tag) / sizes / backgrounds
 
 
 def chance_level(tag: str) -> float:
-    """How often a random picture of the world satisfies a prompt of this tag.
+    """Return the probability that a random scene satisfies a prompt of this category, as a chance baseline.
 
-    The picture is assumed to have the right number of shapes, unless the prompt asks for the number; kinds,
-    colours and cells are drawn uniformly. A model scores above this only if it follows the prompt.
+    The scene is assumed to have the right number of shapes, unless the prompt tests counting. Kinds, colours
+    and cells are sampled uniformly. A model scores above this level only if it follows the prompt.
 
     Raises:
         ValueError: no prompt has this tag.
     """
     kind = 1 / len(KINDS)
     look = kind / len(COLORS)
-    # In these pairs of cells, the first is clearly left of the second; other directions are as frequent.
+    # Count the pairs of cells in which the first is clearly left of the second. The other directions are
+    # equally frequent.
     pairs = itertools.permutations(itertools.product(CENTRES, CENTRES), 2)
     is_left = [holds("left of", a[0] - b[0], a[1] - b[1]) for a, b in pairs]
     levels = {
@@ -180,7 +182,7 @@ def _prompt(
     size: str = "",
     place: str = "",
 ) -> Prompt:
-    """Ask for `count` shapes of each look, and no others."""
+    """Build a prompt and its ground truth for `count` shapes of each (colour, kind), and no other shapes."""
     phrases = [phrase(kind, count, color, size) for color, kind in looks]
     clauses = [
         Clause(kind=kind, count=count, color=color or None, size=size or None, place=place or None)

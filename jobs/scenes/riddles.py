@@ -1,4 +1,7 @@
-"""Riddles about scenes: instructions that name neither shapes nor colours, and reasoning that solves them."""
+"""Generate chain-of-thought riddles about scenes.
+
+A riddle is an instruction that names neither shapes nor colours, with the reasoning that solves it.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ MARKS = {
     "star": ("with five points", "with ten edges"),
     "cross": ("with four arms", "with twelve edges"),
 }
-"""What tells the kinds of shapes apart."""
+"""Indirect descriptions of each kind of shape, by its geometry."""
 
 THINGS = {
     "red": ("blood is", "strawberries are"),
@@ -27,21 +30,21 @@ THINGS = {
     "purple": ("lavender is", "aubergines are"),
     "pink": ("bubblegum is", "flamingos are"),
 }
-"""What has which colour, with its verb."""
+"""Everyday things that have each colour, each followed by the matching verb."""
 
 _ASKING = ("Draw {}.", "Show me {}.", "I would like a picture of {}.", "Paint {}.")
 
 
 def riddle(truth: Truth, seed: int, index: int) -> tuple[str, str]:
-    """An instruction for a scene, and the reasoning from it to what is drawn.
+    """Return an instruction that describes a scene indirectly, and the reasoning that works out the scene.
 
-    "Draw a shape with three sides in the colour of grass." "Grass is green, a shape with three sides is a
-    triangle: a green triangle on a white background."
+    An example is "Draw a shape with three sides in the colour of grass." Its reasoning is "Grass is green, a
+    shape with three sides is a triangle: a green triangle on a white background."
 
     Args:
-        truth: of a scene, with the kind and colour of every shape.
-        seed: decides about the wording, together with `index`.
-        index: such as a sample id.
+        truth: the scene's ground truth, with the kind and colour of every shape.
+        seed: the seed for the wording, together with `index`.
+        index: a number that identifies the record, such as its sample id.
     """
     rng = random_for("riddle", seed, index)
     hints, facts, shapes = [], [], []
@@ -60,7 +63,7 @@ def riddle(truth: Truth, seed: int, index: int) -> tuple[str, str]:
 
 
 def _arranged(phrases: Sequence[str], truth: Truth) -> str:
-    """Join phrases for the truth's clauses, with the relation of two shapes if it has one."""
+    """Join one phrase per clause into a description, with the two shapes' relation if the truth has one."""
     position = truth.include[-1].position
     if position is None:
         return listed(list(phrases))

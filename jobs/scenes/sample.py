@@ -1,4 +1,4 @@
-"""A record of the world as a source delivers it: picture, caption and truth."""
+"""Build one text-to-image record of the synthetic dataset: an image, its caption and its ground truth."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from nextscale.jobs.scenes.world import sample_scene
 
 @dataclass(frozen=True)
 class Sample:
-    """One captioned picture. `truth` is a `Truth` as JSON."""
+    """One captioned image of a scene. `truth` is its ground truth, a `Truth` as JSON."""
 
     png: bytes
     caption: str
@@ -20,6 +20,9 @@ class Sample:
 
 
 def make_sample(seed: int, index: int, size: int, groups: float = 0.0) -> Sample:
-    """Record number `index` of the world `seed`, size x size pixels. Equal arguments give equal bytes."""
+    """Render record `index` for a seed at `size` pixels per side, with its caption and ground truth.
+
+    Equal arguments give equal bytes.
+    """
     scene = sample_scene(seed, index, groups)
     return Sample(png_bytes(draw(scene, size)), caption(scene, seed, index), truth_of(scene).to_json())

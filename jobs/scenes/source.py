@@ -1,4 +1,7 @@
-"""The embedded world as a source: scene, edit, album picture or text n of a seed is always the same."""
+"""Provide the synthetic scenes as data sources of images, edits, albums, videos, texts and dialogues.
+
+Record n of a given seed is always the same.
+"""
 
 from __future__ import annotations
 
@@ -26,16 +29,19 @@ from nextscale.jobs.sources.values import canonical
 WANTED = "scenes"
 
 VERSION = "2"
-"""Of today's generator. Equal seeds must always give equal records; others need another `generator`."""
+"""The version of the current generator, which is recorded in each shard's listing.
+
+Equal seeds must always give equal records, so a change to the records needs a new value of `generator`.
+"""
 
 CARELESS = "careless"
-"""This subset has a fifth of the edits and four fifths of the wrong ones, as far as they fit.
+"""The name of the noisy edit subset, with a fifth of all edits and up to four fifths of the wrong ones.
 
-The others form one subset per type of task: `clean-local`, `clean-global` and so on.
+The other edits form one subset per type of task: `clean-local`, `clean-global` and so on.
 """
 
 _NEXT_SEED = 1_000_003
-"""Between the seeds that are tried for one record; far enough that other sources use none of them."""
+"""The step between the seeds that are tried for one record, large enough to avoid other sources' seeds."""
 
 _CARELESS_SHARE = 0.2
 _SHARE_OF_WRONG = 0.8
@@ -44,9 +50,9 @@ AnyScenes = ScenesSource | SceneEditsSource | SceneAlbumsSource | SceneVideosSou
 
 
 def list_shards(source: AnyScenes, _files: Sequence[FileInfo]) -> list[Shard]:
-    """Cut the records into shards of `shard_records`; an album is never split.
+    """Split a synthetic source's records into shards of `shard_records`, without splitting any album.
 
-    How many clips there are in videos is unknown until they are read.
+    Video shards have a record count of 0, because their number of clips is unknown until they are read.
     """
     size = source.shard_records
     if isinstance(source, SceneAlbumsSource):
@@ -62,8 +68,11 @@ def list_shards(source: AnyScenes, _files: Sequence[FileInfo]) -> list[Shard]:
 def read(
     source: AnyScenes, shard: Shard, _max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[Record | EditRecord | VideoRecord | TextRecord]:
-    """Draw the records of a shard; only those in `wanted`, if given. The group of a picture is its album."""
-    # Imported here: discovery lists records without drawing any.
+    """Generate the records of a shard, or only those named in `wanted`.
+
+    The `group` of an album image is its album.
+    """
+    # These imports are deferred, because discovery lists records without rendering any.
     from nextscale.jobs.scenes import first_generator
     from nextscale.jobs.scenes.albums import make_album_sample
     from nextscale.jobs.scenes.captions import caption
@@ -103,7 +112,7 @@ def read(
 def scenes(
     count: int, size: int = 64, seed: int = 0, shard: int = 0, shards: int = 1
 ) -> Iterator[dict[str, Any]]:
-    """The records of `kind: scenes`, as a source plug-in: a model for one that generates its own."""
+    """Yield the same records as `kind: scenes`, as an example of a source plug-in that generates its data."""
     source = ScenesSource(count=count, size=size, seed=seed, shard_records=-(-count // shards))
     for one in list_shards(source, ())[shard::shards]:
         for record in read(source, one, 0, None):
@@ -115,9 +124,10 @@ def scenes(
 def dialogues(
     count: int, size: int = 64, seed: int = 0, shard: int = 0, shards: int = 1, listing: bool = False
 ) -> Iterator[dict[str, Any]]:
-    """A source plug-in for `understanding`: descriptions of scenes, and questions about places and edits.
+    """Yield dialogues for `understanding`, as a source plug-in.
 
-    With `listing`, the only question is where each shape is.
+    A dialogue describes a scene, or asks about positions and edits. With `listing`, the only question is
+    where each shape is.
     """
     from nextscale.jobs.scenes.dialogues import dialogue
 
@@ -125,7 +135,7 @@ def dialogues(
 
 
 def wrong_shares(wrong: float) -> tuple[float, float]:
-    """The shares of wrong edits in `careless` and in the other subsets, given the overall share."""
+    """Split an overall fraction of wrong edits into the fractions in `careless` and in the other subsets."""
     careless = min(1.0, wrong * _SHARE_OF_WRONG / _CARELESS_SHARE)
     return careless, (wrong - _CARELESS_SHARE * careless) / (1 - _CARELESS_SHARE)
 
@@ -169,7 +179,10 @@ def _draw_video(place: str, index: int, source: SceneVideosSource) -> VideoRecor
 
 
 def _seed(source: ScenesSource | SceneEditsSource | SceneVideosSource, index: int) -> int:
-    """The seed of a record: the source's, or the next one that shows nothing held out."""
+    """Return the seed with which to generate one record.
+
+    This is the source's seed or, with `hold_out`, the first candidate seed that shows nothing held out.
+    """
     from nextscale.jobs.scenes.edits import sample_edit
     from nextscale.jobs.scenes.videos import FPS, sample_video
     from nextscale.jobs.scenes.world import Shape, is_held_out, sample_scene
@@ -191,7 +204,7 @@ def _seed(source: ScenesSource | SceneEditsSource | SceneVideosSource, index: in
 
 
 def _world(source: AnyScenes) -> str:
-    """What decides about a record, as part of its name."""
+    """Return the prefix of a source's record names, which encodes the settings that determine its records."""
     if isinstance(source, SceneTextsSource):
         return f"{source.kind}:{source.seed}"
     album = f"/{source.album_pictures}" if isinstance(source, SceneAlbumsSource) else ""

@@ -1,7 +1,7 @@
-"""Short texts about scenes: what is where, how many shapes there are, and what follows from it.
+"""Generate short text documents about scenes: which shapes there are, where they are, and how many.
 
-Text number n of a seed is always the same. Some are deliberately flawed, like texts on the web, so that
-filters have something to find.
+Text n of a given seed is always the same. Some texts are deliberately flawed, like texts on the web, so that
+the filters have something to reject.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ _NUMBERS = ("no", "one", "two", "three", "four")
 
 @dataclass(frozen=True)
 class SceneText:
-    """A text, and what is wrong with it, if anything."""
+    """A generated text about scenes, with the deliberate flaw that it has, if any."""
 
     text: str
     flaw: Flaw | None
 
 
 def write_text(seed: int, index: int, scenes: Scenes = sample_scene) -> SceneText:
-    """Text number `index` of a seed. One in ten is flawed; a repeated one copies an earlier text."""
+    """Generate text `index` for a seed. One text in ten has a flaw, such as repeating an earlier text."""
     rng = random_for("text flaw", seed, index)
     flaw = rng.choice(FLAWS) if rng.random() < FLAWED_SHARE else None
     if flaw in ("repeated", "rewritten"):
@@ -59,7 +59,7 @@ def write_text(seed: int, index: int, scenes: Scenes = sample_scene) -> SceneTex
 
 
 def _sound(seed: int, index: int, scenes: Scenes) -> str:
-    """Describe several scenes, each in a paragraph of true sentences."""
+    """Generate a flawless text that describes three or four scenes, each in a paragraph of true sentences."""
     rng = random_for("text", seed, index)
     shown = [scenes(seed, 10 * index + number) for number in range(rng.choice((3, 4)))]
     return "\n".join(_paragraph(rng, scene) for scene in shown)
@@ -87,7 +87,10 @@ def _paragraph(rng: random.Random, scene: Scene) -> str:
 
 
 def _relations(scene: Scene) -> list[str]:
-    """Say where the first shape lies relative to each other one, if that is clear and both look unique."""
+    """Return sentences on where the first shape lies relative to each other shape.
+
+    A pair is skipped if its relation is unclear, or if either shape's kind and colour are not unique.
+    """
     first, *others = scene.shapes
     looks = Counter((shape.kind, shape.color) for shape in scene.shapes)
     sentences = []

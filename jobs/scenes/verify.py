@@ -1,4 +1,4 @@
-"""Check claims about a picture from its pixels alone."""
+"""Check the claims of a ground truth against an image of a scene, from its pixels alone."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from nextscale.jobs.scenes.world import place_name
 
 @dataclass(frozen=True)
 class ClauseResult:
-    """A claim in words, and whether the picture confirms it."""
+    """The result of checking one claim: the claim as text, and whether the image confirms it."""
 
     text: str
     passed: bool
@@ -22,26 +22,26 @@ class ClauseResult:
 
 @dataclass(frozen=True)
 class Verdict:
-    """The claims about one picture, each true or false."""
+    """The results of checking all claims about one image."""
 
     clauses: tuple[ClauseResult, ...]
 
     @property
     def passed(self) -> bool:
-        """Whether every claim is true."""
+        """Whether the image confirms every claim."""
         return all(clause.passed for clause in self.clauses)
 
     @property
     def score(self) -> float:
-        """Share of the claims that are true."""
+        """The fraction of the claims that the image confirms."""
         return sum(clause.passed for clause in self.clauses) / len(self.clauses)
 
 
 def verify(image: Image.Image, truth: Truth) -> Verdict:
-    """Check each claim of `truth` against a square picture of any size.
+    """Detect the shapes in a square image of any size, and check each claim of `truth` against them.
 
-    One result for each clause of `include`, one more for its position, one for each of `exclude`, and
-    one for the background, if claimed.
+    The verdict has one result for each clause of `include`, and another if that clause has a `position`. It
+    also has one for each clause of `exclude`, and one for the background if that is claimed.
 
     Raises:
         ValueError: the truth claims nothing, or a position refers to a clause that does not exist.
@@ -53,7 +53,7 @@ def verify(image: Image.Image, truth: Truth) -> Verdict:
 
 
 def judge(found: Found, truth: Truth) -> tuple[ClauseResult, ...]:
-    """Check the claims of `truth`, one by one, against what was found."""
+    """Check each claim of `truth` against already detected shapes, and return one result per claim."""
     results = []
     for clause in truth.include:
         matches = _matches(found, clause)

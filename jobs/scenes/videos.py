@@ -1,7 +1,7 @@
-"""Videos of the world: scenes under a moving camera, with shapes that move, and the truth about both.
+"""Generate synthetic videos of scenes with moving shapes or a moving camera, and their ground truth.
 
-What a document should keep of a video is how its scene changes, not how its camera moves. So every video has
-one kind of motion, and `KEEP` says which kinds are worth keeping.
+Video curation should keep clips in which the scene changes, and reject those in which only the camera moves.
+Every video therefore has one kind of motion, and `KEEP` says which kinds are worth keeping.
 """
 
 from __future__ import annotations
@@ -44,60 +44,66 @@ KEEP: dict[str, bool] = {
     "object and pan": True,
     "cut": True,
 }
-"""Kinds of motion, and whether the scene itself changes."""
+"""Whether curation should keep each kind of motion, which is true if the scene itself changes."""
 
 FPS = 8.0
 SECONDS = (2, 10)
 
 _PAN, _ZOOM, _ROLL, _SHAKE = (0.15, 0.35), (1.2, 1.6), (0.15, 0.5), 0.008
-"""Camera motion from the first frame to the last: in shares of the side, as a factor, and in radians. A
-camera that shakes does so by this share of the side."""
+"""The ranges of camera motion over a whole video, and the amplitude of camera shake.
+
+Pan and shake are fractions of the image's side, zoom is a factor, and roll is in radians.
+"""
 _MIN_STEP, _MIN_SPEED = 0.25, 0.05
-"""How far a shape moves, as a share of the side, and how much of it in a second at least."""
+"""A moving shape's minimum distance, and its minimum speed per second, as fractions of the image's side."""
 _GAP = 0.02
 _NOISE, _FLICKER = 12.0, 0.25
-"""Standard deviation in steps of 0..255, and the share of its brightness that a frame can lose."""
+"""The standard deviation of sensor noise on a 0..255 scale, and the fraction of brightness lost to flicker.
+"""
 _TEXTURE, _WORLD, _SMOOTH = 36, 3, 4
-"""Contrast of textured backgrounds, their side in sides of the picture, and samples per pixel of outlines."""
+"""The contrast of background textures, their side in image sides, and the supersampling factor for shapes."""
 
 
 @dataclass(frozen=True)
 class Camera:
-    """Where the camera looks."""
+    """The pose of a video's camera: its offset, zoom factor and rotation."""
 
     x: float = 0.0
-    """Offset from the middle of the scene, as a share of its side."""
+    """The horizontal offset from the centre of the scene, as a fraction of the scene's side."""
     y: float = 0.0
     zoom: float = 1.0
     angle: float = 0.0
-    """In radians."""
+    """The camera's rotation in radians."""
 
 
 @dataclass(frozen=True)
 class Video:
-    """What a video shows. Its scene changes from `before` to `after` between the times `begin` and `end`,
-    at once if they are equal; its camera moves all the time."""
+    """The description of one synthetic video: how its scene changes and how its camera moves.
+
+    The scene changes from `before` to `after` between the times `begin` and `end`, with a cut if they are
+    equal. The camera moves throughout the video.
+    """
 
     motion: str
-    """One of `KEEP`."""
+    """The kind of motion, which is one of the keys of `KEEP`."""
     seconds: float
     before: Scene
     after: Scene
     begin: float
     end: float
     camera: Camera
-    """At the end of the video; it starts as `Camera()`."""
+    """The camera's pose at the end of the video. It starts at `Camera()`."""
     textured: bool
     seed: str
-    """Of the texture, the noise and the shaking."""
+    """The random seed for the background texture, the noise and the camera shake."""
 
     @property
     def keep(self) -> bool:
-        """Whether the scene changes."""
+        """Whether curation should keep the video, because its scene changes."""
         return KEEP[self.motion]
 
     def scene(self, time: float) -> Scene:
-        """The scene at a time."""
+        """Return the scene at a time in seconds, with moving shapes at their interpolated positions."""
         if self.begin == self.end:
             return self.before if time < self.begin else self.after
         done = min(max((time - self.begin) / (self.end - self.begin), 0.0), 1.0)
@@ -108,7 +114,7 @@ class Video:
         return replace(self.before, shapes=tuple(shapes))
 
     def in_view(self, time: float) -> list[Shape]:
-        """The shapes at a time, at their places in the picture."""
+        """Return the shapes at a time in seconds, with their positions as seen through the camera."""
         camera = self.camera_at(time)
         cos, sin = math.cos(camera.angle) * camera.zoom, math.sin(camera.angle) * camera.zoom
         found = []
@@ -118,7 +124,7 @@ class Video:
         return found
 
     def camera_at(self, time: float) -> Camera:
-        """The camera at a time."""
+        """Return the camera's pose at a time in seconds."""
         done, end = time / self.seconds, self.camera
         x, y = done * end.x, done * end.y
         if self.motion == "shake":
@@ -130,7 +136,7 @@ class Video:
 
 
 def sample_video(seed: int, index: int, motion: str | None = None) -> Video:
-    """Video number `index` of the world `seed`; its kind of motion is random unless given."""
+    """Sample the description of video `index` for a seed. Its kind of motion is random unless given."""
     rng = random_for("video", seed, index)
     kind = rng.choice(list(KEEP))
     motion = kind if motion is None else motion
@@ -152,7 +158,7 @@ def sample_video(seed: int, index: int, motion: str | None = None) -> Video:
 
 
 def frames(video: Video, size: int, fps: float = FPS) -> Iterator[Frame]:
-    """Draw a video, size x size pixels, one frame at a time."""
+    """Render a video at `size` pixels per side, and yield one frame at a time."""
     grounds = {scene.background: _ground(video, scene, size) for scene in (video.before, video.after)}
     rng = random.Random(f"{video.seed} light")
     for number in range(round(video.seconds * fps)):
@@ -165,7 +171,7 @@ def frames(video: Video, size: int, fps: float = FPS) -> Iterator[Frame]:
 
 
 def transition(video: Video, start: float, end: float) -> str:
-    """Say how the scene changes between two times, in one true sentence."""
+    """Return one true sentence that describes how a video's scene changes between two times."""
     before, after = video.scene(start), video.scene(end)
     if before == after:
         return "Nothing changes."
@@ -184,7 +190,7 @@ def transition(video: Video, start: float, end: float) -> str:
 
 
 def _moving(rng: random.Random, video: Video, count: int) -> Video:
-    """Let `count` shapes of the video, or of a similar one, move to free places without touching others."""
+    """Return the video with a new random scene in which `count` shapes move without touching any other."""
     while True:
         scene = sample_scene(rng.getrandbits(31), 0)
         looks = {(shape.kind, shape.color) for shape in scene.shapes}
@@ -203,7 +209,7 @@ def _moving(rng: random.Random, video: Video, count: int) -> Video:
 
 
 def _free(video: Video) -> bool:
-    """Whether no two shapes touch on their way."""
+    """Return whether all shapes of a video stay apart while they move."""
     for step in range(11):
         shapes = video.scene(video.begin + step / 10 * (video.end - video.begin)).shapes
         if any(too_close(a, b, _GAP) for n, a in enumerate(shapes) for b in shapes[:n]):
@@ -212,7 +218,7 @@ def _free(video: Video) -> bool:
 
 
 def _camera(rng: random.Random, motion: str) -> Camera:
-    """Where the camera looks at the end."""
+    """Sample the camera's final pose for this kind of motion."""
     sign = rng.choice((-1, 1))
     if "pan" in motion:
         length, angle = rng.uniform(*_PAN), rng.uniform(0, 2 * math.pi)
@@ -225,23 +231,24 @@ def _camera(rng: random.Random, motion: str) -> Camera:
 
 
 def _ground(video: Video, scene: Scene, size: int) -> Image.Image:
-    """The background of a scene and its surroundings: its colour, with detail at several scales."""
+    """Render a scene's background, extended beyond the frame, with a texture if the video has one."""
     side = _WORLD * size
     ground = Image.new("RGB", (side, side), BACKGROUNDS[scene.background])
     if not video.textured:
         return ground
     rng = random.Random(f"{video.seed} {scene.background}")
     detail = Image.new("L", (side, side), 128)
-    for cells in (144, 48, 16):  # the coarser, the stronger
+    for cells in (144, 48, 16):  # Coarser layers get more weight.
         layer = Image.frombytes("L", (cells, cells), rng.randbytes(cells * cells))
         detail = Image.blend(detail, layer.resize((side, side), Image.Resampling.BICUBIC), 0.5)
     light_hw1 = (np.asarray(detail, np.float32)[..., None] - 128) * (2 * _TEXTURE / 128)
-    ground_hw3 = np.clip(np.asarray(ground), _TEXTURE, 255 - _TEXTURE)  # so that little of the detail is lost
+    # The colour is moved away from 0 and 255, so that little of the texture is clipped.
+    ground_hw3 = np.clip(np.asarray(ground), _TEXTURE, 255 - _TEXTURE)
     return Image.fromarray(np.clip(ground_hw3 + light_hw1, 0, 255).astype(np.uint8))
 
 
 def _view(ground: Image.Image, camera: Camera, size: int) -> Image.Image:
-    """What the camera sees of the background."""
+    """Return the part of the extended background that the camera sees, as an image of side `size`."""
     cos, sin = math.cos(camera.angle) / camera.zoom, math.sin(camera.angle) / camera.zoom
     half, middle_x, middle_y = size / 2, (_WORLD / 2 + camera.x) * size, (_WORLD / 2 + camera.y) * size
     place_of = (cos, -sin, middle_x - half * (cos - sin), sin, cos, middle_y - half * (sin + cos))
@@ -249,11 +256,12 @@ def _view(ground: Image.Image, camera: Camera, size: int) -> Image.Image:
 
 
 def _mask(shape: Shape, camera: Camera, size: int) -> Image.Image:
-    """The pixels that a shape covers."""
+    """Return an antialiased mask of the pixels that a shape covers, as seen through the camera."""
     side = size * _SMOOTH
     cos, sin = math.cos(camera.angle) * camera.zoom, math.sin(camera.angle) * camera.zoom
     corners = []
-    for u, v in place(shape.kind, shape.x, shape.y, shape.side, 1):  # from the middle of the scene
+    # These coordinates are relative to the centre of the scene.
+    for u, v in place(shape.kind, shape.x, shape.y, shape.side, 1):
         x, y = u - camera.x, v - camera.y
         corners.append(((0.5 + cos * x + sin * y) * side - 0.5, (0.5 - sin * x + cos * y) * side - 0.5))
     mask = Image.new("L", (side, side))
@@ -262,7 +270,7 @@ def _mask(shape: Shape, camera: Camera, size: int) -> Image.Image:
 
 
 def _lit(pixels_hw3: npt.NDArray[np.uint8], motion: str, rng: random.Random) -> npt.NDArray[np.uint8]:
-    """Add what a sensor or the light does to a frame."""
+    """Add sensor noise or brightness flicker to a frame, if that is the video's kind of motion."""
     if motion == "noise":
         # The sum of two uniform bytes has a standard deviation of 104.
         bytes_2hw3 = np.frombuffer(rng.randbytes(2 * pixels_hw3.size), np.uint8).reshape(2, *pixels_hw3.shape)

@@ -1,9 +1,9 @@
-"""Scenes, and the one that belongs to each (seed, index).
+"""Define scenes of coloured shapes, and sample one deterministically for each seed and index.
 
-A scene has one to four coloured shapes in a loose 3x3 layout on a plain background; they never touch. Most
-scenes are arranged as one expects if nothing else is said: a single shape is large and in the middle, two are
-side by side. Equal arguments give the same scene on every machine: nothing here depends on numpy or on global
-state.
+A scene has one to four coloured shapes, which never touch, in a loose 3x3 grid on a plain background. Most
+scenes are *arranged*: they have the layout that a caption without positions suggests. A single shape is then
+large and centred, and two shapes are side by side or stacked. Equal arguments give the same scene on every
+machine, because nothing here depends on numpy or on global state.
 """
 
 from __future__ import annotations
@@ -31,65 +31,65 @@ COLORS: dict[str, RGB] = {
 BACKGROUNDS: dict[str, RGB] = {"white": (245, 245, 245), "gray": (130, 130, 130), "black": (20, 20, 20)}
 
 SIZES: dict[str, float] = {"small": 0.25, "medium": 0.34, "large": 0.44}
-"""Side of the bounding box, as a share of the picture's side."""
+"""The side of a shape's bounding box for each size name, as a fraction of the image's side."""
 
 MAX_SHAPES = 4
 
 CENTRES = (0.25, 0.5, 0.75)
-"""Positions of the layout's rows and columns, before jitter. Shapes of every size have room around them."""
+"""The coordinates of the grid's rows and columns, before jitter. They leave room for shapes of every size."""
 
 _MIDDLE = (4,)
 _SIDE_BY_SIDE, _STACKED = (3, 5), (1, 7)
 _ARRANGED = {1: _MIDDLE, 2: _SIDE_BY_SIDE, 3: (1, 6, 8), 4: (0, 2, 6, 8)}
-"""The cells of so many shapes in an arranged scene, numbered row by row."""
+"""The grid cells of an arranged scene, by its number of shapes. Cells are numbered row by row."""
 _ARRANGED_SHARE = 0.7
 _STACKED_SHARE = 0.4
-"""Share of arranged pairs of different shapes that are one above the other."""
+"""The fraction of arranged pairs of different shapes that are stacked vertically."""
 _CENTRE_JITTER = 0.015
 _SIZE_JITTER = 0.02
 _MARGIN, _GAP = 0.03, 0.05
-"""Least distances from the edge and between shapes; edits of a scene may use a little more of it."""
+"""The minimum distances from the image's edge and between shapes. Edits allow slightly smaller ones."""
 
 
 @dataclass(frozen=True)
 class Shape:
-    """One shape. Lengths are shares of the picture's side; y grows downwards."""
+    """One coloured shape in a scene. Lengths are fractions of the image's side, and y grows downwards."""
 
     kind: str
     color: str
     size: str
     x: float
-    """Centre of the bounding box."""
+    """The x coordinate of the bounding box's centre."""
     y: float
     side: float
-    """Side of the bounding box, within a few percent of `SIZES[size]`."""
+    """The side of the bounding box, which is within a few percent of `SIZES[size]`."""
 
 
 @dataclass(frozen=True)
 class Scene:
-    """Shapes that do not touch, on a plain background."""
+    """A synthetic scene: coloured shapes that do not touch, on a plain background."""
 
     shapes: tuple[Shape, ...]
     background: str
     grouped: bool = field(default=False, repr=False)
-    """Whether its shapes are arranged as two groups, one on each side."""
+    """Whether the shapes form two groups on opposite sides of the image."""
 
 
 Scenes = Callable[[int, int], Scene]
-"""A generator: the scene for a seed and an index."""
+"""A scene generator: a function that returns the scene for a seed and an index."""
 
 
 def place_name(x: float, y: float) -> str:
-    """The place of a shape in words: `top left`, `bottom`, `center`."""
+    """Return the name of the 3x3 grid cell that contains (x, y), such as `top left`, `bottom` or `center`."""
     column, row = _cell(x, y)
     return f"{('top', '', 'bottom')[row]} {('left', '', 'right')[column]}".strip() or "center"
 
 
 def is_held_out(kind: str, color: str, x: float, y: float) -> bool:
-    """Whether this combination of kind, colour and place belongs to the tenth that some sources never show.
+    """Return whether a combination of kind, colour and grid cell is among the 10% held out for testing.
 
-    Each kind, each colour and each place occurs in other combinations, so these test whether a model can
-    combine what it has learnt.
+    Sources with `hold_out` never show these combinations. Each kind, colour and cell occurs in other
+    combinations, so the held-out ones test compositional generalisation.
     """
     column, row = _cell(x, y)
     place = row * len(CENTRES) + column
@@ -97,21 +97,22 @@ def is_held_out(kind: str, color: str, x: float, y: float) -> bool:
 
 
 def _cell(x: float, y: float) -> tuple[int, int]:
-    """The column and the row of the layout that a centre lies in."""
+    """Return the (column, row) of the 3x3 grid cell that contains a point."""
     column, row = (min(int(at * len(CENTRES)), len(CENTRES) - 1) for at in (x, y))
     return column, row
 
 
 def random_for(purpose: str, seed: int, index: int) -> random.Random:
-    """A separate random generator for each purpose and (seed, index)."""
+    """Return an independent, deterministic random generator for this purpose, seed and index."""
     return random.Random(f"scenes {purpose} {seed} {index}")
 
 
 def sample_scene(seed: int, index: int, groups: float = 0.0) -> Scene:
-    """Scene number `index` of the world `seed`.
+    """Sample scene `index` for a seed, deterministically.
 
     Two fifths of the scenes have a single shape, one fifth have identical shapes to count, and two fifths
-    have different shapes. A share of them, `groups`, has two groups side by side or stacked instead.
+    have different shapes. With probability `groups`, the scene instead has two groups, side by side or
+    stacked.
     """
     rng = random_for("scene", seed, index)
     background = rng.choice(list(BACKGROUNDS))
@@ -144,7 +145,7 @@ def _look(rng: random.Random) -> tuple[str, str]:
 
 
 def _place(rng: random.Random, looks: list[tuple[str, str]], arranged: bool) -> tuple[Shape, ...] | None:
-    """Give each shape a size and a cell of the layout; None if two are too close."""
+    """Return a shape for each (kind, colour), with a size and a grid cell, or None if two are too close."""
     if not arranged:
         cells = tuple(rng.sample(range(len(CENTRES) ** 2), len(looks)))
     elif len(set(looks)) == 2 == len(looks) and rng.random() < _STACKED_SHARE:
@@ -153,7 +154,7 @@ def _place(rng: random.Random, looks: list[tuple[str, str]], arranged: bool) -> 
         cells = _ARRANGED[len(looks)]
     if arranged or cells == _MIDDLE:
         size_of = dict.fromkeys(looks, "large" if cells == _MIDDLE else "medium")
-    else:  # shapes that look alike get the same size, so that one phrase can describe them
+    else:  # Shapes of the same kind and colour get the same size, so that one phrase can describe them.
         size_of = {look: rng.choice(list(SIZES)) for look in dict.fromkeys(looks)}
     shapes: list[Shape] = []
     for look, cell in zip(looks, cells, strict=True):
@@ -169,21 +170,21 @@ def _place(rng: random.Random, looks: list[tuple[str, str]], arranged: bool) -> 
 
 
 def put(shape: Shape, x: float, y: float, margin: float) -> Shape:
-    """The shape at this place, or as near to it as the distance to the edge allows."""
+    """Return the shape moved to (x, y), or as near to it as the margin from the image's edge allows."""
     return replace(shape, x=_within(x, shape.side, margin), y=_within(y, shape.side, margin))
 
 
 def _within(at: float, side: float, margin: float) -> float:
-    """The centre of a shape, moved just far enough from the edge."""
+    """Clamp one coordinate of a shape's centre so that the shape keeps its margin from the image's edge."""
     nearest_edge = margin + side / 2
     return min(max(at, nearest_edge), 1 - nearest_edge)
 
 
 def too_close(a: Shape, b: Shape, gap: float) -> bool:
-    """Whether two shapes are less than `gap` apart."""
+    """Return whether the bounding boxes of two shapes are less than `gap` apart."""
     return max(abs(a.x - b.x), abs(a.y - b.y)) < (a.side + b.side) / 2 + gap
 
 
 def nearest_color(color: Iterable[float], palette: Mapping[str, RGB]) -> str:
-    """The name of the palette's colour nearest to this one, by Euclidean RGB distance."""
+    """Return the name of the palette colour that is nearest to `color`, by Euclidean RGB distance."""
     return min(palette, key=lambda name: math.dist(palette[name], color))

@@ -1,4 +1,4 @@
-"""An edit of a scene, and how to build its claims and its instruction."""
+"""Define an edit of a scene, and the helpers that build its checkable claims and test its geometry."""
 
 from __future__ import annotations
 
@@ -17,40 +17,40 @@ from nextscale.jobs.sources.settings import EditTask
 
 Painter = Callable[[Scene, int], Image.Image]
 Look = tuple[str | None, str | None, str | None]
-"""Kind, colour and size of a shape; None claims nothing."""
+"""A shape's (kind, colour, size), in which None leaves that attribute unchecked."""
 
 MARGIN = 0.025
-"""Least distance of a shape from the edge after an edit, as a share of the picture's side."""
+"""The minimum distance of a shape from the image's edge after an edit, as a fraction of the image's side."""
 _GAP = 0.04
 _CLEARLY = 0.2
 
 
 @dataclass(frozen=True)
 class SceneEdit:
-    """One edit of a scene."""
+    """One edit of a synthetic scene: its instruction, the scenes before and after, and its claims."""
 
     task: EditTask
     instruction: str
     before: Scene
     after: Scene
     truth: Truth
-    """Claims that hold for the picture after the edit, but not for the one before."""
+    """The claims that hold for the image after the edit, but not for the image before it."""
     paint: Painter = draw
-    """How to draw the edited scene, at a size in pixels."""
+    """The function that renders the edited scene at a given size in pixels."""
     mistakes: Mapping[str, Scene] = field(default_factory=dict)
-    """Results of careless editing: the wrong `shape` was edited, or the wrong `color` was used."""
+    """Deliberately wrong results by mistake: the wrong `shape` was edited, or the wrong `color` used."""
 
     def picture_before(self, size: int) -> Image.Image:
-        """The scene before the edit, size x size pixels."""
+        """Render the scene before the edit, at `size` pixels per side."""
         return draw(self.before, size)
 
     def picture_after(self, size: int) -> Image.Image:
-        """What the instruction asks for, size x size pixels."""
+        """Render the correct result of the edit, at `size` pixels per side."""
         return self.paint(self.after, size)
 
 
 def looks(scene: Scene) -> list[Look]:
-    """Everything that is claimed about each shape."""
+    """Return the (kind, colour, size) of each shape in a scene."""
     return [(shape.kind, shape.color, shape.size) for shape in scene.shapes]
 
 
@@ -61,9 +61,10 @@ def claims(
     relation: tuple[Look, Relation, Look] | None = None,
     exclude: Iterable[Clause] = (),
 ) -> Truth:
-    """Claim these shapes and no others on this background, and optionally a relation between two of them.
+    """Build a `Truth` which claims that an image shows exactly these shapes on this background.
 
-    `exclude` lists what else the picture must not show.
+    `relation` also claims a spatial relation between two of the shapes. `exclude` lists further shapes that
+    the image must not show.
     """
     counts = Counter(shapes)
     clauses = {
@@ -78,26 +79,26 @@ def claims(
 
 
 def claims_of(task: EditTask, scene: Scene) -> Truth:
-    """The claims about a scene drawn as it is."""
+    """Build a `Truth` which claims that an image shows exactly this scene's shapes and background."""
     return claims(task, looks(scene), scene.background)
 
 
 def has_room(scene: Scene) -> bool:
-    """Whether every shape is fully visible and no two are too close to each other."""
-    # The same formula for opposite edges: how far the centre is from the middle.
+    """Return whether all shapes of a scene are far enough from the image's edge and from each other."""
+    # Using the centre's distance from the middle covers opposite edges with one formula.
     reach = (max(abs(s.x - 0.5), abs(s.y - 0.5)) + s.side / 2 for s in scene.shapes)
     inside = all(distance <= 0.5 - MARGIN for distance in reach)
     return inside and not any(too_close(a, b, _GAP) for a, b in itertools.combinations(scene.shapes, 2))
 
 
 def clearly(relation: Relation, first: Shape, second: Shape) -> bool:
-    """Whether two shapes clearly have this relation: nobody would call it another."""
+    """Return whether the first shape has this spatial relation to the second by an unambiguous margin."""
     along, across = offsets(relation, first.x - second.x, first.y - second.y)
     return along >= _CLEARLY and abs(across) < 0.8 * along
 
 
 def new_relations(before: Scene, after: Scene, first: int, second: int) -> list[Relation]:
-    """The relations that two shapes clearly have after an edit, and clearly did not have before."""
+    """Return the spatial relations that two shapes clearly have after an edit, but lacked before it."""
     a, b = before.shapes[first], before.shapes[second]
     missing = [relation for relation in RELATIONS if offsets(relation, a.x - b.x, a.y - b.y)[0] <= 0.02]
     return [relation for relation in missing if clearly(relation, after.shapes[first], after.shapes[second])]

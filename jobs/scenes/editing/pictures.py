@@ -1,6 +1,7 @@
-"""Edits of a whole scene: background, lighting, zoom, viewpoint, text, style.
+"""Generate edits of a whole scene: background, lighting, zoom, viewpoint, text and style.
 
-Not every scene remains recognisable in another light, as outlines or without colours.
+An edit is used only if the scene stays recognisable, which is not always so under other lighting, as outlines
+or in greyscale.
 """
 
 from __future__ import annotations
@@ -33,11 +34,11 @@ from nextscale.jobs.scenes.truth import Clause, Relation, Truth
 from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, KINDS, RGB, SIZES, Scene, nearest_color
 
 Effect = Callable[[Image.Image], Image.Image]
-"""Changes the colours of a picture, each of them in the same way everywhere."""
+"""A function that maps an image's colours pixel by pixel, independently of position."""
 
 _PALETTE = BACKGROUNDS | COLORS
 _CONTRAST = 80.0
-"""Euclidean RGB distance from the background at which a shape is clearly visible."""
+"""The Euclidean RGB distance from the background at which a shape is clearly visible."""
 _MOST_COVER = 0.45
 
 _LIGHTS: dict[str, Effect] = {
@@ -67,14 +68,14 @@ _TURNS = (
     ("Turn the picture by 90 degrees counterclockwise", "Rotate the picture a quarter turn to the left"),
 )
 _TURNING_KINDS = ("circle", "square", "cross")
-"""Kinds that look the same after a turn by 90 degrees; all kinds look the same in a mirror."""
+"""The kinds of shape that look the same after a 90-degree rotation. All kinds look the same when mirrored."""
 
 _WORDS = ("HELLO", "STOP", "OPEN", "HOME", "PLAY", "YES", "WOW", "NEW", "LOVE", "GO")
 _TEXT_PLACES = {"at the top": 0.14, "at the bottom": 0.86, "in the middle": 0.5}
 _TEXT_GAP = 0.05
 _TEXT_HEIGHT, _TEXT_WIDTH = 0.24, 0.8
 _STROKE = 0.008
-"""How much thicker letters are made, as a share of the picture's side."""
+"""The extra stroke width of letters, as a fraction of the image's side."""
 _REFERENCE = 256
 
 _NEGATIVE = ("Invert all colors", "Turn the picture into a negative", "Show the negative of this picture")
@@ -85,11 +86,11 @@ _OUTLINES = (
     "Draw outlines, not filled shapes",
 )
 _HOLLOW_FROM = {"star": 0.4, "cross": 0.3}
-"""Smallest sides at which shapes with narrow arms are still empty inside when drawn as outlines."""
+"""The smallest side at which each narrow-armed kind of shape is still hollow when rendered as an outline."""
 
 
 def background(scene: Scene, rng: random.Random) -> SceneEdit:
-    """Change the background behind the same shapes."""
+    """Build an edit that changes the background colour and keeps the shapes."""
     color, wrong = rng.sample([name for name in BACKGROUNDS if name != scene.background], 2)
     after = replace(scene, background=color)
     text = say(
@@ -104,7 +105,10 @@ def background(scene: Scene, rng: random.Random) -> SceneEdit:
 
 
 def lighting(scene: Scene, rng: random.Random) -> SceneEdit | None:
-    """Darken or brighten all pixels by an amount that gives the background another colour name."""
+    """Build an edit that darkens or brightens the image enough to change the background's colour name.
+
+    Return None if no such change keeps the shapes visible.
+    """
     lights = []
     for light, effect in _LIGHTS.items():
         ground = nearest_color(_seen(effect, BACKGROUNDS[scene.background]), _PALETTE)
@@ -119,7 +123,7 @@ def lighting(scene: Scene, rng: random.Random) -> SceneEdit | None:
 
 
 def zoom(scene: Scene, rng: random.Random) -> SceneEdit | None:
-    """Zoom in with one shape in the middle, or zoom out."""
+    """Build an edit that zooms in on one shape or zooms out, or return None if neither suits the scene."""
     found: list[tuple[Scene | None, tuple[str, ...]]] = []
     for target in single_targets(scene, rng):
         shape = scene.shapes[min(target.members)]
@@ -137,12 +141,12 @@ def zoom(scene: Scene, rng: random.Random) -> SceneEdit | None:
 
 
 def viewpoint(scene: Scene, rng: random.Random) -> SceneEdit | None:
-    """Mirror or turn the scene, if the changed relation of two shapes shows it."""
+    """Build an edit that mirrors or rotates the scene, or return None if no spatial relation changes."""
     after = replace(scene, shapes=tuple(replace(s, x=1 - s.x) for s in scene.shapes))
     views: list[tuple[Scene, tuple[str, ...]]] = [(after, _MIRROR)]
     if all(shape.kind in _TURNING_KINDS for shape in scene.shapes):
         after = scene
-        for words in _TURNS:  # each view is turned by 90 degrees more
+        for words in _TURNS:  # Each view is rotated 90 degrees further.
             after = replace(after, shapes=tuple(replace(s, x=1 - s.y, y=s.x) for s in after.shapes))
             views.append((after, words))
     options: list[tuple[Scene, tuple[str, ...], tuple[Look, Relation, Look]]] = []
@@ -160,7 +164,7 @@ def viewpoint(scene: Scene, rng: random.Random) -> SceneEdit | None:
 
 
 def text(scene: Scene, rng: random.Random) -> SceneEdit | None:
-    """Write a word in an empty place."""
+    """Build an edit that writes a word in an empty area, or return None if there is no room for it."""
     ground = BACKGROUNDS[scene.background]
     visible = [c for c in ("white", "black", *COLORS) if math.dist(_PALETTE[c], ground) >= _CONTRAST]
     color, word = rng.choice(visible), rng.choice(_WORDS)
@@ -175,17 +179,17 @@ def text(scene: Scene, rng: random.Random) -> SceneEdit | None:
         f'Put the text "{word}" {where}, in {color} letters',
     )
     claimed = claims_of("text", scene)
-    more = Clause(count=len(scene.shapes) + 1)  # letters are detected, too
+    more = Clause(count=len(scene.shapes) + 1)  # The detector finds the letters as further shapes.
     truth = claimed.model_copy(update={"include": (*claimed.include, more), "exclude": ()})
     paint = partial(_draw_with_word, word=word, color=color, y=y)
     return SceneEdit("text", wording, scene, scene, truth, paint)
 
 
 def style(scene: Scene, rng: random.Random) -> SceneEdit:
-    """Redraw the scene as outlines, as a negative, or without colours."""
+    """Build an edit that re-renders the scene as outlines, as a negative, or in greyscale."""
     found: list[tuple[str, Truth, Painter]] = []
     if all(s.side >= _HOLLOW_FROM.get(s.kind, 0) for s in scene.shapes):
-        # Outlines that are empty inside do not pass for filled shapes.
+        # The detector does not recognise a hollow outline as any kind of filled shape.
         filled = [Clause(kind=kind) for kind in KINDS]
         truth = claims(
             "style", [(None, s.color, None) for s in scene.shapes], scene.background, exclude=filled
@@ -216,15 +220,16 @@ def _draw_with(scene: Scene, size: int, effect: Effect) -> Image.Image:
 
 @functools.cache
 def _seen(effect: Effect, color: RGB) -> RGB:
-    """What an effect makes of a colour."""
+    """Return the RGB colour that results from applying an effect to `color`."""
     red, green, blue = effect(Image.new("RGB", (1, 1), color)).tobytes()
     return red, green, blue
 
 
 def _stays_clear(scene: Scene, effect: Effect) -> bool:
-    """Whether every shape stays clearly visible.
+    """Return whether every shape stays clearly distinguishable from the background after an effect.
 
-    Colours that come close to another background's are told apart from the background by their area.
+    The shapes must also cover a small enough area, because a shape's new colour may resemble a background
+    colour, and the detector then chooses by area.
     """
     ground = _seen(effect, BACKGROUNDS[scene.background])
     covered = sum(s.side**2 for s in scene.shapes)
@@ -233,12 +238,12 @@ def _stays_clear(scene: Scene, effect: Effect) -> bool:
 
 
 def _magnified(scene: Scene, x: float, y: float, old: str, new: str) -> Scene | None:
-    """The scene zoomed in or out, with (x, y) in the middle; shapes of the size `old` get the size `new`.
+    """Zoom a scene around (x, y), which becomes the centre, so that shapes of size `old` get the size `new`.
 
-    Shapes may end up outside the picture.
+    Shapes that end up entirely outside the image are removed.
 
     Returns:
-        None if a shape would be cut off by the edge, or get a size that has no name.
+        The zoomed scene, or None if a shape would be cut off by the edge or get a size that has no name.
     """
     factor = SIZES[new] / SIZES[old]
     shapes = []
@@ -256,7 +261,7 @@ def _magnified(scene: Scene, x: float, y: float, old: str, new: str) -> Scene | 
 
 
 def _face(word: str, size: int) -> ImageFont.FreeTypeFont:
-    """Pillow's built-in font, as large as fits the word in a picture of this side."""
+    """Return Pillow's built-in font at the largest size at which the word fits an image of side `size`."""
     face = ImageFont.load_default(_TEXT_HEIGHT * size)
     narrower = min(1, _TEXT_WIDTH * size / face.getlength(word))
     face = ImageFont.load_default(_TEXT_HEIGHT * size * narrower)
@@ -265,7 +270,7 @@ def _face(word: str, size: int) -> ImageFont.FreeTypeFont:
 
 
 def _is_free(scene: Scene, word: str, y: float) -> bool:
-    """Whether a word centred at this height would keep clear of all shapes and of the edge."""
+    """Return whether a word centred at height `y` would stay clear of all shapes and of the image's edge."""
     left, top, right, bottom = _face(word, _REFERENCE).getbbox(word, anchor="mm")
     width, height = (length / _REFERENCE + 2 * _STROKE for length in (right - left, bottom - top))
     if max(width / 2, height / 2 + abs(y - 0.5)) > 0.5:
@@ -278,7 +283,7 @@ def _is_free(scene: Scene, word: str, y: float) -> bool:
 
 
 def _draw_with_word(scene: Scene, size: int, word: str, color: str, y: float) -> Image.Image:
-    """The scene with a word on it, centred at this height."""
+    """Render a scene with a word written on it, centred at height `y`."""
     picture, side = draw(scene, size), 4 * size
     layer = Image.new("L", (side, side))
     stroke = round(_STROKE * side)

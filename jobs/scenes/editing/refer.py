@@ -1,4 +1,4 @@
-"""Describe shapes of a scene unambiguously, as instructions need it."""
+"""Find unambiguous descriptions of a scene's shapes, for use in edit instructions."""
 
 from __future__ import annotations
 
@@ -10,43 +10,44 @@ from nextscale.jobs.scenes.captions import phrase
 from nextscale.jobs.scenes.world import Scene
 
 _EXTREMES = {"leftmost": (-1, 0), "rightmost": (1, 0), "highest": (0, -1), "lowest": (0, 1)}
-"""The direction in which such a shape lies beyond the others: x to the right, y downwards."""
+"""The direction that each superlative refers to, with x to the right and y downwards."""
 _CLEARLY = 0.1
-"""How far it must lie beyond them, as a share of the picture's side."""
+"""The minimum lead over the other shapes for a superlative to apply, as a fraction of the image's side."""
 _ALL = {1: "the", 2: "both", 3: "all three", 4: "all four"}
 _KIND_SHARE = 0.85
-"""How often a shape is called by its kind rather than `shape`, if both would do."""
+"""The probability that a shape is named by its kind and not as `shape`, if both are unambiguous."""
 
 
 @dataclass(frozen=True)
 class Target:
-    """Shapes that an instruction refers to."""
+    """The shapes that an edit instruction refers to, with the phrase that names them."""
 
     members: frozenset[int]
-    """Their indices in the scene."""
+    """The indices of the shapes in the scene."""
     words: str
-    """Such as `the red star`, `both circles`, `the leftmost small cross`."""
+    """The phrase that names the shapes, such as `the red star`, `both circles` or `the leftmost small cross`.
+    """
 
     @property
     def it_is(self) -> str:
-        """The pronoun with its verb."""
+        """The words "it is" for a single shape, or "they are" for several."""
         return "it is" if len(self.members) == 1 else "they are"
 
 
 def group_targets(scene: Scene, rng: random.Random) -> list[Target]:
-    """A target for each group of shapes that look alike."""
+    """Return a named target for each group of shapes with the same kind and colour."""
     looks = dict.fromkeys((shape.kind, shape.color) for shape in scene.shapes)
     groups = [frozenset(n for n, s in enumerate(scene.shapes) if (s.kind, s.color) == look) for look in looks]
     return [Target(members, _name(scene, members, rng)) for members in groups]
 
 
 def single_targets(scene: Scene, rng: random.Random) -> list[Target]:
-    """A target for each shape with a unique look."""
+    """Return a named target for each shape whose kind and colour no other shape in the scene shares."""
     return [target for target in group_targets(scene, rng) if len(target.members) == 1]
 
 
 def placed_targets(scene: Scene, rng: random.Random) -> list[Target]:
-    """A target for each of several identical shapes that lies clearly beyond the others in some direction."""
+    """Return targets that pick one of several identical shapes by position, like `the lowest red star`."""
     found = []
     for group in group_targets(scene, rng):
         if len(group.members) == 1:
@@ -61,7 +62,7 @@ def placed_targets(scene: Scene, rng: random.Random) -> list[Target]:
 
 
 def _name(scene: Scene, members: frozenset[int], rng: random.Random) -> str:
-    """A description by size, colour and kind, or by some of them, that fits only these shapes."""
+    """Return a random phrase that matches only these shapes, using some of their size, colour and kind."""
     shape = scene.shapes[min(members)]
     names = []
     for size, color, kind in itertools.product((shape.size, ""), (shape.color, ""), (shape.kind, "")):

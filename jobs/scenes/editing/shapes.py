@@ -1,4 +1,4 @@
-"""Edits of single shapes, or of all that look alike: add, remove, replace, recolour, move, resize."""
+"""Generate edits that add, remove, replace, recolour, move or resize a shape or a group of shapes."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ _PLACES = (
 )
 _ONE_MORE, _SAME_COLOR = 0.25, 0.6
 _GRID = [n / 10 for n in range(1, 10)]
-"""Rows and columns to which shapes can be moved."""
+"""The x and y coordinates to which shapes can be moved, as fractions of the image's side."""
 
 
 def add(scene: Scene, rng: random.Random) -> SceneEdit | None:
-    """Add a shape, either with a new look or like one that is there."""
+    """Build an edit that adds a new shape or a copy of an existing one, or return None without room."""
     if len(scene.shapes) == MAX_SHAPES:
         return None
     if rng.random() < _ONE_MORE:
@@ -55,7 +55,7 @@ def add(scene: Scene, rng: random.Random) -> SceneEdit | None:
         return None
     after = rng.choice(possible)
     shape = after.shapes[-1]
-    # Say where the shape is: relative to an existing shape, or in the picture.
+    # The instruction gives the position either within the image or relative to an existing shape.
     sides = [
         f"{RELATION_WORDS[relation][-1]} {target.words}"
         for target in single_targets(scene, rng)
@@ -70,7 +70,7 @@ def add(scene: Scene, rng: random.Random) -> SceneEdit | None:
 
 
 def remove(scene: Scene, rng: random.Random) -> SceneEdit | None:
-    """Remove shapes."""
+    """Build an edit that removes one shape, or a group of identical shapes."""
     target, other = _choose(scene, rng, placed=True)
     after = _without(scene, target)
     text = say(
@@ -86,7 +86,7 @@ def remove(scene: Scene, rng: random.Random) -> SceneEdit | None:
 
 
 def replace(scene: Scene, rng: random.Random) -> SceneEdit | None:
-    """Replace shapes with another kind in the same places."""
+    """Build an edit that replaces a shape or group with another kind, or return None if none is unused."""
     target, other = _choose(scene, rng, placed=True)
     shape = scene.shapes[min(target.members)]
     color = shape.color if rng.random() < _SAME_COLOR else rng.choice(list(COLORS))
@@ -111,7 +111,7 @@ def replace(scene: Scene, rng: random.Random) -> SceneEdit | None:
 
 
 def recolour(scene: Scene, rng: random.Random) -> SceneEdit | None:
-    """Change the colour of shapes."""
+    """Build an edit that changes the colour of one shape, or of a group of identical shapes."""
     target, other = _choose(scene, rng, placed=True)
     shape = scene.shapes[min(target.members)]
     color, wrong = rng.sample(_other_colors(scene, shape), 2)
@@ -130,7 +130,7 @@ def recolour(scene: Scene, rng: random.Random) -> SceneEdit | None:
 
 
 def resize(scene: Scene, rng: random.Random) -> SceneEdit | None:
-    """Change the size of shapes."""
+    """Build an edit that resizes a shape or a group of shapes, or return None if no other size fits."""
     target, other = _choose(scene, rng, placed=False)
     old = scene.shapes[min(target.members)].size
     after = {size: _resized(scene, target.members, size) for size in SIZES if size != old}
@@ -153,7 +153,10 @@ def resize(scene: Scene, rng: random.Random) -> SceneEdit | None:
 
 
 def move(scene: Scene, rng: random.Random) -> SceneEdit | None:
-    """Move a shape to another side of a second one."""
+    """Build an edit that moves a shape to another side of a second shape, or swaps the two.
+
+    Return None if the scene allows no such move.
+    """
     singles = single_targets(scene, rng)
     if len(singles) < 2:
         return None
@@ -184,7 +187,7 @@ def move(scene: Scene, rng: random.Random) -> SceneEdit | None:
 
 
 def _choose(scene: Scene, rng: random.Random, placed: bool) -> tuple[Target, Target | None]:
-    """The shapes to edit, and another group that could be edited by mistake."""
+    """Choose the shapes to edit, and another group that could be edited by mistake, if there is one."""
     groups = group_targets(scene, rng)
     target = rng.choice(groups + (placed_targets(scene, rng) if placed else []))
     others = [group for group in groups if not group.members & target.members]
@@ -196,12 +199,12 @@ def _shown(scene: Scene, kind: str, color: str) -> bool:
 
 
 def _other_colors(scene: Scene, shape: Shape) -> list[str]:
-    """Other colours for a shape, which no shape of its kind has."""
+    """Return the colours that a shape can be changed to, which no shape of its kind in the scene has."""
     return [color for color in COLORS if color != shape.color and not _shown(scene, shape.kind, color)]
 
 
 def _with(scene: Scene, new: Mapping[int, Shape]) -> Scene:
-    """The scene with other shapes in place of some, by their index."""
+    """Return a copy of the scene in which the shapes at the given indices are replaced."""
     return dataclasses.replace(scene, shapes=tuple(new.get(n, s) for n, s in enumerate(scene.shapes)))
 
 
@@ -211,11 +214,11 @@ def _without(scene: Scene, target: Target) -> Scene:
 
 
 def _changed(scene: Scene, members: Iterable[int], **fields: Any) -> Scene:
-    """The scene with other values for fields of some shapes."""
+    """Return a copy of the scene in which the shapes at the indices `members` have new field values."""
     return _with(scene, {n: dataclasses.replace(scene.shapes[n], **fields) for n in members})
 
 
 def _resized(scene: Scene, members: Iterable[int], size: str) -> Scene:
-    """The scene with some shapes in another size, each in its place, or as near to it as the edge allows."""
+    """Return a copy of the scene with the shapes `members` resized, and moved only to clear the edge."""
     new = {n: dataclasses.replace(scene.shapes[n], size=size, side=SIZES[size]) for n in members}
     return _with(scene, {n: put(shape, shape.x, shape.y, MARGIN) for n, shape in new.items()})
