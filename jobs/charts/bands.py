@@ -1,4 +1,4 @@
-"""Curves of several runs: the mean of each group as a line, and its range as a band."""
+"""Plot the curves of several training runs, with each group's mean as a line and its range as a band."""
 
 from __future__ import annotations
 
@@ -25,18 +25,21 @@ from nextscale.jobs.charts.style import (
 _COLOURS = (BLUE, ORANGE, GREEN, RED, "#8659b5", MUTED)
 _DASHES = ("-", "--", ":", "-.")
 _POINTS = 40
-"""Longer curves are averaged over windows of steps, down to so many points."""
+"""The maximum number of points in a plotted curve. Longer curves are averaged over windows of steps."""
 
 
 def band_chart(groups: Mapping[str, Sequence[Mapping[int, float]]], title: str) -> bytes:
-    """A chart of curves, each given as values by step. A group without any keeps its colour unused."""
+    """Plot each group's mean curve with a band from its minimum to its maximum, and return the image's bytes.
+
+    Each curve maps steps to values. An empty group is not plotted, but still uses up its colour.
+    """
     figure = new_figure(5, 3.3)
     axes = figure.add_subplot()
     for number, (name, curves) in enumerate(groups.items()):
         if not curves:
             continue
         steps_P, values_RP = _in_windows(curves)
-        # Dashes keep a curve visible under an equal one, as of a stage that variants share.
+        # Dashes keep identical curves visible, such as those of a stage that several variants share.
         style = {"color": _COLOURS[number % len(_COLOURS)], "linestyle": _DASHES[number % len(_DASHES)]}
         low_P, mean_P, high_P = (reduce(values_RP, axis=0) for reduce in (np.nanmin, np.nanmean, np.nanmax))
         if len(steps_P) < _POINTS // 4:
@@ -59,7 +62,10 @@ def band_chart(groups: Mapping[str, Sequence[Mapping[int, float]]], title: str) 
 
 
 def _in_windows(curves: Sequence[Mapping[int, float]]) -> tuple[list[int], npt.NDArray[np.float64]]:
-    """The last step of each window, and each run's mean in it, [R, P]; NaN where it has no value."""
+    """Average curves over windows of steps, and return each window's last step and the means [runs, windows].
+
+    A mean is NaN if the run has no value in that window.
+    """
     steps = sorted({step for curve in curves for step in curve})
     size = math.ceil(len(steps) / _POINTS)
     windows = [steps[start : start + size] for start in range(0, len(steps), size)]

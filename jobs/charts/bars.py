@@ -1,4 +1,4 @@
-"""Charts of what jobs count and measure."""
+"""Plot the counts and measurements of jobs as bar charts, funnels, histograms and loss curves."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ _MAX_REASONS = 4
 _SMOOTH_FROM = 40
 _BINS = 30
 _WIDE = 50
-"""Ratio of the largest to the smallest value above which the axis of a histogram is logarithmic."""
+"""The ratio of the largest to the smallest value above which a histogram uses a logarithmic axis."""
 
 
 @dataclass(frozen=True)
 class FunnelStage:
-    """What one stage kept, and how many records it rejected for each reason."""
+    """One bar of a funnel chart: the number of records that a stage kept, and its rejections by reason."""
 
     name: str
     kept: int
@@ -47,7 +47,10 @@ class FunnelStage:
 def bar_chart(
     values: Mapping[str, float], title: str, unit: str = "", reference: Mapping[str, float] | None = None
 ) -> bytes:
-    """A bar for each value, in the given order; `reference` marks a level on the bar of the same name."""
+    """Plot a horizontal bar for each value, in the given order, and return the image's bytes.
+
+    Each `reference` value is marked as a tick on the bar of the same name.
+    """
     shown = dict(list(values.items())[:_MAX_BARS])
     more = f" (first {_MAX_BARS} of {len(values)})" if len(values) > _MAX_BARS else ""
     figure = new_figure(_WIDTH, 1.1 + 0.3 * max(1, len(shown)))
@@ -63,13 +66,16 @@ def bar_chart(
     axes.set_xlabel(unit, fontsize=9)
     axes.margins(x=0.12)
     axes.grid(axis="x", color=LINES, linewidth=0.8)
-    if all(float(value).is_integer() for value in shown.values()):  # counts have no fractions
+    if all(float(value).is_integer() for value in shown.values()):  # Counts get whole-number ticks.
         axes.xaxis.set_major_locator(MaxNLocator(integer=True))
     return encode_figure(figure)
 
 
 def funnel(stages: Sequence[FunnelStage], title: str = "What each stage kept") -> bytes:
-    """A bar for each stage: kept, then rejected, with the most frequent reasons below it."""
+    """Plot each stage's kept and rejected records as a stacked bar, and return the image's bytes.
+
+    The most frequent rejection reasons are listed below each bar.
+    """
     figure = new_figure(_WIDTH, 1.0 + 0.62 * max(1, len(stages)))
     axes = figure.add_subplot()
     kept = [stage.kept for stage in stages]
@@ -98,7 +104,7 @@ def funnel(stages: Sequence[FunnelStage], title: str = "What each stage kept") -
 
 
 def histogram(values: npt.NDArray[np.generic], title: str, unit: str) -> bytes:
-    """A histogram of values, on a logarithmic axis if they span powers of ten."""
+    """Plot a histogram, on a log axis if the values span a wide range, and return the image's bytes."""
     numbers = np.asarray(values, np.float64)
     low, high = float(numbers.min()), float(numbers.max())
     logarithmic = low > 0 and high / low > _WIDE
@@ -121,7 +127,9 @@ def loss_curves(
     title: str = "Loss",
     unit: str = "nats per token",
 ) -> bytes:
-    """A line for each curve over the steps, from dark to bright in the given order; long curves are smoothed.
+    """Plot a line for each curve over the training steps, and return the image's bytes.
+
+    The colours go from dark to bright in the given order. Long curves are smoothed.
 
     Raises:
         ValueError: a curve does not have one value per step.
@@ -153,7 +161,7 @@ def _name_rows(axes: Axes, names: list[str]) -> None:
 
 
 def _reasons(stage: FunnelStage) -> str:
-    """The most frequent reasons, in words."""
+    """Return a caption that lists a stage's most frequent rejection reasons with their counts."""
     ranked = sorted(
         ((n, reason) for reason, n in stage.rejected.items() if n), key=lambda pair: (-pair[0], pair[1])
     )
@@ -178,7 +186,7 @@ def _smooth(values: Sequence[float]) -> list[float]:
 
 
 def number(value: float) -> str:
-    """A number for people: 12,345 or 0.873 or 1.2e+15."""
+    """Format a number for display, such as 12,345 or 0.873 or 1.2e+15."""
     if value == int(value) and abs(value) < 1e9:
         return f"{int(value):,}"
     return f"{value:.3g}"

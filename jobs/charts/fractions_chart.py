@@ -1,4 +1,4 @@
-"""Charts of shares on two levels, as in the paper's Figures 14 and 15."""
+"""Plot the fractions of groups and of their members, as in the paper's Figures 14 and 15."""
 
 from __future__ import annotations
 
@@ -26,22 +26,23 @@ from nextscale.jobs.charts.style import (
 )
 
 Groups = Mapping[str, Mapping[str, int]]
-"""Counts by group and member. A group without members has its count under the empty name."""
+"""Counts by group and then by member. A group without members has its count under the empty name."""
 
 _COLOURS = (BLUE, ORANGE, GREEN, RED, "#7d5ba6", "#2a9bb0", "#a1764a", "#d070a0", "#8a9a2f", "#44506b", MUTED)
 _HOLE, _MIDDLE, _EDGE = 0.26, 0.74, 1.0
-"""Radii of the rings."""
+"""The radii of the ring chart's central hole, inner ring and outer ring."""
 _LEAST_LABELLED, _LEAST_INSIDE = 0.008, 0.02
-"""Smaller shares have no room for a label, outside the rings and in the inner one."""
+"""The smallest fractions that get a label outside the rings, and inside the inner ring."""
 _MAX_NAME, _MAX_INSIDE = 22, 10
 _LEGEND_LETTERS, _SWATCH_LETTERS = 96, 9
-"""Widths of the legend, and of a colour with its margins."""
+"""The width of the legend, and of one colour swatch with its margins, in characters."""
 
 
 def rings(groups: Groups, title: str, unit: str) -> bytes:
-    """Groups in an inner ring, and their members in an outer one, clockwise from the largest.
+    """Plot a sunburst chart, with groups in the inner ring and their members outside, and return its bytes.
 
-    The legend has the share of every group; beyond the number of colours, the smallest are merged.
+    Groups run clockwise from the largest, and the legend shows the fraction of each. If there are more groups
+    than colours, the smallest are merged.
     """
     shown = _ranked(groups)
     if len(shown) > len(_COLOURS):
@@ -76,7 +77,10 @@ def rings(groups: Groups, title: str, unit: str) -> bytes:
 
 
 def grouped_bars(groups: Groups, title: str, unit: str) -> bytes:
-    """A bar for the share of each member, in the colour of its group; the legend has the groups' shares."""
+    """Plot each member's fraction as a bar in its group's colour, and return the image's bytes.
+
+    The legend shows the fraction of each group.
+    """
     shown = _ranked(groups)
     total = sum(sum(members.values()) for members in shown.values())
     names = [member or name for name, members in shown.items() for member in members]
@@ -102,7 +106,7 @@ def grouped_bars(groups: Groups, title: str, unit: str) -> bytes:
 
 
 def _ranked(groups: Groups) -> dict[str, dict[str, int]]:
-    """Groups and their members by falling count, without empty ones."""
+    """Sort the groups and their members by descending count, and remove those with a count of zero."""
     found = {
         name: {member: count for member, count in sorted(members.items(), key=_largest_first) if count}
         for name, members in groups.items()
@@ -118,13 +122,13 @@ def _largest_first(item: tuple[str, int]) -> tuple[int, str]:
 def _wedge(
     axes: Axes, start: float, share: float, inner: float, outer: float, colour: tuple[float, float, float]
 ) -> None:
-    """`start` and `share` are of the whole circle, clockwise from the top."""
+    """Add a ring segment. `start` and `share` are fractions of a full circle, clockwise from the top."""
     angles = 90 - 360 * (start + share), 90 - 360 * start
     axes.add_patch(Wedge((0, 0), outer, *angles, width=outer - inner, facecolor=colour, edgecolor=PAPER))
 
 
 def _label(axes: Axes, at: float, radius: float, text: str, inside: bool = False) -> None:
-    """A text along the radius, never upside down."""
+    """Write a label along the radius at the fraction `at` of the circle, never upside down."""
     degrees, is_left = 90 - 360 * at, at > 0.5
     axes.text(
         radius * math.cos(math.radians(degrees)),

@@ -1,4 +1,4 @@
-"""Many images or texts on one sheet: curated pictures, reconstructions, samples by prompt, openings."""
+"""Lay out many images or texts on one sheet: curated images, reconstructions, samples and text excerpts."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _SIDE_WIDTH = 150
 _LONG_GRID = 10
 _LEAST_CELL = 96
 _MOST_CELL = 512
-"""Limits on the cells of a stored sheet, in pixels per side."""
+"""The largest cell of an encoded sheet, in pixels per side. `_LEAST_CELL` is the smallest."""
 _TEXT_WIDTH = 900
 _TEXT_MARGIN = 18
 _TEXT_LINE = 19
@@ -43,7 +43,7 @@ _TEXT_LINE = 19
 
 @dataclass(frozen=True)
 class SampleRow:
-    """The images of one prompt, and whether each is right; None if it was not judged."""
+    """One row of a sample sheet: a prompt, its images, and whether each is correct (None if not judged)."""
 
     prompt: str
     images: Images
@@ -58,7 +58,9 @@ def contact_sheet(
     title: str = "",
     label_lines: int = 3,
 ) -> bytes:
-    """Images in rows, each above its label; None leaves a place empty. Longer labels are cut off.
+    """Lay out images in a grid with a label below each, and return the encoded image.
+
+    An image that is None leaves its cell empty. Labels longer than `label_lines` lines are truncated.
 
     Raises:
         ValueError: the numbers of labels and images differ.
@@ -84,7 +86,7 @@ def contact_sheet(
 
 
 def reconstruction_grid(originals: Images, reconstructions: Mapping[str, Images], title: str = "") -> bytes:
-    """`reconstruction_sheet`, encoded, with pictures as large as possible."""
+    """Encode a sheet of images above their reconstructions, as large as the file size limit allows."""
     pictures = [image for images in (originals, *reconstructions.values()) for image in images]
     return _fitting(lambda cell: reconstruction_sheet(originals, reconstructions, cell, title), pictures)
 
@@ -92,10 +94,10 @@ def reconstruction_grid(originals: Images, reconstructions: Mapping[str, Images]
 def reconstruction_sheet(
     originals: Images, reconstructions: Mapping[str, Images], cell: int | None = None, title: str = ""
 ) -> Image.Image:
-    """The originals in the first row, and below them a row for each way to reconstruct them.
+    """Lay out the original images in the first row, and each method's reconstructions in a row below.
 
     Args:
-        cell: pixels per side of a cell; smaller pictures keep their size. If omitted, all do.
+        cell: the side of a cell in pixels. Smaller images keep their size. If it is omitted, all images do.
 
     Raises:
         ValueError: a row does not have one image per original.
@@ -115,16 +117,16 @@ def reconstruction_sheet(
 
 
 def sample_grid(rows: Sequence[SampleRow], title: str = "") -> bytes:
-    """`sample_sheet`, encoded, with pictures as large as possible."""
+    """Encode a sheet with a row of generated images per prompt, as large as the file size limit allows."""
     pictures = [image for row in rows for image in row.images]
     return _fitting(lambda cell: sample_sheet(rows, cell, title), pictures)
 
 
 def sample_sheet(rows: Sequence[SampleRow], cell: int | None = None, title: str = "") -> Image.Image:
-    """A row per prompt: its text, how many images are right, and the images with their marks.
+    """Lay out a row per prompt, with its text, its number of correct images, and the images with pass marks.
 
     Args:
-        cell: pixels per side of a cell; smaller pictures keep their size. If omitted, all do.
+        cell: the side of a cell in pixels. Smaller images keep their size. If it is omitted, all images do.
 
     Raises:
         ValueError: a row does not have one mark per image.
@@ -152,10 +154,11 @@ def sample_sheet(rows: Sequence[SampleRow], cell: int | None = None, title: str 
 
 
 def text_sheet(groups: Mapping[str, Sequence[tuple[str, str]]], title: str) -> bytes:
-    """The openings of texts under the names of their groups; each with a detail in small print.
+    """Render the beginnings of texts under their group headings, and return the encoded image.
 
     Args:
-        groups: name to (opening, detail); `kept` is shown in green, all others in red.
+        groups: the (excerpt, detail) pairs of each group. Details are shown in small print. The heading
+            `kept` is green, and all others are red.
     """
     lines = sum(1 + len(rows) for rows in groups.values())
     sheet = Image.new("RGB", (_TEXT_WIDTH, 3 * _TEXT_MARGIN + _TEXT_LINE * (lines + len(groups)) + 8), PAPER)
@@ -176,12 +179,15 @@ def text_sheet(groups: Mapping[str, Sequence[tuple[str, str]]], title: str) -> b
 
 
 def _room(images: Images) -> int:
-    """Pixels per side of a cell for the largest of these images, and for some lines of text beside it."""
+    """Return a cell's side in pixels that fits the largest image, and a few lines of text beside it."""
     return max(_LEAST_CELL, *(side for image in images for side in image.size), 0)
 
 
 def _fitting(draw: Callable[[int], Image.Image], images: Images) -> bytes:
-    """Redraw a sheet smaller until it fits MAX_BYTES: unlike scaling, this keeps its text readable."""
+    """Render a sheet with ever smaller cells until it fits in `MAX_BYTES`, and return the encoded image.
+
+    Unlike downscaling the finished sheet, this keeps its text readable.
+    """
     cell = min(_room(images), _MOST_CELL)
     while True:
         sheet = draw(cell)
@@ -199,7 +205,7 @@ def _check_equal(what: str, found: int, wanted: int) -> None:
 
 
 def _new_sheet(width: int, height: int, title: str) -> tuple[Image.Image, int]:
-    """An empty sheet for content of this size, and the y at which the content begins."""
+    """Create an empty, titled sheet for content of this size, and return it with the content's top y."""
     top = _MARGIN + (_TITLE_HEIGHT if title else 0)
     heading = font(_TITLE_SIZE)
     width = max(width, math.ceil(heading.getlength(title)))
@@ -212,7 +218,10 @@ def _new_sheet(width: int, height: int, title: str) -> tuple[Image.Image, int]:
 def paste_framed(
     sheet: Image.Image, picture: Image.Image, x: int, y: int, cell: int, resampling: Image.Resampling | None
 ) -> None:
-    """Centre an image in a cell, as large as fits, with a hairline. Without `resampling`, it only shrinks."""
+    """Paste an image centred in a square cell of a sheet, scaled to fit, with a thin frame.
+
+    If `resampling` is None, the image is only ever scaled down.
+    """
     scale = cell / max(cell if resampling is None else 0, *picture.size)
     size = (max(1, round(picture.width * scale)), max(1, round(picture.height * scale)))
     left, top = x + (cell - size[0]) // 2, y + (cell - size[1]) // 2
@@ -221,7 +230,7 @@ def paste_framed(
 
 
 def _mark(sheet: Image.Image, passed: bool, x: int, y: int, cell: int) -> None:
-    """A coloured frame, and a tick or a cross in the corner for people who cannot see the colour."""
+    """Mark a cell as passed or failed with a coloured frame, and a tick or cross for colour-blind readers."""
     pen = ImageDraw.Draw(sheet)
     color = GREEN if passed else RED
     pen.rectangle((x - 2, y - 2, x + cell + 1, y + cell + 1), outline=color, width=2)
@@ -232,7 +241,7 @@ def _mark(sheet: Image.Image, passed: bool, x: int, y: int, cell: int) -> None:
 
 
 def _write(sheet: Image.Image, text: str, x: int, y: int, width: int, lines: int, color: str = INK) -> int:
-    """Write text in at most `lines` lines of this width; return the y below it."""
+    """Write text onto a sheet, wrapped to at most `lines` lines of this width, and return the y below it."""
     pen, face = ImageDraw.Draw(sheet), font(_LABEL_SIZE, text)
     for line in _wrap(text, face, width, lines):
         pen.text((x, y), line, color, face)
@@ -250,8 +259,10 @@ def _wrap(text: str, face: ImageFont.FreeTypeFont, width: int, lines: int) -> Se
     wrapped: list[str] = []
     rest = " ".join(text.split())
     while rest and len(wrapped) < lines:
-        end = min(len(rest), width)  # no letter is narrower than a pixel
-        if rest.isascii():  # in scripts that join their letters, one more can make a line shorter
+        end = min(len(rest), width)  # No character is narrower than a pixel.
+        # Bisection is safe only for ASCII: in scripts that join letters, one more letter can make a line
+        # shorter.
+        if rest.isascii():
             beginnings = [rest[: n + 1] for n in range(end)]
             end = max(1, bisect_right(beginnings, float(width), key=face.getlength))
         while end > 1 and face.getlength(rest[:end]) > width:
@@ -275,7 +286,7 @@ def _shorten(line: str, face: ImageFont.FreeTypeFont, width: int) -> str:
 
 
 def _cut(pen: ImageDraw.ImageDraw, text: str, room: float) -> str:
-    """As much of a text as fits."""
+    """Truncate a text with an ellipsis so that it fits in `room` pixels."""
     face = font(12, text)
     if pen.textlength(text, face) <= room:
         return text

@@ -1,4 +1,4 @@
-"""The common style of all charts, and their encoding."""
+"""Define the colours, fonts and axis style of all charts, and encode them as small images."""
 
 from __future__ import annotations
 
@@ -30,19 +30,21 @@ GREEN = "#2e8b62"
 RED = "#c8473f"
 
 MAX_BYTES = 112_000
-"""Size limit of a picture, so that it can be stored with each output and shown directly in Dagster."""
+"""The size limit of a preview image in bytes, so that it can be stored with each output and shown in Dagster.
+"""
 
 _QUALITY, _WEBP_SIDE = 85, 16383
-"""Of WebP: at this quality text stays sharp, and this is the longest side."""
+"""The WebP quality at which text stays sharp, and the longest side that WebP supports, in pixels."""
 
 _DPI = 100
 _FONT = str(Path(matplotlib.get_data_path()) / "fonts" / "ttf" / "DejaVuSans.ttf")
 
 
 def font(size: int, text: str = "") -> ImageFont.FreeTypeFont:
-    """The font that ships with matplotlib, `size` pixels high, or an installed one that has more of the text.
+    """Return a font of `size` pixels that covers as many characters of `text` as possible.
 
-    The former lacks Chinese, Japanese and Korean, for example. Letters in no installed font appear as boxes.
+    matplotlib's own font is preferred, but it lacks Chinese, Japanese and Korean, for example. Characters
+    that no installed font has appear as boxes.
     """
     return _load_font(_font_of(frozenset(text)), size)
 
@@ -54,7 +56,7 @@ def _load_font(file: str, size: int) -> ImageFont.FreeTypeFont:
 
 @functools.lru_cache(maxsize=1024)
 def _font_of(letters: frozenset[str]) -> str:
-    """The file of the first font that has the most of these letters."""
+    """Return the file of the font that covers the most of these characters, preferring matplotlib's own."""
     codes = {ord(letter) for letter in letters if not letter.isspace()}
     if codes <= _codes(_FONT):
         return _FONT
@@ -68,7 +70,7 @@ def _installed_fonts() -> list[str]:
 
 @functools.cache
 def _codes(file: str) -> frozenset[int]:
-    """The characters that a font can draw; none if it cannot be used, such as a font of coloured bitmaps."""
+    """Return the code points that a font can render, or none if it is unusable, like a colour bitmap font."""
     try:
         _load_font(file, 12)
         return frozenset(FT2Font(file).get_charmap())
@@ -77,7 +79,10 @@ def _codes(file: str) -> frozenset[int]:
 
 
 def encode_picture(image: Image.Image) -> bytes:
-    """Encode a picture within MAX_BYTES, scaled down if needed. Its colours stay, as people judge by them."""
+    """Encode an image as PNG or WebP within `MAX_BYTES`, scaling it down if necessary.
+
+    The palette is never reduced, because people judge images by their colours.
+    """
     data = compress(image)
     if len(data) <= MAX_BYTES:
         return data
@@ -87,22 +92,23 @@ def encode_picture(image: Image.Image) -> bytes:
 
 
 def encode_figure(figure: Figure) -> bytes:
-    """Encode a chart."""
+    """Render a matplotlib figure, and encode it as PNG or WebP within `MAX_BYTES`."""
     canvas: Any = FigureCanvasAgg(figure)
     with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "Glyph")  # names in a script the font lacks show as boxes
+        # Characters that the font lacks appear as boxes, which is acceptable.
+        warnings.filterwarnings("ignore", "Glyph")
         canvas.draw()
     return encode_picture(Image.fromarray(np.asarray(canvas.buffer_rgba())).convert("RGB"))
 
 
 def new_figure(width: float, height: float) -> Figure:
-    """An empty chart, with its size in inches, that is not part of any global state."""
+    """Create an empty matplotlib figure of this size in inches, without using pyplot's global state."""
     margins = ConstrainedLayoutEngine(w_pad=0.12, h_pad=0.1)
     return Figure(figsize=(width, height), dpi=_DPI, facecolor=PAPER, layout=margins)
 
 
 def dress(axes: Axes, title: str) -> None:
-    """Give axes the common style: a title on the left, subtle lines, no box.
+    """Apply the common style to matplotlib axes: a title on the left, subtle lines and no box.
 
     Titles and names come from data and may contain dollar signs, which matplotlib must not parse as maths.
     """
@@ -116,7 +122,7 @@ def dress(axes: Axes, title: str) -> None:
 
 
 def compress(image: Image.Image) -> bytes:
-    """Encode a picture as PNG, or as WebP if that would exceed MAX_BYTES, as it does for photos."""
+    """Encode an image as PNG, or as WebP if the PNG would exceed `MAX_BYTES`, as it does for photos."""
     data = encode_png(image)
     if len(data) <= MAX_BYTES or max(image.size) > _WEBP_SIDE:
         return data
@@ -124,5 +130,5 @@ def compress(image: Image.Image) -> bytes:
 
 
 def encode_png(image: Image.Image) -> bytes:
-    """Encode a picture as PNG, without a size limit."""
+    """Encode an image as PNG, without a size limit."""
     return encoded(image, "PNG", compress_level=6)
