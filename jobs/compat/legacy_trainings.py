@@ -12,20 +12,21 @@ from nextscale.model.text import TextTokenizer, without_added_markers
 
 
 def continues_first_release(task: Task[TrainSettings]) -> bool:
-    """Whether a stage has checkpoints or packs of release 0.1.0, whose vocabulary and order it then keeps.
+    """Return whether a training stage has checkpoints or packs that release 0.1.0 wrote.
 
-    The packs count too, so that all runs that share checkpoints agree.
+    Such a stage keeps that release's vocabulary and order of packs. The packs are checked too, so that all
+    runs that share checkpoints make the same decision.
     """
     if any(PT_MARKER in names for names in files_by_step(task.output).values()):
         return True
     packs = PackReader(task.inputs[f"packs/{task.settings.stage_name}"])
-    # A step can still be exported after its packs were deleted.
+    # The packs may have been deleted, and a checkpoint must still be exportable then.
     return len(packs) > 0 and storage.exists(packs.uri(0)) and packs.format(0) == OLDEST_FORMAT
 
 
 def keep_earlier_vocabulary(text: TextTokenizer, task: Task[TrainSettings]) -> TextTokenizer:
     """Return the text tokenizer with the vocabulary that a stage's stored checkpoints and packs expect.
 
-    The size of the vocabulary decides every random weight of a new model.
+    The vocabulary size affects the random initialisation of every weight of a new model.
     """
     return without_added_markers(text) if continues_first_release(task) else text

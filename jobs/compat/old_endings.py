@@ -1,7 +1,8 @@
-"""How each prompt ended up to release 0.1.1, where models took these examples for the answer.
+"""Keep the JSON examples that ended each VLM prompt up to release 0.1.1.
 
-No model gets them any more. They stay in the names of cached answers, which were paid for, and they show
-which of those answers are echoes.
+Models tended to copy these examples as their answer, so they are no longer sent. They remain part of the
+cache keys, so that answers that were paid for stay usable. They are also used to detect cached answers that
+merely echo the example.
 """
 
 _EXAMPLES = {
@@ -19,5 +20,5 @@ _EXAMPLES = {
 
 
 def released_ending(prompt: str) -> str:
-    """What followed the text of a prompt; nothing if no release had it."""
+    """Return the JSON example that release 0.1.1 appended to the named prompt, or "" if it had none."""
     return f"\n\nAnswer with one JSON object: {_EXAMPLES[prompt]}" if prompt in _EXAMPLES else ""

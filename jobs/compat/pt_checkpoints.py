@@ -1,11 +1,11 @@
-"""Checkpoints of release 0.1.0 (format 1), presented as named weights and moments. No file is changed.
+"""Read the checkpoints of release 0.1.0 (format 1) as named weights and optimizer state. No file is changed.
 
     step-00000200/rank-00000.pt      a transformer's ZeRO shard, or the state dicts of another training
     step-00000200/metrics.parquet
     step-00000200/finished.json      published last: the number of workers, and a transformer's ZeRO stage
 
-Files are loaded with `weights_only`, onto the meta device. That gives the place of each tensor in its file,
-so tensors are read one by one from any storage, and no process needs room for a whole checkpoint.
+Files are loaded with `weights_only`, onto the meta device. That gives each tensor's offset in its file, so
+tensors can be read one by one from any storage, and no process holds a whole checkpoint in memory.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ State = dict[str, Any]
 
 @dataclass(frozen=True)
 class _Span:
-    """Consecutive numbers in a file; `start` is in bytes."""
+    """A contiguous run of `count` tensor elements in a file, starting at the byte offset `start`."""
 
     uri: str
     start: int
@@ -50,7 +50,7 @@ class _Span:
 
     @classmethod
     def of(cls, tensor: Tensor, uri: str) -> Self:
-        """The numbers that a tensor on the meta device stands for."""
+        """Return the span of the checkpoint file that holds a meta tensor's data."""
         start = tensor.untyped_storage()._checkpoint_offset
         assert start is not None, "torch.load sets it on the meta device"
         last = sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
@@ -64,7 +64,7 @@ class _Span:
 
 @dataclass(frozen=True)
 class _Stored:
-    """A tensor whose numbers may be spread over the files of several processes."""
+    """A tensor in a checkpoint, whose elements may be spread over the files of several ranks."""
 
     spans: Sequence[_Span]
     shape: tuple[int, ...]
@@ -82,16 +82,20 @@ def _read_tensor(stored: Mapping[str, _Stored], name: str) -> Tensor:
 def read_pt(
     run: str, folder: str, world: World, config: TransformerConfig | None
 ) -> tuple[pa.Table, Mapping[str, Tensor]]:
-    """The measurements and tensors of a finished checkpoint; all processes of `world` read it together.
+    """Open a finished checkpoint of release 0.1.0, and return its metrics table and lazily read tensors.
+
+    All processes of `world` must call this function together.
 
     Args:
         run: the output folder of the training.
-        folder: of the checkpoint.
+        folder: the folder of the checkpoint.
         world: this process and its peers.
-        config: of the transformer, whose shards have no names or shapes. None: that of the finished run.
+        config: the transformer's configuration, needed because the shards store no names or shapes. If None,
+            the configuration of the finished run is used.
 
     Raises:
-        SharedError: it is damaged, holds more than tensors and plain values, or does not fit the model.
+        SharedError: the checkpoint is damaged, holds objects other than tensors and plain values, or does not
+            match the model.
     """
     uris, zero_stage = world.on_first(lambda: _read_marker(folder))
     damaged = world.gather([uri for uri in uris[world.rank :: world.size] if not _is_whole(uri)])
@@ -111,7 +115,10 @@ def read_pt(
 
 
 def _read_marker(folder: str) -> tuple[list[str], int | None]:
-    """The files of a checkpoint, and its ZeRO stage. Without one, rank 0 saved the state for all."""
+    """Return the URIs of a checkpoint's rank files and its ZeRO stage, from `finished.json`.
+
+    If the ZeRO stage is None, rank 0 saved the whole state in one file.
+    """
     with _explained(folder):
         layout = json.loads(storage.read_bytes(storage.join(folder, PT_MARKER)))
         ranks = layout["workers"] if "zero_stage" in layout else 1
@@ -123,7 +130,7 @@ def _read_marker(folder: str) -> tuple[list[str], int | None]:
 
 
 def _is_whole(uri: str) -> bool:
-    """Whether a file agrees with the checksums of its zip archive, which torch does not compare."""
+    """Return whether a file exists and matches its zip checksums, which torch does not verify."""
     if not storage.exists(uri):
         return False
     try:
@@ -145,14 +152,17 @@ def _published_config(run: str) -> TransformerConfig:
 
 
 def _from_state_dicts(uri: str) -> dict[str, _Stored]:
-    """The tensors of the tokenizer's or the semantic encoder's training."""
+    """Locate the tensors, by name, in a checkpoint of the image tokenizer or of the semantic encoder."""
     state = _load(uri)
     tensors = _of_encoder(state) if "encoder" in state else _of_tokenizer(state)
     return {name: _Stored([_Span.of(t, uri)], tuple(t.shape), t.stride()) for name, t in tensors.items()}
 
 
 def _of_encoder(state: State) -> dict[str, Tensor]:
-    """Muon had the matrices that are not embedding tables, AdamW all other weights."""
+    """Return the semantic encoder's weights and optimizer state from its checkpoint, by name.
+
+    Muon optimised the matrices other than embedding tables, and AdamW all other weights.
+    """
     weights, (muon, adam) = state["encoder"], state["optimizers"]
     tables = ("token_embedding.weight", "position_embedding.weight")
     matrices = {name: w for name, w in weights.items() if w.ndim == 2 and not name.endswith(tables)}
@@ -161,7 +171,10 @@ def _of_encoder(state: State) -> dict[str, Tensor]:
 
 
 def _of_tokenizer(state: State) -> dict[str, Tensor]:
-    """Adam had all weights of the tokenizer, or in the last stage those of the pixel decoder."""
+    """Return the weights and optimizer state in an image tokenizer's training checkpoint, by name.
+
+    Adam optimised all weights of the tokenizer, or only the pixel decoder's in the last stage.
+    """
     parts = {
         part: {f"{part}.{name}": weight for name, weight in state.get(part, {}).items()}
         for part in ("tokenizer", "discriminator", "average")
@@ -177,7 +190,10 @@ def _of_tokenizer(state: State) -> dict[str, Tensor]:
 
 
 def _moments(weights: Mapping[str, Tensor], optimizer: State) -> dict[str, Tensor]:
-    """An optimizer's tensors as `<weight>/<moment>`; it has numbered the weights in this order."""
+    """Return an optimizer's state tensors under names such as `<weight>/exp_avg`.
+
+    `weights` must be in the order in which the optimizer numbered them.
+    """
     (group,) = optimizer["param_groups"]
     return {
         f"{name}/{moment}": value
@@ -187,12 +203,13 @@ def _moments(weights: Mapping[str, Tensor], optimizer: State) -> dict[str, Tenso
 
 
 def _from_shards(uris: Sequence[str], zero_stage: int, config: TransformerConfig) -> dict[str, _Stored]:
-    """The trained weights of a transformer and their moments, from the shards of all processes."""
+    """Locate a transformer's trained weights and optimizer state, by name, in all ranks' ZeRO shards."""
     shards = [_flat_groups(uri, zero_stage) for uri in uris]
     locate = _in_split_weights if zero_stage == 3 else _in_split_groups
     with torch.device("meta"):
         model = NextScaleTransformer(config)
-    for trained in (dict(model.named_parameters()), model.new_parameters()):  # `trainable: all` or `new`
+    # The checkpoint was trained with either `trainable: all` or `trainable: new`.
+    for trained in (dict(model.named_parameters()), model.new_parameters()):
         groups = [
             {name: weight.numel() for name, weight in trained.items() if (weight.ndim >= 2) == is_matrix}
             for is_matrix in (True, False)
@@ -208,7 +225,10 @@ def _from_shards(uris: Sequence[str], zero_stage: int, config: TransformerConfig
 
 
 def _flat_groups(uri: str, zero_stage: int) -> dict[str, list[_Span]]:
-    """A process's flattened parameter groups, by the suffix of their names: weights, then each moment."""
+    """Locate the flattened parameter groups in one rank's ZeRO shard.
+
+    The keys are name suffixes: "" for the weights, and `/exp_avg` and `/exp_avg_sq` for Adam's state.
+    """
     state = _load(uri)
     if zero_stage == 3:
         weights, adam = state["fp32_flat_groups"], state["optimizer_state_dict"]["state"]
@@ -216,7 +236,8 @@ def _flat_groups(uri: str, zero_stage: int) -> dict[str, list[_Span]]:
         weights, adam = state["single_partition_of_fp32_groups"], state["base_optimizer_state"]["state"]
     found = {"": [_Span.of(flat, uri) for flat in weights]}
     for moment in _MOMENTS:
-        # Only the moments were stored with the padding at their end.
+        # Only the optimizer state was stored with trailing padding, so it is cut to the length of the
+        # weights.
         found[f"/{moment}"] = [
             replace(_Span.of(adam[number][moment], uri), count=flat.numel())
             for number, flat in enumerate(weights)
@@ -227,10 +248,10 @@ def _flat_groups(uri: str, zero_stage: int) -> dict[str, list[_Span]]:
 def _in_split_groups(
     groups: Sequence[dict[str, int]], ranks: Sequence[list[_Span]]
 ) -> dict[str, list[_Span]]:
-    """Where weights of these sizes are in ZeRO 1 and 2, which split each flattened group among the ranks.
+    """Locate each weight in ZeRO 1 or 2 shards, which split each flattened group among the ranks.
 
     Returns:
-        Nothing if the sizes do not add up.
+        The file spans of each weight by name, or {} if the sizes in `groups` do not match the shards.
     """
     cut = [_cut(spans, sizes) for sizes, spans in zip(groups, zip(*ranks, strict=True), strict=True)]
     return {name: spans for group in cut for name, spans in group.items()} if all(cut) else {}
@@ -239,7 +260,11 @@ def _in_split_groups(
 def _in_split_weights(
     groups: Sequence[dict[str, int]], ranks: Sequence[list[_Span]]
 ) -> dict[str, list[_Span]]:
-    """The same for ZeRO 3, which pads each weight and splits it evenly among the ranks."""
+    """Locate each weight in ZeRO 3 shards, which pad each weight and split it evenly among the ranks.
+
+    Returns:
+        The file spans of each weight by name, or {} if the sizes in `groups` do not match the shards.
+    """
     sizes = {name: size for group in groups for name, size in group.items()}
     shares = {name: math.ceil(size / len(ranks)) for name, size in sizes.items()}
     cut = [_cut(spans, shares) for spans in ranks]
@@ -247,7 +272,7 @@ def _in_split_weights(
 
 
 def _cut(spans: Sequence[_Span], sizes: Mapping[str, int]) -> dict[str, list[_Span]]:
-    """Consecutive spans cut into named parts; nothing unless the sizes add up to theirs."""
+    """Split consecutive file spans into named parts of the given sizes, or return {} if the totals differ."""
     if sum(sizes.values()) != sum(span.count for span in spans):
         return {}
     rest = [span for span in reversed(spans) if span.count]
@@ -266,7 +291,7 @@ def _cut(spans: Sequence[_Span], sizes: Mapping[str, int]) -> dict[str, list[_Sp
 
 @contextmanager
 def _explained(folder: str) -> Iterator[None]:
-    """Turn errors about the content of a checkpoint into one line."""
+    """Convert errors from parsing a checkpoint into a `UserError` with a one-line message."""
     try:
         yield
     except pickle.UnpicklingError as error:
