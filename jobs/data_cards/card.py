@@ -1,4 +1,4 @@
-"""A data card as values: what the recipe says, and what the stage's outputs count."""
+"""Build and read a data card, which combines the recipe's settings with counts from a stage's outputs."""
 
 from __future__ import annotations
 
@@ -15,20 +15,27 @@ JSON = "data/card.json"
 
 
 class DataCard(Section):
-    """It has only counts and settings: no text, image, name or id of a record."""
+    """The contents of a stage's data card: counts and settings, but no record's text, image, name or id."""
 
     recipe: CardSettings
     counts: dict[str, Counts]
-    """Of each step whose outputs are in the home, over all drops and levels that the stage reads."""
+    """The kept, rejected and errored counts of each upstream asset whose outputs still exist, by asset key.
+
+    They are summed over all drops and levels that the stage reads.
+    """
     portions: list[Packed]
     licences: list[Licensed]
-    """Both are empty if the packs were removed."""
+    """The document counts by source and licence. Like `portions`, it is empty if the packs were deleted."""
     forgotten_since: int = 0
-    """In an export: documents that the model was trained on, and that the home has forgotten since."""
+    """The number of training documents that were forgotten (taken down) after training. Only exports set it.
+    """
 
 
 def make_card(settings: CardSettings, inputs: Mapping[str, Sequence[str]]) -> DataCard:
-    """The card of a stage, from the finished folders of its inputs by asset; any of them may be missing."""
+    """Build a stage's data card from the finished output folders of its inputs, which are given by asset key.
+
+    Any of the inputs may be missing.
+    """
     counts = {
         step.key: sum((read_manifest(folder).counts for folder in inputs[step.key]), Counts())
         for step in settings.steps
@@ -40,5 +47,5 @@ def make_card(settings: CardSettings, inputs: Mapping[str, Sequence[str]]) -> Da
 
 
 def read_card(folder: str) -> DataCard:
-    """The card in a finished `cards/<stage>`."""
+    """Read the data card from the output folder of a finished `cards/<stage>`."""
     return DataCard.model_validate_json(storage.read_bytes(storage.join(folder, JSON)))

@@ -1,6 +1,7 @@
-"""Counts the documents in a stage's packs: by portion, and by source and licence of their records.
+"""Count the documents in a stage's packs, by portion and by the source and licence of their records.
 
-The ids of the packed documents are kept in a temporary file, 9 bytes each; memory holds one drop at a time.
+The ids of the packed documents are kept in temporary files, at 9 bytes each. Only one drop is in memory at a
+time.
 """
 
 from __future__ import annotations
@@ -31,20 +32,20 @@ Row = dict[str, Any]
 
 
 class Packed(Section):
-    """A portion of the mixture."""
+    """The numbers of documents and tokens that were packed for one portion of a stage's mixture."""
 
     portion: str
     documents: int
     tokens: int
-    """Of all packs: a document counts as often as it is repeated."""
+    """The portion's tokens in all packs, where a repeated document counts once per repetition."""
 
 
 class Licensed(Section):
-    """The packed documents of one family that come from one source and have one licence."""
+    """The number of packed documents of one family that come from one source and have one licence."""
 
     family: str
     source: str | None
-    """`<family>` or `<family>/<part>`; null if they are not traced to one, such as replayed samples."""
+    """The source, as `<family>` or `<family>/<part>`, or None if it is unknown, as for replayed samples."""
     licence: str
     documents: int
 
@@ -52,11 +53,13 @@ class Licensed(Section):
 def count_contents(
     settings: CardSettings, packs: str, inputs: Mapping[str, Sequence[str]]
 ) -> tuple[list[Packed], list[Licensed]]:
-    """Both counts; each adds up to the documents that the packing kept.
+    """Count a stage's packed documents by portion, and by source and licence.
+
+    Each of the two lists adds up to the number of documents that packing kept.
 
     Args:
         packs: the folder of the finished packs.
-        inputs: finished folders by asset. Documents of those that are missing have no source.
+        inputs: the finished output folders, by asset key. Documents from a missing asset get no source.
     """
     documents, tokens, families = Counter[str](), Counter[str](), Counter[str]()
     found = Counter[tuple[str, str | None, str]]()
@@ -95,7 +98,7 @@ def _family(key: str) -> str:
 
 
 def _read(uri: str, *wanted: str) -> pa.Table:
-    """The kept rows of a catalogue, with those of some columns that it has."""
+    """Read the kept rows of a catalogue, with `status` and the wanted columns that the file has."""
     with storage.open_input(uri) as stream:
         file = pq.ParquetFile(stream)
         table = file.read([name for name in ("status", *wanted) if name in file.schema_arrow.names])
@@ -107,14 +110,14 @@ def _packed(folder: str) -> Iterator[pa.Table]:
         if path.startswith(CATALOGUE.removesuffix(".parquet")):
             table = _read(storage.join(folder, path), "sample_id", "family", "portion", "tokens", "packs")
             columns = {name: table[name] for name in table.column_names}
-            columns.setdefault("portion", table["family"])  # release 0.1.0 had no portions
+            columns.setdefault("portion", table["family"])  # Release 0.1.0 had no portions.
             yield pa.table(
                 columns | {"tokens": pc.multiply(table["tokens"], pc.list_value_length(table["packs"]))}
             )
 
 
 def _newly_seen(folder: str, ids: npt.NDArray[np.uint64], seen: npt.NDArray[np.bool_]) -> list[Row]:
-    """The rows of the packed documents of a folder, without those that an earlier folder has too."""
+    """Return a folder's catalogue rows for the packed documents not yet marked in `seen`, and mark them."""
     table = _read(storage.join(folder, CATALOGUE), "sample_id", "source", "parents", "reference", "target")
     own = table["sample_id"].to_numpy()
     places = np.searchsorted(ids, own).clip(max=len(ids) - 1)
@@ -125,7 +128,10 @@ def _newly_seen(folder: str, ids: npt.NDArray[np.uint64], seen: npt.NDArray[np.b
 
 
 def _origins(documents: Sequence[Row], folder: str) -> Iterator[tuple[str, str]]:
-    """For each document, the name of the record that it teaches, and the licences of all its records."""
+    """Yield each document's target record name and the combined licence of all the records that it uses.
+
+    The records are looked up in the catalogue in `folder`.
+    """
     if not documents:
         return
     records = _read(storage.join(folder, CATALOGUE), "sample_id", "source", COLUMN, "metadata").to_pylist()

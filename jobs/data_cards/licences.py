@@ -1,4 +1,7 @@
-"""The licences that a card may name. A record's own text may hold a name, an address or a path."""
+"""Restrict the licence names that a data card may show.
+
+A record's licence field is free text, and may contain a person's name, an address or a path.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +16,14 @@ _COMMON = re.compile(
     r"(?:cc-by(?:-nc|-nd|-sa)*|cc0|cc-pdm|mit|apache|bsd|isc|[al]?gpl|gfdl|mpl|ofl|odc-by|odbl|pddl|unlicense"
     r"|cdla-permissive|cdla-sharing)(?:-\d(?:\.\d)?)?(?:-clause|-only|-or-later|\+)?"
     r"|unknown|public-domain|all-rights-reserved|no-known-copyright-restrictions"
-    r"|\d\d?"  # Flickr and COCO number their licences
+    r"|\d\d?"  # Flickr and COCO identify their licences by number.
 )
 
 
 def published(licence: str, named: Sequence[str]) -> str:
-    """A licence's name if it is a common one or among those that the recipe names, else `other`."""
+    """Return a licence name that is safe to publish, with `other` for each unrecognised part.
+
+    A part is recognised if it is a common licence or is in `named`, the licences that the recipe names.
+    """
     parts = licence.split(_AND)
     return joined(one if _COMMON.fullmatch(one) or is_among(one, named) else OTHER for one in parts)

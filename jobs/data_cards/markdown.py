@@ -1,4 +1,4 @@
-"""A data card as Markdown."""
+"""Render a data card as Markdown."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from nextscale.jobs.data_cards.licences import OTHER
 from nextscale.jobs.data_cards.settings import Step
 
 _LICENCES = 50
-"""Rows of the table."""
+"""The maximum number of rows in the licence table. Further rows are summed into one."""
 
 
 def as_markdown(card: DataCard) -> str:
-    """The whole card, as GitHub and Hugging Face show it."""
+    """Render a stage's data card as Markdown for GitHub and Hugging Face."""
     sections = (_mixture, _sources, _licences, _protection, _forgotten, _filters)
     blocks = [f"# Data card for stage {_code(card.recipe.stage)}"]
     return "\n\n".join([*blocks, *(block for section in sections for block in section(card))]) + "\n"
 
 
 def of_dataset(card: DataCard, left_out: Mapping[str, int]) -> str:
-    """The README of an exported dataset, given how many curated images it lacks, by reason."""
+    """Render the README of an exported dataset. `left_out` counts the omitted curated images by reason."""
     blocks = [
         "---\ntask_categories:\n- text-to-image\n---",
         "# Data card",

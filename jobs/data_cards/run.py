@@ -1,4 +1,4 @@
-"""cards/<stage>: the data card of a stage, as JSON and as Markdown."""
+"""Run the job behind `cards/<stage>`, which writes a stage's data card as JSON and as Markdown."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from nextscale.jobs.data_cards.settings import MARKDOWN, CardSettings
 
 
 def run(spec: JobSpec[CardSettings], report: Reporter) -> Manifest:
-    """Publish the card; its counts are the documents that it describes."""
+    """Write a stage's data card as JSON and Markdown, and return a manifest that counts its documents."""
     output, card = Output(spec.output), make_card(spec.settings, spec.inputs)
     files = [
         output.publish(JSON, card.model_dump_json(indent=1).encode()),

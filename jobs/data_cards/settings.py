@@ -1,4 +1,7 @@
-"""What a data card tells of the recipe. It is meant to be published, so it has no paths and no secrets."""
+"""Define the summary of the recipe that a data card shows.
+
+A card is meant to be published, so the summary contains no paths and no secrets.
+"""
 
 from __future__ import annotations
 
@@ -10,18 +13,18 @@ MARKDOWN = "data/card.md"
 
 
 class SourcePart(Section):
-    """A source, or a part of a mix."""
+    """A data card's entry for one source, or for one part of a mix of sources."""
 
     family: str
     part: str
-    """Empty if the source is no mix."""
+    """The part's name, or "" if the source is not a mix."""
     kind: str
     origin: str
-    """A dataset on Hugging Face or a plug-in by name; otherwise only the kind of place."""
+    """The name of the Hugging Face dataset or plug-in. For other sources, only the type of location."""
 
 
 class Filter(Section):
-    """A threshold, with the reason that it gives to the records that it rejects."""
+    """A data card's entry for one filter: its rejection reason, the measure that it tests, and its limit."""
 
     reason: str
     measure: str
@@ -29,33 +32,37 @@ class Filter(Section):
 
 
 class Step(Section):
-    """An asset that the records of the stage pass through."""
+    """A data card's entry for one upstream asset that the stage's records pass through."""
 
     key: str
     description: str
     filters: list[Filter]
     settings: dict[str, str]
-    """Its other settings, by dotted key."""
+    """The asset's settings other than its filters, by dotted key."""
 
 
 class CardSettings(Section):
-    """cards/<stage>, inputs packs/<stage>, every step before it, and the scores of licences."""
+    """Settings of the job `cards/<stage>`: the recipe's description of one training stage's data.
+
+    The job's inputs are `packs/<stage>`, every asset upstream of it, and the licence scores.
+    """
 
     stage: str
     drops: list[str] | None
     portions: dict[str, str]
-    """What each portion of the mixture selects, in words."""
+    """A description of the documents that each portion of the mixture selects, by portion name."""
     sources: list[SourcePart]
     steps: list[Step]
-    """Inputs first."""
+    """The assets that the stage's records pass through, upstream assets first."""
     licensed_by: dict[str, str]
-    """For each asset with the documents of a drop, the one that has the licences of their records."""
+    """The key of the asset that holds the records' licences, by the key of each asset that holds documents.
+    """
     named_licences: list[str] = Field(default=[])
-    """Those that the recipe declares or allows."""
+    """The licences that the recipe declares or allows, which the card may therefore name."""
     redaction: str | None
-    """What is replaced, in words."""
+    """A description of the personal data that is redacted, or None if there is no redaction."""
     benchmarks: dict[str, list[str]]
-    """For each family, the benchmarks whose items it is kept free of."""
+    """The benchmarks against which each family's data is decontaminated."""
     forgotten: int
-    """The number of ids that the home has forgotten."""
+    """The number of record and document ids that the project has forgotten (excluded on request)."""
     credits: list[str]
