@@ -1,6 +1,6 @@
-"""A semantic encoder ready for use, our own or a published one, with its text tokenizer.
+"""Load a semantic encoder with its text tokenizer, whether nextscale trained it or it is a published model.
 
-Shapes: B pictures or texts, D width of an embedding, T positions of a text.
+Shapes: B images or texts, D width of an embedding, T positions of a text.
 """
 
 from __future__ import annotations
@@ -30,46 +30,46 @@ from nextscale.model.hub import local_folder
 from nextscale.model.semantic import embed_images, embed_texts, load_semantic_encoder, text_ids
 
 Tokenize = Callable[[Sequence[str]], Tensor]
-"""Texts to ids [B, T]."""
+"""A function that converts a batch of texts to token ids [B, T]."""
 
 
 @dataclass(frozen=True)
 class TrainedOn:
-    """How the training inputs of our own encoder were prepared; stored next to its weights."""
+    """The input preprocessing with which nextscale trained an encoder, stored next to its weights."""
 
     text_tokenizer: str
     context: int
     side: int
-    """Pixels per side of the pictures."""
+    """The side length of the square input images, in pixels."""
 
     def save(self, folder: Path) -> None:
-        """Write `text.json`."""
+        """Write the preprocessing settings to `text.json` in an encoder's folder."""
         text = json.dumps(asdict(self), indent=2, sort_keys=True)
         (folder / INPUTS_FILE).write_text(text + "\n", encoding="utf-8")
 
     @classmethod
     def load(cls, folder: Path) -> Self | None:
-        """Read `text.json`; None if it does not exist."""
+        """Read the preprocessing settings from a folder's `text.json`, or return None if it is missing."""
         path = folder / INPUTS_FILE
         return cls(**read_config(path)) if path.is_file() else None
 
 
 class DualEncoder:
-    """An encoder that a project trained. Each tower moves to the device when it is first used."""
+    """An image and text encoder that nextscale trained. Each tower moves to the device on first use."""
 
     def __init__(self, model: Siglip2Model, tokenize: Tokenize, side: int, runner: Runner = ON_CPU) -> None:
         self.model = model
         self._tokenize, self._runner = tokenize, runner
         self._of_texts = Network(self._embed_texts, finish=Tensor.float, gpu_batch=256)
         self.network = Network(self._embed_images, lambda image: fit(image, side, side), Tensor.float)
-        """From RGB images to unit-length embeddings [D]."""
+        """The batched network that maps RGB images to unit-length embeddings [D]."""
 
     def images(self, pictures: Iterable[AnyImage]) -> Tensor:
-        """Unit-length embeddings [B, D] of RGB pictures, scaled and cropped to the encoder's square."""
+        """Return unit-length embeddings [B, D] of RGB images, which are resized and cropped to a square."""
         return torch.stack(self._runner.over_images(pictures, self.network)[0]).cpu()
 
     def texts(self, texts: Sequence[str]) -> Tensor:
-        """Unit-length embeddings [B, D]."""
+        """Return unit-length embeddings [B, D] of texts, on the CPU."""
         return torch.stack(list(self._runner.over(texts, self._of_texts))).cpu()
 
     def _embed_images(self, batch: list[Image.Image]) -> Tensor:
@@ -87,7 +87,7 @@ class DualEncoder:
 
     @property
     def scale(self) -> float:
-        """The factor that turns a cosine into a logit."""
+        """The learned factor that converts the cosine similarity of an image and a text into a logit."""
         return float(self.model.logit_scale.detach().exp())
 
 
@@ -99,18 +99,17 @@ def load_encoder(
     setting: str = SEMANTIC_SETTING,
     tower: Tower = "vision",
 ) -> DualEncoder | PublishedEncoder:
-    """Load an encoder.
+    """Load an encoder that nextscale trained, or a pretrained SigLIP, SigLIP 2, CLIP or DINOv2.
 
     Args:
-        place: the output of a finished `tokenizer/semantic`, or a folder or hub name: of one of ours, or of
-            SigLIP, SigLIP 2, CLIP or DINOv2.
-        runner: where and how it runs.
-        int8: whether a published one multiplies in 8 bits on a CPU.
-        setting: what errors name.
-        tower: the one that a published model loads now.
+        place: the output folder of a finished `tokenizer/semantic`, or a model's folder or hub name.
+        runner: the device, precision and batching with which the encoder runs.
+        int8: whether a published encoder uses 8-bit matrix multiplication on a CPU.
+        setting: the recipe key that error messages cite.
+        tower: the tower that a published encoder loads immediately.
 
     Raises:
-        UserError: it cannot be loaded.
+        UserError: the encoder cannot be loaded.
     """
     with blaming(setting, FIX):
         if published_config(place):
@@ -119,7 +118,7 @@ def load_encoder(
             model, trained_on = load_semantic_encoder(name), TrainedOn.load(local_folder(name))
         if trained_on is None:
             raise ValueError(f"{place!r} is not a semantic encoder: it lacks {INPUTS_FILE}")
-    # Loaded only for texts: if it is a local folder, it may have moved by now.
+    # The text tokenizer is loaded only when texts are embedded, because its local folder may have moved.
     text = cache(lambda: load_text(trained_on.text_tokenizer))
     return DualEncoder(
         model, lambda texts: text_ids(text(), texts, trained_on.context), trained_on.side, runner

@@ -1,4 +1,4 @@
-"""Tell a published encoder from one that a project trained, whichever setting names it."""
+"""Distinguish a published pretrained encoder from one that a nextscale project trained."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ SEMANTIC_SETTING = "tokenizer.semantic.pretrained"
 FIX = "Use a folder or hub name of SigLIP, SigLIP 2, CLIP or DINOv2, as transformers saves them"
 
 INPUTS_FILE = "text.json"
-"""Only our own encoders have it."""
+"""The file with an encoder's preprocessing settings, which only encoders trained by nextscale have."""
 
 
 def published_config(name: str) -> EncoderConfig | None:
-    """The configuration of a published encoder; None for one of ours.
+    """Return the configuration of a published pretrained encoder, or None if nextscale trained the encoder.
 
     Raises:
-        ValueError: there is no such model, or it has another architecture.
+        ValueError: there is no such model, or its architecture is unsupported.
     """
     if find_manifest(name):
         return None

@@ -1,7 +1,7 @@
-"""Linear layers that multiply in 8 bits on x86 CPUs, for inference.
+"""Quantise linear layers to 8-bit matrix multiplication, for inference on x86 CPUs.
 
 Inputs are quantised token by token, and weights row by row. A few input channels of a transformer are far
-larger than the rest; part of their range is moved into the weights (SmoothQuant, arXiv 2211.10438).
+larger than the rest, so part of their range is moved into the weights (SmoothQuant, arXiv 2211.10438).
 
 Shapes: M tokens, I input channels, O output channels.
 """
@@ -16,7 +16,10 @@ from PIL import Image
 from torch import Tensor, nn
 
 _WEIGHT_LEVELS = 63
-"""7 bits: without VNNI, the sum of two products has to fit into 16."""
+"""The largest magnitude of a quantised weight.
+
+Weights have only 7 bits, because without VNNI the sum of two products must fit in 16 bits.
+"""
 
 _INPUT_LEVELS = 255
 _TINY = 1e-5
@@ -24,12 +27,14 @@ _TINY = 1e-5
 
 @torch.no_grad()
 def quantize(module: nn.Module, run: Callable[[], object]) -> None:
-    """Replace the linear layers of a module; `run` calls it, to show the range of their inputs.
+    """Replace a module's linear layers with int8 versions, in place.
 
-    The second layer of each feed-forward block stays: with its sparse inputs, it would cause most errors.
+    `run` must call the module on sample inputs, which calibrate the range of each layer's inputs. The second
+    layer of each feed-forward block is not quantised, because its sparse inputs would cause most of the
+    error.
 
     Raises:
-        ValueError: this machine cannot run them.
+        ValueError: this machine cannot run the int8 layers.
     """
     if platform.machine() != "x86_64" or not hasattr(torch.ops.onednn, "qlinear_prepack"):
         raise ValueError("precision int8 needs an x86-64 CPU")
@@ -51,7 +56,7 @@ def quantize(module: nn.Module, run: Callable[[], object]) -> None:
 
 
 def probe_images() -> list[Image.Image]:
-    """Images that need no file, with edges, gradients, plain areas and noise. Always the same."""
+    """Generate two fixed images with edges, gradients, flat areas and noise, to calibrate quantisation."""
     fractal = Image.effect_mandelbrot((256, 256), (-2.0, -1.2, 1.0, 1.2), 40)
     colourful = Image.merge("RGB", [fractal, Image.linear_gradient("L"), Image.radial_gradient("L")])
     noise_HWC = torch.randint(256, (24, 24, 3), dtype=torch.uint8, generator=torch.Generator().manual_seed(0))
@@ -63,7 +68,7 @@ def probe_images() -> list[Image.Image]:
 class _Int8Linear(nn.Module):
     def __init__(self, layer: nn.Linear, largest_I: Tensor) -> None:
         super().__init__()
-        # A channel that was idle for the probes may not be for other inputs.
+        # A channel that is near zero for the calibration images may be larger for other inputs.
         largest_I = largest_I.clamp_min(largest_I.mean()).clamp_min(_TINY)
         smoothing_I = (largest_I / layer.weight.abs().amax(dim=0).clamp_min(_TINY)).sqrt()
         weight_OI = layer.weight * smoothing_I
@@ -80,7 +85,8 @@ class _Int8Linear(nn.Module):
         low_M1 = inputs_MI.amin(dim=1, keepdim=True)
         step_M1 = (inputs_MI.amax(dim=1, keepdim=True) - low_M1).clamp_min(_TINY) / _INPUT_LEVELS
         levels_MI = inputs_MI.sub_(low_M1 - step_M1 / 2).mul_(1 / step_M1).to(torch.uint8)
-        # The kernel knows only one scale for all inputs, so it gets 1, and each token's is applied after it.
+        # The kernel supports only one scale for all inputs. It is given 1, and each token's scale is applied
+        # afterwards.
         weight = (self._packed, self._step_O, self._zero_O)
         products_MO: Tensor = torch.ops.onednn.qlinear_pointwise(
             levels_MI, 1.0, 0, *weight, None, 1.0, 0, torch.float32, "none", [], ""

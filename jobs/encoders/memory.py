@@ -1,4 +1,4 @@
-"""The memory that a worker needs to embed images on a CPU, from the headers of the weights' files."""
+"""Estimate the memory that a worker needs to embed images on a CPU, from the headers of the weight files."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from nextscale.jobs.models.load import published_folder
 from nextscale.model.hub import local_folder, open_clip_name
 
 _BARE_WORKER = 512 << 20
-"""Bytes for the libraries and a unit's images."""
+"""The bytes that a worker needs without a model, for its libraries and one work unit's images."""
 
 _WITH_ACTIVATIONS = 1.5
-"""As a multiple of the weights."""
+"""The memory of weights and activations together, as a multiple of the weights alone."""
 
 _OF_TEXT_TOWERS = ("text.", "text_model.", "transformer.", "token_embedding.")
 
 
 def worker_bytes(names: Iterable[str]) -> int:
-    """Bytes for the vision towers of these encoders, in float32, and for working with them.
+    """Estimate the bytes that a worker needs to run the vision towers of these encoders in float32.
 
-    One that cannot be read counts as nothing: the worker that loads it says what is wrong.
+    An encoder that cannot be read counts as zero, and the worker that loads it reports the error.
     """
     total = 0
     for name in names:

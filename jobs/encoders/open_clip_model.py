@@ -1,7 +1,7 @@
-"""A model of open_clip whose towers take memory only once they are used.
+"""Load an open_clip model lazily, so that each tower takes memory only once it is used.
 
-open_clip itself builds both towers with random weights, and then reads both. The text tower of SigLIP 2
-is larger than its vision tower.
+open_clip itself initialises both towers with random weights and then loads both, although the text tower of
+SigLIP 2 is larger than its vision tower.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ from nextscale.model.git_lfs import naming_pointers
 
 
 class Towers:
-    """The model in a `local-dir:`. Raises what open_clip does for files that cannot be used."""
+    """An open_clip model from a `local-dir:` folder, whose vision and text towers are each loaded on demand.
+
+    Unusable files raise the same errors as in open_clip.
+    """
 
     def __init__(self, name: str, device: str) -> None:
         self._folder, self._device = Path(name.removeprefix("local-dir:")), device
@@ -35,13 +38,13 @@ class Towers:
             )
         self._model: Any = model.eval()
         text = (open_clip.get_model_config(name) or {}).get("text_cfg", {})
-        # A model's own configuration may ask for a tokenizer with code to run. Models that name none use
-        # open_clip's built-in one, which runs no such code and lacks the option.
+        # A model's configuration may name a tokenizer that runs remote code, which must be refused. Models
+        # that name no tokenizer use open_clip's built-in one, which runs no such code and lacks the option.
         options = {"trust_remote_code": False} if text.get("hf_tokenizer_name") else {}
         self.tokenize = open_clip.get_tokenizer(name, **options)
 
     def with_tower(self, tower: Tower) -> Any:
-        """The model, with this tower's weights on the device. `text` is all that is not `visual`."""
+        """Return the model with one tower's weights loaded on the device. `text` is all but `visual`."""
         if tower not in self._loaded:
             if (checkpoint := _find_checkpoint_in_dir(self._folder)) is None:
                 raise FileNotFoundError("its folder has no weights")
@@ -53,7 +56,7 @@ class Towers:
         return self._model
 
     def _allocate(self, tower: Tower) -> None:
-        made: dict[nn.Parameter, nn.Parameter] = {}  # shared ones stay shared
+        made: dict[nn.Parameter, nn.Parameter] = {}  # Tied parameters must stay tied.
         for path, module in self._model.named_modules():
             if (path.partition(".")[0] == "visual") != (tower == "vision"):
                 continue
@@ -66,13 +69,16 @@ class Towers:
 
 @contextmanager
 def _without_weights() -> Iterator[None]:
-    """Build parameters without memory. Buffers keep their values: masks and tables are in no checkpoint."""
+    """Make new modules create their parameters on the meta device, within this context.
+
+    Buffers keep their values, because masks and tables are not stored in checkpoints.
+    """
 
     def emptied(_module: nn.Module, _name: str, parameter: nn.Parameter) -> Any:
         return parameter if parameter.is_meta else nn.Parameter(parameter.to("meta"))
 
     disabled = logging.root.manager.disable
-    logging.disable(logging.WARNING)  # "No pretrained weights loaded"
+    logging.disable(logging.WARNING)  # This hides open_clip's warning "No pretrained weights loaded".
     try:
         with register_module_parameter_registration_hook(emptied):
             yield

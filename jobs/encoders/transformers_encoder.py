@@ -1,4 +1,4 @@
-"""Embeddings by a published encoder of transformers, each with its own preprocessing of images and text.
+"""Embed images and texts with a pretrained encoder from transformers, using the model's own preprocessing.
 
 Shapes: B images or texts, D width of an embedding, T positions of a text.
 """
@@ -28,33 +28,36 @@ from nextscale.model.pretrained import load_published, quiet
 Tower = Literal["vision", "text"]
 
 CPU_BATCH = 4
-"""Larger batches only leave the cache."""
+"""The batch size on a CPU. Larger batches are no faster, because they overflow the CPU cache."""
 
 _DINOV2_SIDE = 224
-"""Its configuration has the 518 of the last steps of its training."""
+"""DINOv2's usual input size in pixels. Its configuration says 518, the size of its last training steps."""
 
 _MAX_ASPECT = 32
-"""Processors scale the shorter side before they crop, which would turn a thin line into gigabytes."""
+"""The aspect ratio to which longer images are cropped before preprocessing.
+
+Processors resize the shorter side before they crop, which would turn a thin line into gigabytes.
+"""
 
 
 _QUIET = threading.Lock()
-"""`quiet` changes a global setting, and images are prepared in threads."""
+"""A lock around `quiet`, which changes a global setting while images are prepared in several threads."""
 
 
 class PublishedEncoder:
-    """SigLIP, SigLIP 2, CLIP or DINOv2. The weights of a tower are read only if it is needed."""
+    """A pretrained SigLIP, SigLIP 2, CLIP or DINOv2 encoder, which loads each tower only when needed."""
 
     def __init__(
         self, name: str | Path, runner: Runner = ON_CPU, int8: bool = False, tower: Tower = "vision"
     ) -> None:
-        """Load a model, by folder or hub name.
+        """Load an encoder from a folder or by its hub name.
 
         Args:
-            int8: on a CPU, multiply in 8 bits in the vision tower.
-            tower: the one to load now; the other is loaded when it is first used.
+            int8: whether the vision tower uses 8-bit matrix multiplication on a CPU.
+            tower: the tower to load now. The other is loaded when it is first used.
 
         Raises:
-            ValueError: it does not exist, is incomplete, or has another architecture.
+            ValueError: the model does not exist, is incomplete, or has an unsupported architecture.
             UserError: memory ran out.
         """
         self.config = read_encoder_config(name)
@@ -65,11 +68,14 @@ class PublishedEncoder:
         self._of_size: dict[int, Network] = {}
         self._of_texts = Network(self._pool_texts, finish=Tensor.float, gpu_batch=256)
         self.network = Network(self._pool, self._prepare, unit_length, CPU_BATCH)
-        """From RGB images to unit-length embeddings [D]."""
+        """The batched network that maps RGB images to unit-length embeddings [D]."""
         self.load(tower if self.config.has_text else "vision")
 
     def load(self, tower: Tower) -> Any:
-        """The model of transformers with only this tower, on the device. Errors are those of the class."""
+        """Return the transformers model with only this tower, loading it onto the device on first use.
+
+        It raises the same errors as the constructor.
+        """
         if tower not in self._models:
             kind = getattr(transformers, self.config.architecture)
             with self._runner.loading():
@@ -87,16 +93,17 @@ class PublishedEncoder:
             quantize(encoder, lambda: self.images(probe_images()))
 
     def images(self, images: Iterable[AnyImage], /) -> Tensor:
-        """Unit-length embeddings [B, D] of RGB images, on the CPU.
+        """Return unit-length embeddings [B, D] of RGB images, on the CPU.
 
-        They are embedded in batches, in order, and rounding depends on an image's batch.
+        The images are embedded in batches, in order. An embedding's rounding depends on its batch.
         """
         return torch.stack(self._runner.over_images(images, self.network)[0]).cpu()
 
     def features(self, images: Iterable[AnyImage], side: int) -> Tensor:
-        """The same before they are normalised, of whole images that are resized to `side` pixels a side."""
+        """Return unnormalised embeddings [B, D] of images resized, uncropped, to `side` by `side`."""
         if side not in self._of_size:
-            is_fixed = self.config.family in ("siglip", "clip")  # the others interpolate unasked
+            # The other architectures interpolate their position embeddings automatically.
+            is_fixed = self.config.family in ("siglip", "clip")
             resized = is_fixed and side != self.side
             options: dict[str, Any] = {"interpolate_pos_encoding": True} if resized else {}
             times = max(1, (self.side // side) ** 2)
@@ -111,14 +118,14 @@ class PublishedEncoder:
 
     @property
     def side(self) -> int:
-        """Pixels per side of a square image, as the model usually gets it."""
+        """The side length of the model's usual square input image, in pixels."""
         vision = self.config.vision
         if self.config.family == "siglip2":
             return int(math.isqrt(vision.num_patches) * vision.patch_size)
         return _DINOV2_SIDE if self.config.family == "dinov2" else int(vision.image_size)
 
     def texts(self, texts: Sequence[str], /) -> Tensor:
-        """Unit-length embeddings [B, D], on the CPU.
+        """Return unit-length embeddings [B, D] of texts, on the CPU.
 
         Raises:
             ValueError: the model has no text tower, or no tokenizer.
@@ -130,19 +137,20 @@ class PublishedEncoder:
 
     @property
     def scale(self) -> float:
-        """The factor that turns the cosine of an image and a text into a logit."""
+        """The learned factor that converts the cosine similarity of an image and a text into a logit."""
         return float(next(iter(self._models.values())).logit_scale.detach().exp())
 
     def _pool(self, batch: list[Any], **options: bool) -> Tensor:
         model = self.load("vision")
         inputs = {key: torch.cat([one[key] for one in batch]) for key in batch[0]}
-        for key in inputs.keys() - {"spatial_shapes"}:  # NaFlex reads its grids on the CPU alone
+        for key in inputs.keys() - {"spatial_shapes"}:  # NaFlex reads its grid shapes only on the CPU.
             inputs[key] = inputs[key].to(self._runner.device, non_blocking=True)
         pooled_BD: Tensor = getattr(model, "vision_model", model)(**inputs, **options).pooler_output
         return cast(Tensor, getattr(model, "visual_projection", nn.Identity())(pooled_BD))
 
     def _pool_texts(self, batch: list[Tensor]) -> Tensor:
-        # Only CLIP's differ in length. It is causal and pools at the end token, so padding changes nothing.
+        # Only CLIP's texts differ in length. CLIP is causal and pools at the end token, so padding has no
+        # effect.
         ids_BT = pad_sequence(batch, batch_first=True).to(self._runner.device)
         return cast(Tensor, self.load("text").text_model(input_ids=ids_BT).pooler_output)
 
@@ -153,7 +161,7 @@ class PublishedEncoder:
             image = image.crop((left, top, width - left, height - top))
         if min(image.size) > 3:
             return self._process(images=[image], return_tensors="pt")
-        with _QUIET, quiet():  # it remarks that such a side might be the channels
+        with _QUIET, quiet():  # The processor warns that so short a side could be the channel dimension.
             return self._process(images=[image], return_tensors="pt")
 
     def _prepare_whole(self, side: int, image: Image.Image) -> Any:
@@ -164,7 +172,10 @@ class PublishedEncoder:
         return self._process(images=[resized], return_tensors="pt", **options)
 
     def _ids(self, text: str) -> Tensor:
-        """SigLIP was trained on lower case, and pools the last position of padded text, without a mask."""
+        """Tokenise one text in lower case, and return its ids [1, T], padded to full length except for CLIP.
+
+        SigLIP was trained on lower case, and pools the last position of the padded text, without a mask.
+        """
         tokenize, context = self._tokenizer, self.config.whole.text_config.max_position_embeddings
         padding = False if self.config.family == "clip" else "max_length"
         ids_1T: Tensor = tokenize(
@@ -178,12 +189,15 @@ class PublishedEncoder:
 
 
 def unit_length(vectors_BD: Tensor) -> Tensor:
-    """Embeddings in float32, each scaled to length 1."""
+    """Return the embeddings in float32, each normalised to length 1."""
     return functional.normalize(vectors_BD.float(), dim=-1)
 
 
 def _only(tower: Tower, kind: Any) -> Any:
-    """A class of transformers with two towers, without the other one: its weights are then never read."""
+    """Return a subclass of a two-tower transformers model that has only `tower`.
+
+    The other tower's weights are then never read.
+    """
 
     def build(self: Any, config: Any) -> None:
         kind.__init__(self, config)
@@ -193,13 +207,16 @@ def _only(tower: Tower, kind: Any) -> Any:
 
 
 class _TanhGelu(nn.Module):
-    """SigLIP's activation, in place and in pieces that stay in the cache. On a CPU, torch's own takes a
-    seventh of the tower's time. It uses that (1 + tanh(u)) / 2 = sigmoid(2u)."""
+    """A faster in-place version of SigLIP's tanh GELU for CPUs, computed in chunks that stay in the cache.
+
+    torch's own version takes a seventh of the tower's time. This one uses the identity (1 + tanh(u)) / 2 =
+    sigmoid(2u).
+    """
 
     _FACTOR = 2 * math.sqrt(2 / math.pi)
     _CUBIC = 0.044715
     _LOWEST = -40.0
-    """Below it, sigmoids lead to subnormal numbers, which are slow."""
+    """The lower clamp on the sigmoid's input. Smaller inputs lead to subnormal numbers, which are slow."""
     _PIECE = 1 << 15
 
     @staticmethod
