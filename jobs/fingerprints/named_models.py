@@ -1,4 +1,4 @@
-"""The published models that settings name, and their files."""
+"""Find the pretrained models that a recipe or a job's settings refer to, and check their files."""
 
 from __future__ import annotations
 
@@ -22,19 +22,20 @@ _FILES = (".pt", ".pth", ".bin", ".ckpt", ".safetensors", ".onnx")
 
 @dataclass(frozen=True)
 class Named:
-    """A setting that names weights or a text tokenizer."""
+    """A reference from one setting to pretrained weights or a text tokenizer."""
 
     setting: str
-    """Its dotted key."""
+    """The dotted key of the setting."""
     name: str
     kind: str
-    """See `Weights`."""
+    """The kind of resource that the setting names, such as `model` or `text`. See `Weights.kind`."""
 
     @property
     def hub_name(self) -> str | None:
-        """Its name on Hugging Face, if it is there.
+        """The model's name on the Hugging Face Hub, or None if it is not a hub model.
 
-        One without an owner is left out: `builtin`, a stage or a file is far more likely than `gpt2`.
+        A name without an owner gives None, because it is far more likely to be `builtin`, a stage or a file
+        than a model such as `gpt2`.
         """
         name = self.name.removeprefix(_HUB)
         may_be = self.name.startswith(_HUB) or self.kind in ("model", "text", "pipeline")
@@ -42,13 +43,13 @@ class Named:
         return name if is_there else None
 
     def require_files(self, weights: bool) -> None:
-        """Make sure that its files are here and whole, as far as their headers tell.
+        """Check that the model's files are available locally and complete, as far as their headers show.
 
         Args:
-            weights: whether to download the weights of a model on the hub, or only its configuration.
+            weights: whether to download the weights of a hub model, or only its configuration.
 
         Raises:
-            UnavailableError: they are not.
+            UnavailableError: the files are missing or incomplete.
         """
         if self.hub_name is None:
             self._require_local()
@@ -68,13 +69,17 @@ class Named:
             return
         if not path.exists():
             raise hub.UnavailableError(f"{name}: no such file or folder", "Check the path")
-        # An output of ours has checksums, and open_clip also reads other files than safetensors.
+        # Two cases are not checked here: nextscale's outputs, which have checksums, and open_clip's folders,
+        # which may have weights in other formats than safetensors.
         if self.kind == "model" and path.is_dir() and name == self.name and not find_manifest(str(path)):
             hub.local_folder(path)
 
 
 def named_models(settings: Any, key: str = "") -> Iterator[Named]:
-    """Everything that a recipe, or a job's settings, name; `key` is the dotted key of `settings`."""
+    """Yield every model or text tokenizer that a recipe or a job's settings name, at any depth.
+
+    `key` is the prefix for the dotted keys in the results.
+    """
     if isinstance(settings, dict):
         for name, value in settings.items():
             yield from named_models(value, f"{key}{name}.")

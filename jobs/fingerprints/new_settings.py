@@ -1,7 +1,7 @@
-"""Keeps new settings out of fingerprints while they have their default: adding one makes nothing stale.
+"""Keep new settings out of fingerprints while they have their default, so that upgrades make nothing stale.
 
-Release 0.1.1 hashed every setting, also at its default. `fingerprinted.json` lists those settings by class,
-and never grows. The default of a field must therefore never change: see `_recipe_formats`.
+Release 0.1.1 hashed every setting, even at its default. `fingerprinted.json` lists those settings by class,
+and never grows. The default of a field must therefore never change: see `jobs/recipe/formats.py`.
 """
 
 from __future__ import annotations
@@ -14,11 +14,14 @@ from typing import Any
 from pydantic import BaseModel
 
 FINGERPRINTED: dict[str, str] = json.loads(Path(__file__).with_name("fingerprinted.json").read_text())
-"""The names of fields, separated by spaces, by the module below `jobs` and the class that declares them."""
+"""The fields that are always fingerprinted, as space-separated names by `<module below jobs>.<class>`."""
 
 
 def without_new_defaults(settings: Any, dumped: Any) -> Any:
-    """The JSON values `dumped` of `settings` without new fields that have their default, at any depth."""
+    """Return the JSON dump of `settings` without the fields added after 0.1.1 that have their default.
+
+    `dumped` is the complete dump. Fields are removed at any depth.
+    """
     if isinstance(settings, BaseModel):
         unset = {name for name in _new_fields(type(settings)) if _has_default(settings, name)}
         return {
@@ -27,7 +30,7 @@ def without_new_defaults(settings: Any, dumped: Any) -> Any:
             if name not in unset
         }
     if isinstance(settings, dict):
-        # By position, because JSON turns keys into strings.
+        # Entries are matched by position, because JSON turns keys into strings.
         return dict(zip(dumped, without_new_defaults([*settings.values()], [*dumped.values()]), strict=True))
     if isinstance(settings, list | tuple):
         return [without_new_defaults(one, value) for one, value in zip(settings, dumped, strict=True)]

@@ -1,8 +1,10 @@
-"""The commit that each model on the hub had when a home first used it, under `recipes/models/`.
+"""Pin each hub model to the commit that it had when a home (a project's output directory) first used it.
 
-Jobs load that commit from then on, so one home never mixes two versions of a model. Fingerprints cover the
-name as the recipe has it, which needs no network: to move on, a recipe names `owner/name@commit`.
-The only pin that is ever replaced is one that the hub does not serve and that no output was built with.
+Pins are stored under `recipes/models/`. Jobs load the pinned commit, so one home never mixes two versions of
+a model. Fingerprints contain only the name from the recipe, so computing them needs no network. To move to
+another version, a recipe names `owner/name@commit`.
+
+A pin is replaced only if the hub no longer serves its commit and no output was built with it.
 """
 
 from __future__ import annotations
@@ -23,11 +25,17 @@ from nextscale.model.hub import PIN, UnavailableError, commit_of, find_replaceme
 S = TypeVar("S", bound=BaseModel)
 
 ORIGINS = "recipes/outputs"
-"""The folder of a home with a record for each output, `<output's folder>.json`, which has its commits."""
+"""The folder of a home with one provenance record per output, which includes the model commits used.
+
+Each record is named `<output's folder>.json`.
+"""
 
 
 def pin(home: str, settings: BaseModel) -> None:
-    """Record today's commit of each model that has none yet. One that cannot be found is left to its job."""
+    """Pin each hub model in the settings to its latest commit, unless the home already has a usable pin.
+
+    A model that cannot be found is skipped, and its job reports the error.
+    """
     replace_unserved_pins(home, settings)
     for model in named_models(settings):
         if model.hub_name and find_pin(home, model.hub_name) is None:
@@ -36,7 +44,7 @@ def pin(home: str, settings: BaseModel) -> None:
 
 
 def replace_unserved_pins(home: str, settings: BaseModel) -> list[str]:
-    """Replace each pin that the hub does not serve and that no output was built with.
+    """Replace each pinned model commit that the hub does not serve and that no output was built with.
 
     Returns:
         A message for each pin that was replaced.
@@ -45,7 +53,7 @@ def replace_unserved_pins(home: str, settings: BaseModel) -> list[str]:
     for name in dict.fromkeys(model.hub_name for model in named_models(settings) if model.hub_name):
         old, new = find_pin(home, name), find_usable_pin(home, name)
         if old and new and new != old:
-            # Jobs that failed have recorded the old commit for their outputs, and a record is written once.
+            # Failed jobs have recorded the old commit for their outputs, and records are never overwritten.
             for record in _find_records(home, old):
                 storage.remove(record)
             storage.publish_bytes(_uri(home, name), new.encode())
@@ -57,9 +65,10 @@ def replace_unserved_pins(home: str, settings: BaseModel) -> list[str]:
 
 
 def find_usable_pin(home: str, hub_name: str) -> str | None:
-    """Return a name's pin as `replace_unserved_pins` would leave it, without writing to the home.
+    """Return a hub model's pinned commit, or its replacement if the pin is unserved and unused.
 
-    This asks the hub unless the pinned commit is cached.
+    The result is what `replace_unserved_pins` would store, but nothing is written to the home. It is None if
+    the model has no pin. The hub is contacted unless the pinned commit is cached.
     """
     commit = find_pin(home, hub_name)
     if commit is None or (replacement := find_replacement_commit(hub_name, commit)) is None:
@@ -73,16 +82,16 @@ def find_usable_pin(home: str, hub_name: str) -> str | None:
 
 
 def _find_records(home: str, commit: str) -> list[str]:
-    """Return the URIs of the records of all outputs whose jobs were started with a commit."""
+    """Return the URIs of the provenance records of all outputs whose jobs used this model commit."""
     files, _ = storage.list_everything(storage.join(home, ORIGINS))
     return [file.uri for file in files if commit.encode() in storage.read_bytes(file.uri)]
 
 
 def find_pin(home: str, hub_name: str) -> str | None:
-    """The commit that a home has recorded for a name.
+    """Return the commit that a home has pinned for a hub model, or None if it has no pin.
 
     Raises:
-        UserError: the record is damaged.
+        UserError: the pin's file does not hold a commit hash.
     """
     uri = _uri(home, hub_name)
     data = storage.find_bytes(uri)
@@ -92,13 +101,13 @@ def find_pin(home: str, hub_name: str) -> str | None:
 
 
 def revisions(home: str, settings: BaseModel) -> dict[str, str]:
-    """The recorded commit of each model on the hub, by its name in the settings."""
+    """Return the pinned commit of each hub model in the settings, by the name that the settings use."""
     found = ((one.name, find_pin(home, one.hub_name)) for one in named_models(settings) if one.hub_name)
     return {name: commit for name, commit in found if commit}
 
 
 def pinned(home: str, settings: S) -> S:
-    """The same settings with the recorded commit after each name, as loaders read it."""
+    """Return the settings with the pinned commit appended to each hub model's name, for the model loaders."""
     commits = revisions(home, settings)
     if not commits:
         return settings

@@ -1,8 +1,8 @@
-"""Paths in a recipe, and settings in a comparable form: by the content of a path, not by its location.
+"""Rewrite the paths in settings, and convert settings to a form that does not depend on where files are.
 
-The listing of a source already says what its folder holds, so the folder itself is left out. Local weights
-and text tokenizers are represented by a checksum of their files, those on a hub by their name, and plug-ins
-by their source or version.
+A source's URI is omitted from that form, because the source's file listing already identifies its content.
+Local weights and text tokenizers are represented by a checksum of their files, hub models by their name, and
+plug-ins by their source code or version.
 """
 
 from __future__ import annotations
@@ -24,19 +24,19 @@ from nextscale.jobs.sources.settings import Listed
 T = TypeVar("T")
 
 BUILTIN = "builtin/"
-"""The prefix of the parts of the first shipped model."""
+"""The prefix that names a part of the first shipped model, as in `builtin/joint`."""
 
 _LOCAL = "local-dir:"
-"""The prefix of local paths in open_clip."""
+"""The prefix with which open_clip marks a local path."""
 
 
 def map_places(settings: T, source: Callable[[str], str], weights: Callable[[str], str]) -> T:
-    """The same settings with other paths.
+    """Return a copy of the settings with every source URI and every name of weights mapped by a function.
 
     Args:
-        settings: a section of a recipe, or a job's settings; nested sections are changed, too.
-        source: maps the URI of a source to another.
-        weights: maps a name of weights to another; some are names on a hub, not paths.
+        settings: a section of a recipe, or a job's settings. Nested sections are mapped too.
+        source: the function to apply to each source's URI.
+        weights: the function to apply to each name of weights, which may be a path or a hub name.
     """
     if isinstance(settings, dict):
         return cast(T, {name: map_places(value, source, weights) for name, value in settings.items()})
@@ -51,20 +51,21 @@ def map_places(settings: T, source: Callable[[str], str], weights: Callable[[str
             found[name] = prefix + weights(found[name].removeprefix(prefix))
     if isinstance(settings, Listed):
         found["uri"] = source(settings.uri)
-    # Only what changes, so that `model_fields_set` still tells what the recipe left out.
+    # Only changed fields are updated, so that `model_fields_set` still shows which keys the recipe omitted.
     return settings.model_copy(
         update={name: new for name, new in found.items() if new != getattr(settings, name)}
     )
 
 
 def as_compared(settings: BaseModel, exclude: dict[str, Any] | None = None) -> dict[str, Any]:
-    """Settings as JSON values that stay the same when files are moved, and change when their content does.
+    """Convert settings to the JSON values that are fingerprinted, with local paths replaced by checksums.
 
-    Settings that were added after release 0.1.1 are left out while they have their default.
+    The result stays the same when files are moved, and changes when their content does. Settings that were
+    added after release 0.1.1 are omitted while they have their default.
 
     Args:
         settings: a section of a recipe, or a job's settings.
-        exclude: fields to ignore, as in pydantic's `exclude`.
+        exclude: the fields to ignore, as in pydantic's `exclude`.
     """
     settings = map_plugins(settings, lambda plugin: plugin.as_compared())
     dumped = map_places(settings, lambda _: "", content_of).model_dump(mode="json", exclude=exclude)
@@ -72,20 +73,24 @@ def as_compared(settings: BaseModel, exclude: dict[str, Any] | None = None) -> d
 
 
 def find_weights(name: str) -> Path:
-    """Where weights are, if they are local. Those named like `builtin/joint` come with this package."""
+    """Return the local path for a name of weights, which may not exist.
+
+    A name such as `builtin/joint` resolves to a part of a model that comes with this package.
+    """
     return (find_shipped(name) if "/" in name else None) or Path(name).expanduser()
 
 
 def is_own_path(name: str) -> bool:
-    """Whether weights are named by a path that exists, and not by the name of a shipped model."""
+    """Return whether a name of weights is an existing local path, and not the name of a shipped model."""
     return not find_shipped(name) and Path(name).expanduser().exists()
 
 
 def content_of(name: str) -> str:
-    """A checksum of the files at a local path; the name itself if there are none."""
+    """Return a checksum of the files at a local path, or the name itself for a hub or shipped model."""
     place = find_weights(name)
     if is_shipped_model(name) or not place.exists():
-        return name.partition("@@")[0]  # without the commit that a job is told: see `hub.PIN`
+        # The pinned commit that jobs receive after the name is removed: see `hub.PIN`.
+        return name.partition("@@")[0]
     below = sorted(file.relative_to(place) for file in place.rglob("*")) if place.is_dir() else [Path()]
     # Tools that download weights keep timestamps and locks in hidden folders next to them.
     shown = [path for path in below if not any(part.startswith(".") for part in path.parts)]

@@ -1,6 +1,7 @@
-"""The models that come with this package: every export in `jobs/models/`, by the name of its folder.
+"""Find the pretrained models that come with this package.
 
-A name is never given to other weights, so recipes are fingerprinted by it, and programs can rely on it.
+Each is an export in `jobs/models/`, and is named after its folder. A name is never reused for other weights,
+so fingerprints and users' programs can rely on it.
 """
 
 from __future__ import annotations
@@ -8,10 +9,13 @@ from __future__ import annotations
 from pathlib import Path
 
 DEFAULT_MODEL = "scenes"
-"""Generates where no model is named. Defaults of recipes and functions do not follow it."""
+"""The shipped model used for generation if no model is named.
+
+The defaults of recipes and of Python functions are set separately, and do not change with it.
+"""
 
 SETTINGS = "generate.json"
-"""The file by which a folder is an export."""
+"""The name of the settings file that marks a folder as an exported model."""
 
 _FOLDER = Path(__file__).parents[1] / "models"
 _FIRST = "builtin"
@@ -20,16 +24,17 @@ _OF_A_MODEL = (SETTINGS, "config.json", "manifest.parquet", "tokenizer*.json", "
 
 
 def shipped_models() -> dict[str, Path]:
-    """The folder of each by its name, the default first."""
+    """Return the folder of each shipped model by its name, with the default model first."""
     folders = sorted(file.parent for file in _FOLDER.glob(f"*/{SETTINGS}"))
     return {one.name: one for one in sorted(folders, key=lambda one: one.name != DEFAULT_MODEL)}
 
 
 def find_shipped(name: str) -> Path | None:
-    """The folder that `NAME` or `NAME/part` means, if that is a shipped model; the part may be missing.
+    """Return the folder of the shipped model `NAME` or its part `NAME/part`, or None for any other name.
 
-    `builtin` always means ours. Other names came later, so a user's model at the same relative path goes
-    first. A home or a folder of images with that name is no model, and hides nothing.
+    The folder of a part may not exist. `builtin` always means the shipped model. The other names were added
+    later, so a user's model at the same relative path takes precedence. A home or an image folder with that
+    name is not a model, and does not shadow the shipped one.
     """
     model, _, part = name.rstrip("/").partition("/")
     if model == _FIRST:
@@ -40,12 +45,12 @@ def find_shipped(name: str) -> Path | None:
 
 
 def is_shipped_model(name: str) -> bool:
-    """Whether a name is that of a whole shipped model."""
+    """Return whether a name refers to a whole shipped model, and not to one of its parts."""
     return "/" not in name and find_shipped(name) is not None
 
 
 def export_part(export: str | Path, part: str) -> Path:
-    """The folder with a part of any export. One without a separate decoder decodes with `joint`."""
+    """Return the folder of one part of an exported model. A missing `decoder` falls back to `joint`."""
     folder = Path(export) / part
     return folder.with_name("joint") if part == "decoder" and not folder.exists() else folder
 
