@@ -1,4 +1,7 @@
-"""The checks of architectures and sizes that some jobs need. They load torch, so each is imported late."""
+"""Collect the checks that a run's models have supported architectures and compatible sizes.
+
+The checks load torch, so each is imported only if a job needs it.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +30,11 @@ Check = Callable[[], object]
 def fit_checks(
     recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool, was_trained: bool
 ) -> Iterator[Check]:
-    """Checks that raise `UserError`, for the settings of jobs by their assets' keys.
+    """Yield the compatibility checks that these jobs need, as functions that raise `UserError` on failure.
 
     Args:
-        runs_here: whether the jobs run now on this machine, so that its memory counts.
+        jobs: the settings of each job, by its asset's key.
+        runs_here: whether the jobs are about to run on this machine, so that its memory matters.
         was_trained: see `check_transformer`.
     """
     yield from _of_recipe(recipe, jobs, was_trained)
@@ -120,7 +124,7 @@ def _codebook(recipe: Recipe, settings: CodebookSettings) -> None:
     config = autoencoder_config(settings.autoencoder, settings.codebook_size)
     try:
         images = survey(recipe, "t2i").count
-    except UserError:  # its size is not known before it is read
+    except UserError:  # The source's size is unknown until it is read.
         return
     require_images(round(images), config, nearest(settings.level.schedules(), 1, 1))
 

@@ -1,4 +1,4 @@
-"""Checks that benchmarks are downloaded, and that their judges, like other hosted models, still exist."""
+"""Check that benchmarks are downloaded, and warn about hosted models, such as judges, that are retired."""
 
 from __future__ import annotations
 
@@ -14,14 +14,20 @@ from nextscale.jobs.vlm.settings import OpenAiEndpoint
 
 
 def require_benchmarks(jobs: Mapping[str, BaseModel], runs: bool = True) -> None:
-    """Raise a UserError if a job would read a benchmark that is not downloaded. A plan needs no dataset."""
+    """Raise a `UserError` if a job would read a benchmark that is not downloaded.
+
+    If `runs` is false, as for a plan, the benchmark's dataset is not required.
+    """
     for settings in jobs.values():
         if isinstance(settings, PromptSettings | CanvasPromptSettings):
             require_downloaded(settings, with_dataset=runs)
 
 
 def retired_models(jobs: Mapping[str, BaseModel]) -> list[str]:
-    """A warning for each model with a shutdown date. Never an error: another host may go on serving it."""
+    """Return a warning for each hosted model that the jobs use and that has an announced shutdown date.
+
+    This is never an error, because another provider may continue to serve the model.
+    """
     users = {one.model: key for key, settings in reversed(list(jobs.items())) for one in _endpoints(settings)}
     fix = "Stored answers stay valid, but another model's are not comparable; see docs/benchmarks.md"
     return [f"{key}: {said}. {fix}" for model, key in users.items() if (said := shutdown_of(model))]

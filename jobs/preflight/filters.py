@@ -1,4 +1,4 @@
-"""The checks of built-in scores, block lists and face detectors, before a run starts."""
+"""Check built-in scores, block lists and face detectors before a run starts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ from nextscale.jobs.sources.settings import FetchSettings, Mix, UrlSource
 def filter_checks(
     recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool
 ) -> Iterator[Callable[[], object]]:
-    """Checks that raise `UserError`; see `fit_checks`. A list is indexed only where it will be used."""
+    """Yield the checks for the jobs' safety filters, as functions that raise `UserError` on failure.
+
+    The arguments are as for `fit_checks`. A block list is indexed only on the machine that will use it.
+    """
     for key, settings in jobs.items():
         options = settings.plugin._builtin if isinstance(settings, PerRecordSettings) else None
         if isinstance(options, _Classifier):
@@ -61,7 +64,10 @@ def _domain_lists(settings: FetchSettings, runs_here: bool) -> Iterator[Callable
 
 
 def _warn_of_other_families(recipe: Recipe, name: str) -> None:
-    """A filter of t2i is easily taken for one of all images, above all with `sources.subject: t2i`."""
+    """Warn if a filter on `t2i` images is missing from other families that have image sources.
+
+    Users easily assume that it covers all images, especially with `sources.subject: t2i`.
+    """
     wanted = _purpose(recipe.curation.t2i.scores[name])
     sections = {one: getattr(recipe.curation, one) for one in recipe.sources.given() if one != "text"}
     lacking = [
@@ -75,5 +81,5 @@ def _warn_of_other_families(recipe: Recipe, name: str) -> None:
 
 
 def _purpose(score: Score) -> tuple[str, set[str]]:
-    """Two classifiers of one target are two filters if they forbid different things."""
+    """Return a score's target and forbidden labels, which together identify what it filters out."""
     return score.target, set(getattr(score._builtin, "forbidden", ()))

@@ -1,6 +1,6 @@
-"""Fit jobs to the GPUs that they will get, and refuse those that cannot fit.
+"""Adapt jobs to the memory of the GPUs that they will run on, and reject the jobs that cannot fit.
 
-Importing this module loads no torch: only a run on GPUs does.
+Importing this module does not load torch. Only a run on GPUs does.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ CARD_VARIABLE = "NEXTSCALE_CARD"
 
 
 def hardware_of(recipe: Recipe, machines: Sequence[Machine], is_cluster: bool) -> Hardware | None:
-    """What to fit a recipe to; None if it runs on CPUs.
+    """Return the GPU hardware for which to plan a recipe's memory, or None if the recipe runs on CPUs.
 
     Raises:
-        UserError: the environment names an unknown card.
+        UserError: `NEXTSCALE_CARD` names an unknown GPU.
     """
     name = os.environ.get(CARD_VARIABLE)
     named = card_named(name, CARD_VARIABLE) if name else None
@@ -37,13 +37,17 @@ def hardware_of(recipe: Recipe, machines: Sequence[Machine], is_cluster: bool) -
             min(hosts, key=lambda one: one.gib / len(one.gpus)),
         )
         return Hardware(named or Card(smallest.name, smallest.gib), len(gpus), len(host.gpus), host.gib)
-    if recipe.device == "cuda" and (named or is_cluster):  # an autoscaler may start them
+    # No GPU is running yet, but an autoscaler may start some.
+    if recipe.device == "cuda" and (named or is_cluster):
         return Hardware(named or H100, gpus=0, is_assumed=not named)
     return None
 
 
 def check_memory(recipe: Recipe, jobs: Mapping[str, BaseModel], hardware: Hardware) -> list[str]:
-    """Refuse the first job that cannot fit; return warnings. `jobs` has their settings, by asset."""
+    """Raise a `UserError` for the first job that cannot fit in memory, and otherwise return warnings.
+
+    `jobs` holds the settings of each job by its asset's key.
+    """
     warnings = [warning for key, one in jobs.items() for warning in fit_job(recipe, key, one, hardware)[2]]
     if hardware.is_assumed:
         warnings.append(f"no GPU is running yet, so settings are chosen for an {H100}; set {CARD_VARIABLE}")
@@ -51,16 +55,18 @@ def check_memory(recipe: Recipe, jobs: Mapping[str, BaseModel], hardware: Hardwa
 
 
 def fit_job(recipe: Recipe, key: str, settings: S, hardware: Hardware) -> tuple[S, list[str], list[str]]:
-    """A job's settings with those that the recipe leaves open, a line about each choice, and warnings.
+    """Choose a job's unset memory settings for the hardware, and return (settings, log lines, warnings).
+
+    The log lines list the settings that were chosen.
 
     Raises:
-        UserError: it cannot fit; says with which settings it would.
+        UserError: the job cannot fit. The message suggests settings with which it would.
     """
     try:
         from nextscale.jobs.estimate.memory_fit import Fitter
 
         settings, fits = Fitter(recipe, hardware).fit(key, settings)
-    except Exception as error:  # a cluster may have files and libraries that this machine has not
+    except Exception as error:  # A cluster may have files and libraries that this machine lacks.
         why = error.what if isinstance(error, UserError) else f"{type(error).__name__}: {error}"
         first, *_ = why.split("\n")
         return settings, [], [f"{key}: its memory is not checked, and no setting is chosen: {first}"]

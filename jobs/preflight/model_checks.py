@@ -1,6 +1,6 @@
-"""Check every model that some jobs will load, before the first of them runs.
+"""Check every model that a run's jobs will load, before the first job starts.
 
-Importing this module loads no torch: only the checks that a recipe needs do.
+Importing this module does not load torch. Only the checks that a recipe needs do.
 """
 
 from __future__ import annotations
@@ -22,24 +22,26 @@ from nextscale.model.hub import UnavailableError, UnreachableError
 def check_models(
     home: str, recipe: Recipe, jobs: Mapping[str, BaseModel], runs: bool, was_trained: bool = False
 ) -> list[str]:
-    """Refuse models that are missing, incomplete or unsupported, or that do not fit the recipe.
+    """Reject models that are missing, incomplete, unsupported or incompatible with the recipe.
 
     Args:
-        home: whose recorded commits count.
-        recipe: names the models.
+        home: the project's output directory, whose pinned model commits are used.
+        recipe: the recipe that names the models.
         jobs: the settings of the assets that have work to do, by key.
-        runs: whether they run now, so that models are pinned and downloaded. Otherwise only configurations
-            are fetched, and the home is not written to.
+        runs: whether the jobs are about to run, in which case models are pinned and downloaded. Otherwise
+            only configurations are fetched, and nothing is written to the home.
         was_trained: whether the home has trained the recipe's `model` before.
 
     Returns:
-        A warning for each model that could not be checked here, though its job may find it, for each
-        pin that was replaced, and for each hosted model that is shut down or will be.
+        A warning for each model that could not be checked here but that its job may find, for each pin that
+        was replaced, for each unusable judge of `metrics`, and for each hosted model that is or will be shut
+        down.
 
     Raises:
-        UserError: names the setting.
+        UserError: a model cannot be used. The message names its setting.
     """
-    is_here = recipe.launcher == "in_process"  # a cluster has other files, and maybe another network
+    # A cluster has different files, and may have different network access.
+    is_here = recipe.launcher == "in_process"
     if is_here:
         require_benchmarks(jobs, runs)
     replaced = [line for one in jobs.values() if runs for line in replace_unserved_pins(home, one)]
@@ -52,7 +54,7 @@ def check_models(
     for model in (one for one in named_models(pinned(home, recipe)) if (one.name, one.kind) in told):
         if model.name not in warnings and (why := _why_unchecked(model, is_here, runs)):
             warnings[model.name] = f"{model.setting} is not checked: {why}"
-    # Only now, so that a home is never tied to a commit that could not be had.
+    # Models are pinned only after this check, so that a home is never tied to an unavailable commit.
     for settings in jobs.values() if runs else ():
         pin(home, settings)
     recipe, jobs = pinned(home, recipe), {key: pinned(home, settings) for key, settings in jobs.items()}
@@ -67,7 +69,10 @@ def check_models(
 
 
 def _require_usable_pins(home: str, recipe: Recipe, jobs: Mapping[str, BaseModel]) -> None:
-    """Refuse a pin that only a run can replace, because other commands do not write to the home."""
+    """Raise a `UserError` if a needed model is pinned to a commit that the next run would replace.
+
+    Only a run can replace the pin, because other commands do not write to the home.
+    """
     needed = {model.name for settings in jobs.values() for model in named_models(settings)}
     for model in named_models(recipe):
         name = model.hub_name
@@ -77,7 +82,10 @@ def _require_usable_pins(home: str, recipe: Recipe, jobs: Mapping[str, BaseModel
 
 
 def _unusable_judges(settings: MetricsSettings) -> Iterator[str]:
-    """Warnings, because a training needs no judge; for the same reason, their weights are not fetched yet."""
+    """Yield a warning for each scoring model of `metrics` that cannot be used.
+
+    Training does not need these models, so this is not an error, and their weights are not downloaded yet.
+    """
     from nextscale.jobs.evaluate.judges import require_judge
 
     for setting, (name, _) in settings.judges.items():

@@ -1,4 +1,4 @@
-"""What can be known about the models that a recipe's trainings start from, before anything trains."""
+"""Check the models that a recipe's training stages start from, before any training runs."""
 
 from __future__ import annotations
 
@@ -13,12 +13,14 @@ from nextscale.model.transformer.config import TransformerConfig
 
 
 def check_starts(recipe: Recipe) -> None:
-    """Check every base, and warn of settings whose default differs from it.
+    """Check the base model of every training stage, and warn about settings that differ from the base's.
 
     Raises:
-        UserError: a base is missing, was trained with other tokenizers, or cannot be trained as asked.
+        UserError: a base model is missing, was trained with other tokenizers, or cannot be trained as the
+            recipe specifies.
     """
-    configs: dict[str, TransformerConfig | None] = {}  # of the base that each stage descends from
+    # Each stage maps to the configuration of the base model that it descends from.
+    configs: dict[str, TransformerConfig | None] = {}
     dialogues: dict[str, bool] = {}
     for name, stage in recipe.stages.items():
         found = stage.starts_from(configs)
@@ -56,21 +58,24 @@ def _check_base(base: Base, recipe: Recipe) -> None:
     base.require_inputs(model)
     if (own := base.config.input_features) != model.input_features:
         warn(Notice(f"model.input_features: {base.name} keeps its own value. Set it to {own}"))
-    # No error, because the recipe that trained the model's tokenizer may well train the same again.
+    # This is only a warning, because the recipe that trained the model's tokenizer may reproduce it exactly.
     if base.export and not _first_name(recipe):
         what = f"{base.name} will be refused unless the new image tokenizer turns out identical to its own"
         warn(Notice(f"{base.setting}: {what}. {base.tokenizer_fix}"))
 
 
 def _first_name(recipe: Recipe) -> str | None:
-    """The name of the tokenizer that a recipe uses or continues."""
+    """Return the name of the existing image tokenizer that a recipe uses or fine-tunes, or None."""
     section = recipe.tokenizer
     stage = section.joint or section.pixel
     return section.pretrained or (stage.start_from if stage else None)
 
 
 def _first_tokenizer(recipe: Recipe) -> str | None:
-    """The folder of the tokenizer that a recipe uses or continues, if it is one in our format."""
+    """Return the folder of the image tokenizer that a recipe starts from, or None if it has no such folder.
+
+    Only tokenizers in nextscale's own format have one.
+    """
     if (name := _first_name(recipe)) is None:
         return None
     with _blamed(), _source(located(name, "joint"), "joint", weights=False) as path:

@@ -1,4 +1,4 @@
-"""What can be known about a recipe's transformer before anything trains, from small files and headers."""
+"""Check a recipe's transformer before any training runs, from configuration files and weight headers."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from nextscale.model.transformer.checkpoint import in_folder, weight_files
 
 
 def check_transformer(recipe: Recipe, was_trained: bool = False) -> None:
-    """Refuse a `model` that cannot be trained as the recipe says. Weights are not downloaded.
+    """Raise a `UserError` if the recipe's `model` cannot be trained as specified. No weights are downloaded.
 
     Args:
-        was_trained: whether an earlier release already trained this `model`. Then another text tokenizer
-            gives only a warning, so that the training can go on.
+        was_trained: whether an earlier release already trained this `model`. If so, a mismatched text
+            tokenizer gives only a warning, so that the training can continue.
 
     Raises:
-        UserError: the architecture is unsupported, the weights that are there do not fit it, the text
-            tokenizer is not the model's, or a stage needs markers that it lacks.
+        UserError: the architecture is unsupported, the local weights do not match it, the text tokenizer is
+            not the model's, or a stage needs chat markers that the text tokenizer lacks.
     """
     model = recipe.model
     if conflict := _text_conflict(model):
@@ -43,7 +43,8 @@ def check_transformer(recipe: Recipe, was_trained: bool = False) -> None:
     text = load_text(model.text_tokenizer)
     if any(stage.dialogue for stage in recipe.stages.values()):
         require_markers(text, "model.text_tokenizer")
-    config = sized_config(model, text, codebook_size=1, codebook_width=1)  # no text weight depends on them
+    # The codebook's size does not matter here, because no text weight depends on it.
+    config = sized_config(model, text, codebook_size=1, codebook_width=1)
     with blaming("model.pretrained", "Download the model again, or use another"):
         if model.pretrained and not find_export(model.pretrained):
             folder = local_folder(model.pretrained, weights=False)
@@ -52,7 +53,7 @@ def check_transformer(recipe: Recipe, was_trained: bool = False) -> None:
 
 
 def _has_weights(folder: Path) -> bool:
-    """Whether all files of weights are there. The cache may have only their index so far."""
+    """Return whether a folder has all of a model's weight files. The hub cache may have only their index."""
     try:
         return bool(weight_files(in_folder(folder), str(folder)))
     except ValueError:
@@ -60,7 +61,7 @@ def _has_weights(folder: Path) -> bool:
 
 
 def _text_conflict(model: Model) -> UserError | None:
-    """The error for a text tokenizer with other ids than those that the pretrained model was trained on.
+    """Return an error if the text tokenizer's ids differ from the pretrained model's, and otherwise None.
 
     Raises:
         UserError: the model is unsupported.
@@ -74,7 +75,7 @@ def _text_conflict(model: Model) -> UserError | None:
         given, own = load_text(model.text_tokenizer), text_tokenizer_of(model.pretrained)
         if rows is None or has_vocabulary(local_folder(own, weights=False)):
             fits = same_ids(given, load_text(own))
-        else:  # weights without their tokenizer
+        else:  # The weights come without their tokenizer, so only the vocabulary size can be compared.
             fits = rows <= given.size * MOST_PADDED
     if fits and (rows is None or given.size <= rows):
         return None
