@@ -1,8 +1,8 @@
-"""How every packer would pack a stage, simulated on the sizes of its documents; no pack is written.
+"""Simulate how each packing algorithm would pack a stage, from document sizes alone. No pack is written.
 
-Documents are left out by the rules of packing, applied to a sample that fits in memory. Portions are not
-repeated, and documents over the budget are left out whatever the stage says: not every packer could place
-them.
+The simulation uses a sample that fits in memory, and excludes documents by the same rules as real packing,
+with two differences. Portions of the mixture are not repeated. Documents over the compute budget are always
+excluded, because not every packer could place them.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ from nextscale.jobs.pack.show import packer_bars
 from nextscale.jobs.what_if.settings import ComparePackersSettings
 
 SAMPLE = 500_000
-"""Average number of documents to simulate, if there are more."""
+"""The expected number of documents in the simulated sample, if the stage has more than this."""
 
 
 def run(spec: JobSpec[ComparePackersSettings], report: Reporter) -> Manifest:
-    """Simulate every packer on the inputs' documents; the manifest holds the figures of each.
+    """Simulate every packer on a sample of a stage's documents, and return a manifest with their metrics.
 
     Raises:
-        UserError: a portion of the mixture has no document that fits a pack.
+        UserError: a portion of the mixture has no document that fits in a pack.
     """
     output, pack, ranks = Output(spec.output), spec.settings.pack, spec.settings.ranks
     request = make_request(pack, spec.inputs, spec.seed)
@@ -60,9 +60,10 @@ def run(spec: JobSpec[ComparePackersSettings], report: Reporter) -> Manifest:
 
 
 def read_sample(files: Sequence[TokenFile], choice: Choice, report: Reporter, size: int = SAMPLE) -> Records:
-    """About `size` documents sorted by id, drawn only by a hash of it; one file is in memory at a time.
+    """Read a sample of about `size` documents, chosen by a hash of their ids and sorted by id.
 
-    Their reasons say which of them are held out or not chosen.
+    Only one token file is in memory at a time. The `reason` field marks the documents that are held out or
+    not selected.
     """
     share = min(1.0, size / max(1, sum(file.rows for file in files)))
     parts = []
@@ -83,27 +84,27 @@ def choose(
     seed: int,
     place: str,
 ) -> tuple[Limits, npt.NDArray[np.str_]]:
-    """Leave out documents that no pack can hold or that the mixture does not need.
+    """Decide which documents to exclude because they do not fit in a pack or the mixture does not need them.
 
     Args:
-        documents: sorted by id; some have a reason already.
-        cost: of documents.
-        packing: settings of the stage.
-        mixture: the portions in order, with weights above 0.
-        seed: for the order in which a portion's documents are used.
-        place: names the stage in errors.
+        documents: the documents, sorted by id. Some already have a reason for exclusion.
+        cost: the model of a document's compute cost.
+        packing: the stage's packing settings.
+        mixture: the weight of each portion, in order. All weights are above 0.
+        seed: the seed for the order in which a portion's documents are used.
+        place: the stage's name for error messages.
 
     Returns:
-        The limits of a pack, and why each document is left out; empty if it is not.
+        The token and cost limits of a pack, and each document's reason for exclusion ("" if it is used).
 
     Raises:
-        UserError: a portion of the mixture has no document that fits a pack.
+        UserError: a portion of the mixture has no document that fits in a pack.
     """
     ids, tokens, portion = (np.ascontiguousarray(documents[name]) for name in ("id", "tokens", "portion"))
     costs, not_selected = cost.of(tokens, documents["pairs"]), documents["reason"] == NOT_SELECTED
 
     def sums(counted: npt.NDArray[np.bool_]) -> dict[str, dict[str, float]]:
-        """Tokens and cost of each portion."""
+        """Return each portion's total tokens and compute cost, over the documents in the mask."""
         found = {}
         for number, name in enumerate(mixture):
             mine = counted & (portion == number)
@@ -116,7 +117,7 @@ def choose(
     mean = cost_per_token(sums(fitting & ~not_selected), mixture)
     limits = Limits(packing.max_tokens, packing.fill * packing.max_tokens * mean)
     reasons = np.array(REASONS)[documents["reason"]]
-    # The last reason written wins.
+    # If several reasons apply, the one assigned last is kept.
     reasons[costs > limits.cost] = "over_budget"
     reasons[~fitting] = "over_token_cap"
     reasons[tokens < 1] = "empty"

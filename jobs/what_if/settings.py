@@ -1,4 +1,4 @@
-"""Settings of the jobs that answer what-if questions about a recipe."""
+"""Define the settings of the jobs that simulate changes to a recipe."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from nextscale.jobs.pack.settings import PackSettings
 
 
 class ComparePackersSettings(Section):
-    """what_if/packers, inputs those of packs/<stage>: how each packer would pack the stage."""
+    """Settings of the job `what_if/packers`, which simulates each packer on the inputs of `packs/<stage>`."""
 
     pack: PackSettings
     ranks: int = Field(ge=1)
-    """Packs per training step, one for each rank."""
+    """The number of data-parallel ranks, each of which takes one pack per training step."""
