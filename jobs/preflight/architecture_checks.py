@@ -62,7 +62,8 @@ def _of_recipe(recipe: Recipe, keys: Collection[str], was_trained: bool) -> Iter
         yield partial(check_starts, recipe)
         if recipe.replay and recipe.replay.share and not recipe.replay.prompts:
             fix = "Set it to prompts that the model must keep following, or replay.share to 0"
-            yield partial(warn, Notice(f"replay.prompts: there are none, so the model may forget. {fix}"))
+            what = "no prompts are set, so the model may forget what it has learnt"
+            yield partial(warn, Notice(f"replay.prompts: {what}. {fix}"))
 
 
 def _of_job(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterator[Check]:

@@ -265,7 +265,7 @@ class Recipe(Section):
                     raise ValueError(f"{where} names {unknown[0]!r}; add it to curation.{one.family}.scores")
                 if one.licences and not self._licensed_by(str(one.family)):
                     fix = f"add `unlicensed: {{target: builtin:licence}}` to curation.{one.family}.scores"
-                    raise ValueError(f"stages.{stage}.select.{name}.licences needs the licences; {fix}")
+                    raise ValueError(f"stages.{stage}.select.{name}.licences needs a licence score; {fix}")
         return self
 
     @model_validator(mode="after")
@@ -278,7 +278,9 @@ class Recipe(Section):
                         # All scores share the asset `index/<key>`, so a key must always mean the same
                         # dataset.
                         if known.setdefault(key, dataset) != dataset:
-                            raise ValueError(f"another score has another dataset {key!r}. Rename one")
+                            raise ValueError(
+                                f"a second score defines another dataset {key!r}. Rename one of the two"
+                            )
                 except ValueError as error:
                     raise ValueError(f"curation.{family}.scores.{name}.options: {error}") from None
         return self

@@ -69,7 +69,7 @@ class StartedVlm:
             yield reply
 
     def _command(self, settings: InClusterVllm) -> list[str]:
-        with blaming("vlm.command", "Close its quotes"):
+        with blaming("vlm.command", "Add the missing closing quote"):
             program, *arguments = shlex.split(settings.command or "")
         with blaming("vlm.model", "Give a folder, or a name on Hugging Face"):
             folder = local_folder(settings.model)

@@ -104,7 +104,7 @@ def test_a_model_without_known_prompts_warns_that_nothing_is_replayed(home, othe
     (other / "transformer/config.json").write_bytes((BUILTIN / "transformer/config.json").read_bytes())
     settings = [f"model.pretrained={other}", "sources.t2i.uri=./nowhere"]
     with (
-        pytest.warns(Warning, match="replay.prompts: there are none"),
+        pytest.warns(Warning, match="replay.prompts: no prompts are set"),
         pytest.raises(UserError, match="nowhere"),
     ):
         plan("finetune", settings, home)
