@@ -24,7 +24,7 @@ from nextscale.jobs.charts.style import (
 
 _COLOURS = (BLUE, ORANGE, GREEN, RED, "#8659b5", MUTED)
 _DASHES = ("-", "--", ":", "-.")
-_POINTS = 40
+_MAX_POINTS = 40
 """The maximum number of points in a plotted curve. Longer curves are averaged over windows of steps."""
 
 
@@ -38,11 +38,11 @@ def band_chart(groups: Mapping[str, Sequence[Mapping[int, float]]], title: str) 
     for number, (name, curves) in enumerate(groups.items()):
         if not curves:
             continue
-        steps_P, values_RP = _in_windows(curves)
+        steps_P, values_RP = _average_in_windows(curves)
         # Dashes keep identical curves visible, such as those of a stage that several variants share.
         style = {"color": _COLOURS[number % len(_COLOURS)], "linestyle": _DASHES[number % len(_DASHES)]}
         low_P, mean_P, high_P = (reduce(values_RP, axis=0) for reduce in (np.nanmin, np.nanmean, np.nanmax))
-        if len(steps_P) < _POINTS // 4:
+        if len(steps_P) < _MAX_POINTS // 4:
             axes.errorbar(
                 steps_P,
                 mean_P,
@@ -61,13 +61,13 @@ def band_chart(groups: Mapping[str, Sequence[Mapping[int, float]]], title: str) 
     return encode_figure(figure)
 
 
-def _in_windows(curves: Sequence[Mapping[int, float]]) -> tuple[list[int], npt.NDArray[np.float64]]:
+def _average_in_windows(curves: Sequence[Mapping[int, float]]) -> tuple[list[int], npt.NDArray[np.float64]]:
     """Average curves over windows of steps, and return each window's last step and the means [runs, windows].
 
     A mean is NaN if the run has no value in that window.
     """
     steps = sorted({step for curve in curves for step in curve})
-    size = math.ceil(len(steps) / _POINTS)
+    size = math.ceil(len(steps) / _MAX_POINTS)
     windows = [steps[start : start + size] for start in range(0, len(steps), size)]
     known = [[[curve[step] for step in window if step in curve] for window in windows] for curve in curves]
     means = [[np.mean(values) if values else np.nan for values in run] for run in known]

@@ -31,7 +31,7 @@ _MAX_NAME = 34
 _MAX_REASONS = 4
 _SMOOTH_FROM = 40
 _BINS = 30
-_WIDE = 50
+_LOG_AXIS_RATIO = 50
 """The ratio of the largest to the smallest value above which a histogram uses a logarithmic axis."""
 
 
@@ -93,7 +93,9 @@ def funnel(stages: Sequence[FunnelStage], title: str = "What each stage kept") -
             fontsize=10,
             color=INK,
         )
-        axes.text(0, row + 0.26, _reasons(stage), va="top", fontsize=8, color=MUTED, parse_math=False)
+        axes.text(
+            0, row + 0.26, _describe_reasons(stage), va="top", fontsize=8, color=MUTED, parse_math=False
+        )
     _name_rows(axes, [stage.name for stage in stages])
     dress(axes, title)
     axes.set_xlim(0, widest * 1.3)
@@ -107,7 +109,7 @@ def histogram(values: npt.NDArray[np.generic], title: str, unit: str) -> bytes:
     """Plot a histogram, on a log axis if the values span a wide range, and return the image's bytes."""
     numbers = np.asarray(values, np.float64)
     low, high = float(numbers.min()), float(numbers.max())
-    logarithmic = low > 0 and high / low > _WIDE
+    logarithmic = low > 0 and high / low > _LOG_AXIS_RATIO
     high = high if high > low else low + 1
     edges = np.geomspace(low, high, _BINS) if logarithmic else np.linspace(low, high, _BINS)
     figure = new_figure(_WIDTH, 2.8)
@@ -160,7 +162,7 @@ def _name_rows(axes: Axes, names: list[str]) -> None:
     axes.set_ylim(max(1, len(short)) - 0.4, -0.6)
 
 
-def _reasons(stage: FunnelStage) -> str:
+def _describe_reasons(stage: FunnelStage) -> str:
     """Return a caption that lists a stage's most frequent rejection reasons with their counts."""
     ranked = sorted(
         ((n, reason) for reason, n in stage.rejected.items() if n), key=lambda pair: (-pair[0], pair[1])

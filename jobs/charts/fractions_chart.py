@@ -44,7 +44,7 @@ def rings(groups: Groups, title: str, unit: str) -> bytes:
     Groups run clockwise from the largest, and the legend shows the fraction of each. If there are more groups
     than colours, the smallest are merged.
     """
-    shown = _ranked(groups)
+    shown = _sort_by_count(groups)
     if len(shown) > len(_COLOURS):
         names = list(shown)
         kept, merged = names[: len(_COLOURS) - 1], names[len(_COLOURS) - 1 :]
@@ -61,13 +61,15 @@ def rings(groups: Groups, title: str, unit: str) -> bytes:
             fits = share >= 3 * _LEAST_INSIDE and len(name) <= _MAX_INSIDE
             text = f"{name}\n{_percent(share)}" if fits else _percent(share)
             _label(axes, start + share / 2, (_HOLE + _MIDDLE) / 2, text, inside=True)
-        legend.append(Patch(color=colour, label=f"{_short(name)} {_percent(share)}"))
+        legend.append(Patch(color=colour, label=f"{_shorten_name(name)} {_percent(share)}"))
         for number, (member, count) in enumerate(members.items()):
             red, green, blue = (1 - (1 - one) * (0.45 if number % 2 else 0.65) for one in to_rgb(colour))
             part = count / total
             _wedge(axes, start, part, _MIDDLE, _EDGE, (red, green, blue))
             if part >= _LEAST_LABELLED:
-                _label(axes, start + part / 2, _EDGE + 0.04, f"{_short(member or name)} {_percent(part)}")
+                _label(
+                    axes, start + part / 2, _EDGE + 0.04, f"{_shorten_name(member or name)} {_percent(part)}"
+                )
             start += part
     axes.text(0, 0, f"{total:,}\n{unit}", ha="center", va="center", fontsize=9, color=INK)
     dress(axes, title)
@@ -81,7 +83,7 @@ def grouped_bars(groups: Groups, title: str, unit: str) -> bytes:
 
     The legend shows the fraction of each group.
     """
-    shown = _ranked(groups)
+    shown = _sort_by_count(groups)
     total = sum(sum(members.values()) for members in shown.values())
     names = [member or name for name, members in shown.items() for member in members]
     figure = new_figure(_WIDTH, 1.6 + 0.3 * len(names))
@@ -93,7 +95,7 @@ def grouped_bars(groups: Groups, title: str, unit: str) -> bytes:
         row += len(counts)
         labels = [f"{_percent(count / total)} ({count:,})" for count in counts]
         axes.bar_label(bars, labels, padding=5, fontsize=9, color=INK)
-        legend.append(Patch(color=colour, label=f"{_short(name)} {_percent(sum(counts) / total)}"))
+        legend.append(Patch(color=colour, label=f"{_shorten_name(name)} {_percent(sum(counts) / total)}"))
     _name_rows(axes, names)
     dress(axes, title)
     axes.set_xlabel(f"share of {total:,} {unit}", fontsize=9)
@@ -105,7 +107,7 @@ def grouped_bars(groups: Groups, title: str, unit: str) -> bytes:
     return encode_figure(figure)
 
 
-def _ranked(groups: Groups) -> dict[str, dict[str, int]]:
+def _sort_by_count(groups: Groups) -> dict[str, dict[str, int]]:
     """Sort the groups and their members by descending count, and remove those with a count of zero."""
     found = {
         name: {member: count for member, count in sorted(members.items(), key=_largest_first) if count}
@@ -154,7 +156,7 @@ def _legend(axes: Axes, entries: list[Patch]) -> None:
         text.set_parse_math(False)
 
 
-def _short(name: str) -> str:
+def _shorten_name(name: str) -> str:
     return name if len(name) <= _MAX_NAME else name[: _MAX_NAME - 1] + "…"
 
 

@@ -88,7 +88,9 @@ def contact_sheet(
 def reconstruction_grid(originals: Images, reconstructions: Mapping[str, Images], title: str = "") -> bytes:
     """Encode a sheet of images above their reconstructions, as large as the file size limit allows."""
     pictures = [image for images in (originals, *reconstructions.values()) for image in images]
-    return _fitting(lambda cell: reconstruction_sheet(originals, reconstructions, cell, title), pictures)
+    return _encode_within_limit(
+        lambda cell: reconstruction_sheet(originals, reconstructions, cell, title), pictures
+    )
 
 
 def reconstruction_sheet(
@@ -105,7 +107,7 @@ def reconstruction_sheet(
     rows = {"originals": originals, **reconstructions}
     for name, images in reconstructions.items():
         _check_equal(f"images in {name!r}", len(images), len(originals))
-    cell = cell or _room([image for images in rows.values() for image in images])
+    cell = cell or _cell_size([image for images in rows.values() for image in images])
     pitch = cell + _GAP
     sheet, top = _new_sheet(_SIDE_WIDTH + len(originals) * pitch, len(rows) * pitch, title)
     for row, (name, images) in enumerate(rows.items()):
@@ -119,7 +121,7 @@ def reconstruction_sheet(
 def sample_grid(rows: Sequence[SampleRow], title: str = "") -> bytes:
     """Encode a sheet with a row of generated images per prompt, as large as the file size limit allows."""
     pictures = [image for row in rows for image in row.images]
-    return _fitting(lambda cell: sample_sheet(rows, cell, title), pictures)
+    return _encode_within_limit(lambda cell: sample_sheet(rows, cell, title), pictures)
 
 
 def sample_sheet(rows: Sequence[SampleRow], cell: int | None = None, title: str = "") -> Image.Image:
@@ -133,7 +135,7 @@ def sample_sheet(rows: Sequence[SampleRow], cell: int | None = None, title: str 
     """
     for row in rows:
         _check_equal(f"marks of {row.prompt!r}", len(row.passed), len(row.images))
-    cell = cell or _room([image for row in rows for image in row.images])
+    cell = cell or _cell_size([image for row in rows for image in row.images])
     per_block = math.ceil(len(rows) / 2) if len(rows) > _LONG_GRID else max(1, len(rows))
     pitch = cell + _GAP
     block = _SIDE_WIDTH + max((len(row.images) for row in rows), default=1) * pitch + 2 * _GAP
@@ -171,24 +173,24 @@ def text_sheet(groups: Mapping[str, Sequence[tuple[str, str]]], title: str) -> b
         y += _TEXT_LINE + 3
         for opening, detail in rows:
             room = _TEXT_WIDTH - 3 * _TEXT_MARGIN - pen.textlength(detail, font(11))
-            pen.text((2 * _TEXT_MARGIN, y), _cut(pen, opening, room), INK, font(12, opening))
+            pen.text((2 * _TEXT_MARGIN, y), _truncate(pen, opening, room), INK, font(12, opening))
             pen.text((_TEXT_WIDTH - _TEXT_MARGIN, y + 1), detail, MUTED, font(11), anchor="ra")
             y += _TEXT_LINE
         y += _TEXT_LINE - 3
     return encode_picture(sheet)
 
 
-def _room(images: Images) -> int:
+def _cell_size(images: Images) -> int:
     """Return a cell's side in pixels that fits the largest image, and a few lines of text beside it."""
     return max(_LEAST_CELL, *(side for image in images for side in image.size), 0)
 
 
-def _fitting(draw: Callable[[int], Image.Image], images: Images) -> bytes:
+def _encode_within_limit(draw: Callable[[int], Image.Image], images: Images) -> bytes:
     """Render a sheet with ever smaller cells until it fits in `MAX_BYTES`, and return the encoded image.
 
     Unlike downscaling the finished sheet, this keeps its text readable.
     """
-    cell = min(_room(images), _MOST_CELL)
+    cell = min(_cell_size(images), _MOST_CELL)
     while True:
         sheet = draw(cell)
         if cell == _LEAST_CELL:
@@ -285,7 +287,7 @@ def _shorten(line: str, face: ImageFont.FreeTypeFont, width: int) -> str:
     return line[:end].rstrip(" …") + "…"
 
 
-def _cut(pen: ImageDraw.ImageDraw, text: str, room: float) -> str:
+def _truncate(pen: ImageDraw.ImageDraw, text: str, room: float) -> str:
     """Truncate a text with an ellipsis so that it fits in `room` pixels."""
     face = font(12, text)
     if pen.textlength(text, face) <= room:

@@ -46,7 +46,7 @@ def font(size: int, text: str = "") -> ImageFont.FreeTypeFont:
     matplotlib's own font is preferred, but it lacks Chinese, Japanese and Korean, for example. Characters
     that no installed font has appear as boxes.
     """
-    return _load_font(_font_of(frozenset(text)), size)
+    return _load_font(_find_font_file(frozenset(text)), size)
 
 
 @functools.cache
@@ -55,12 +55,12 @@ def _load_font(file: str, size: int) -> ImageFont.FreeTypeFont:
 
 
 @functools.lru_cache(maxsize=1024)
-def _font_of(letters: frozenset[str]) -> str:
+def _find_font_file(letters: frozenset[str]) -> str:
     """Return the file of the font that covers the most of these characters, preferring matplotlib's own."""
     codes = {ord(letter) for letter in letters if not letter.isspace()}
-    if codes <= _codes(_FONT):
+    if codes <= _code_points(_FONT):
         return _FONT
-    return max([_FONT, *_installed_fonts()], key=lambda file: len(codes & _codes(file)))
+    return max([_FONT, *_installed_fonts()], key=lambda file: len(codes & _code_points(file)))
 
 
 @functools.cache
@@ -69,7 +69,7 @@ def _installed_fonts() -> list[str]:
 
 
 @functools.cache
-def _codes(file: str) -> frozenset[int]:
+def _code_points(file: str) -> frozenset[int]:
     """Return the code points that a font can render, or none if it is unusable, like a colour bitmap font."""
     try:
         _load_font(file, 12)

@@ -34,7 +34,7 @@ from nextscale.jobs.train.world import SharedError, World
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
-_MOMENTS = ("exp_avg", "exp_avg_sq")
+_ADAM_STATE_KEYS = ("exp_avg", "exp_avg_sq")
 
 State = dict[str, Any]
 
@@ -63,7 +63,7 @@ class _Span:
 
 
 @dataclass(frozen=True)
-class _Stored:
+class _StoredTensor:
     """A tensor in a checkpoint, whose elements may be spread over the files of several ranks."""
 
     spans: Sequence[_Span]
@@ -75,7 +75,7 @@ class _Stored:
         return flat.as_strided(self.shape, self.stride).contiguous()
 
 
-def _read_tensor(stored: Mapping[str, _Stored], name: str) -> Tensor:
+def _read_tensor(stored: Mapping[str, _StoredTensor], name: str) -> Tensor:
     return stored[name].read()
 
 
@@ -98,12 +98,14 @@ def read_pt(
             match the model.
     """
     uris, zero_stage = world.on_first(lambda: _read_marker(folder))
-    damaged = world.gather([uri for uri in uris[world.rank :: world.size] if not _is_whole(uri)])
+    damaged = world.gather([uri for uri in uris[world.rank :: world.size] if not _is_intact(uri)])
     if first := min((uri for share in damaged for uri in share), default=None):
-        raise SharedError(*_unreadable(folder, f"{first.rpartition('/')[2]} is missing or damaged").args)
+        raise SharedError(
+            *_unreadable_error(folder, f"{first.rpartition('/')[2]} is missing or damaged").args
+        )
 
     def read() -> tuple[pa.Table, Mapping[str, Tensor]]:
-        with _explained(folder):
+        with _explain_errors(folder):
             if zero_stage is None:
                 stored = _from_state_dicts(uris[0])
             else:
@@ -119,7 +121,7 @@ def _read_marker(folder: str) -> tuple[list[str], int | None]:
 
     If the ZeRO stage is None, rank 0 saved the whole state in one file.
     """
-    with _explained(folder):
+    with _explain_errors(folder):
         layout = json.loads(storage.read_bytes(storage.join(folder, PT_MARKER)))
         ranks = layout["workers"] if "zero_stage" in layout else 1
         if not 0 < ranks < 10**5:
@@ -129,7 +131,7 @@ def _read_marker(folder: str) -> tuple[list[str], int | None]:
         )
 
 
-def _is_whole(uri: str) -> bool:
+def _is_intact(uri: str) -> bool:
     """Return whether a file exists and matches its zip checksums, which torch does not verify."""
     if not storage.exists(uri):
         return False
@@ -151,14 +153,16 @@ def _published_config(run: str) -> TransformerConfig:
         return TransformerConfig.load(folder)
 
 
-def _from_state_dicts(uri: str) -> dict[str, _Stored]:
+def _from_state_dicts(uri: str) -> dict[str, _StoredTensor]:
     """Locate the tensors, by name, in a checkpoint of the image tokenizer or of the semantic encoder."""
     state = _load(uri)
-    tensors = _of_encoder(state) if "encoder" in state else _of_tokenizer(state)
-    return {name: _Stored([_Span.of(t, uri)], tuple(t.shape), t.stride()) for name, t in tensors.items()}
+    tensors = _encoder_tensors(state) if "encoder" in state else _tokenizer_tensors(state)
+    return {
+        name: _StoredTensor([_Span.of(t, uri)], tuple(t.shape), t.stride()) for name, t in tensors.items()
+    }
 
 
-def _of_encoder(state: State) -> dict[str, Tensor]:
+def _encoder_tensors(state: State) -> dict[str, Tensor]:
     """Return the semantic encoder's weights and optimizer state from its checkpoint, by name.
 
     Muon optimised the matrices other than embedding tables, and AdamW all other weights.
@@ -167,10 +171,10 @@ def _of_encoder(state: State) -> dict[str, Tensor]:
     tables = ("token_embedding.weight", "position_embedding.weight")
     matrices = {name: w for name, w in weights.items() if w.ndim == 2 and not name.endswith(tables)}
     others = {name: w for name, w in weights.items() if name not in matrices}
-    return {**weights, **_moments(matrices, muon), **_moments(others, adam)}
+    return {**weights, **_optimizer_state(matrices, muon), **_optimizer_state(others, adam)}
 
 
-def _of_tokenizer(state: State) -> dict[str, Tensor]:
+def _tokenizer_tensors(state: State) -> dict[str, Tensor]:
     """Return the weights and optimizer state in an image tokenizer's training checkpoint, by name.
 
     Adam optimised all weights of the tokenizer, or only the pixel decoder's in the last stage.
@@ -183,13 +187,13 @@ def _of_tokenizer(state: State) -> dict[str, Tensor]:
     if len(trained) != len(state["optimizer"]["param_groups"][0]["params"]):
         trained = {name: w for name, w in trained.items() if name.startswith("tokenizer.pixel_decoder.")}
     tensors = {name: weight for weights in parts.values() for name, weight in weights.items()}
-    tensors |= _moments(trained, state["optimizer"])
+    tensors |= _optimizer_state(trained, state["optimizer"])
     if parts["discriminator"]:
-        tensors |= _moments(parts["discriminator"], state["discriminator_optimizer"])
+        tensors |= _optimizer_state(parts["discriminator"], state["discriminator_optimizer"])
     return tensors
 
 
-def _moments(weights: Mapping[str, Tensor], optimizer: State) -> dict[str, Tensor]:
+def _optimizer_state(weights: Mapping[str, Tensor], optimizer: State) -> dict[str, Tensor]:
     """Return an optimizer's state tensors under names such as `<weight>/exp_avg`.
 
     `weights` must be in the order in which the optimizer numbered them.
@@ -202,10 +206,10 @@ def _moments(weights: Mapping[str, Tensor], optimizer: State) -> dict[str, Tenso
     }
 
 
-def _from_shards(uris: Sequence[str], zero_stage: int, config: TransformerConfig) -> dict[str, _Stored]:
+def _from_shards(uris: Sequence[str], zero_stage: int, config: TransformerConfig) -> dict[str, _StoredTensor]:
     """Locate a transformer's trained weights and optimizer state, by name, in all ranks' ZeRO shards."""
     shards = [_flat_groups(uri, zero_stage) for uri in uris]
-    locate = _in_split_weights if zero_stage == 3 else _in_split_groups
+    locate = _locate_in_zero_3 if zero_stage == 3 else _locate_in_zero_1_or_2
     with torch.device("meta"):
         model = NextScaleTransformer(config)
     # The checkpoint was trained with either `trainable: all` or `trainable: new`.
@@ -217,7 +221,7 @@ def _from_shards(uris: Sequence[str], zero_stage: int, config: TransformerConfig
         found = {suffix: locate(groups, [shard[suffix] for shard in shards]) for suffix in shards[0]}
         if all(found.values()):
             return {
-                name + suffix: _Stored(spans[name], tuple(weight.shape), weight.stride())
+                name + suffix: _StoredTensor(spans[name], tuple(weight.shape), weight.stride())
                 for name, weight in trained.items()
                 for suffix, spans in found.items()
             }
@@ -235,7 +239,7 @@ def _flat_groups(uri: str, zero_stage: int) -> dict[str, list[_Span]]:
     else:
         weights, adam = state["single_partition_of_fp32_groups"], state["base_optimizer_state"]["state"]
     found = {"": [_Span.of(flat, uri) for flat in weights]}
-    for moment in _MOMENTS:
+    for moment in _ADAM_STATE_KEYS:
         # Only the optimizer state was stored with trailing padding, so it is cut to the length of the
         # weights.
         found[f"/{moment}"] = [
@@ -245,7 +249,7 @@ def _flat_groups(uri: str, zero_stage: int) -> dict[str, list[_Span]]:
     return found
 
 
-def _in_split_groups(
+def _locate_in_zero_1_or_2(
     groups: Sequence[dict[str, int]], ranks: Sequence[list[_Span]]
 ) -> dict[str, list[_Span]]:
     """Locate each weight in ZeRO 1 or 2 shards, which split each flattened group among the ranks.
@@ -253,11 +257,11 @@ def _in_split_groups(
     Returns:
         The file spans of each weight by name, or {} if the sizes in `groups` do not match the shards.
     """
-    cut = [_cut(spans, sizes) for sizes, spans in zip(groups, zip(*ranks, strict=True), strict=True)]
+    cut = [_split_spans(spans, sizes) for sizes, spans in zip(groups, zip(*ranks, strict=True), strict=True)]
     return {name: spans for group in cut for name, spans in group.items()} if all(cut) else {}
 
 
-def _in_split_weights(
+def _locate_in_zero_3(
     groups: Sequence[dict[str, int]], ranks: Sequence[list[_Span]]
 ) -> dict[str, list[_Span]]:
     """Locate each weight in ZeRO 3 shards, which pad each weight and split it evenly among the ranks.
@@ -267,11 +271,11 @@ def _in_split_weights(
     """
     sizes = {name: size for group in groups for name, size in group.items()}
     shares = {name: math.ceil(size / len(ranks)) for name, size in sizes.items()}
-    cut = [_cut(spans, shares) for spans in ranks]
+    cut = [_split_spans(spans, shares) for spans in ranks]
     return {name: [span for rank in cut for span in rank[name]] for name in sizes} if all(cut) else {}
 
 
-def _cut(spans: Sequence[_Span], sizes: Mapping[str, int]) -> dict[str, list[_Span]]:
+def _split_spans(spans: Sequence[_Span], sizes: Mapping[str, int]) -> dict[str, list[_Span]]:
     """Split consecutive file spans into named parts of the given sizes, or return {} if the totals differ."""
     if sum(sizes.values()) != sum(span.count for span in spans):
         return {}
@@ -290,16 +294,16 @@ def _cut(spans: Sequence[_Span], sizes: Mapping[str, int]) -> dict[str, list[_Sp
 
 
 @contextmanager
-def _explained(folder: str) -> Iterator[None]:
+def _explain_errors(folder: str) -> Iterator[None]:
     """Convert errors from parsing a checkpoint into a `UserError` with a one-line message."""
     try:
         yield
     except pickle.UnpicklingError as error:
-        raise _unreadable(folder, "it holds pickled objects, which could run code") from error
+        raise _unreadable_error(folder, "it holds pickled objects, which could run code") from error
     except (ValueError, LookupError, TypeError, AttributeError, RuntimeError) as error:
-        raise _unreadable(folder, str(error).partition("\n")[0]) from error
+        raise _unreadable_error(folder, str(error).partition("\n")[0]) from error
 
 
-def _unreadable(folder: str, why: str) -> UserError:
+def _unreadable_error(folder: str, why: str) -> UserError:
     fix = "Restore it from a copy, or move this folder elsewhere to continue without it"
     return UserError(f"this checkpoint of release 0.1.0 cannot be read ({why})", folder, fix)

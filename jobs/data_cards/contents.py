@@ -64,7 +64,7 @@ def count_contents(
     documents, tokens, families = Counter[str](), Counter[str](), Counter[str]()
     found = Counter[tuple[str, str | None, str]]()
     with TemporaryFile() as id_file, TemporaryFile() as seen_file:
-        for table in _packed(packs):
+        for table in _read_packed(packs):
             id_file.write(table["sample_id"].to_numpy().tobytes())
             sums = table.group_by(["family", "portion"]).aggregate([([], "count_all"), ("tokens", "sum")])
             for row in sums.to_pylist():
@@ -80,7 +80,7 @@ def count_contents(
             parts = {one.part for one in settings.sources if one.part and one.family == _family(licensor)}
             for folder in inputs.get(key, ()):
                 drop = records.get(read_manifest(folder).partition)
-                for name, licence in _origins(_newly_seen(folder, ids, seen), drop) if drop else ():
+                for name, licence in _trace_origins(_take_unseen(folder, ids, seen), drop) if drop else ():
                     part, told = name.partition("/")[0], published(licence, settings.named_licences)
                     found[_family(key), _family(licensor) + f"/{part}" * (part in parts), told] += 1
     for (family, *_), number in found.items():
@@ -105,7 +105,7 @@ def _read(uri: str, *wanted: str) -> pa.Table:
     return table.filter(pc.equal(table["status"], "kept"))
 
 
-def _packed(folder: str) -> Iterator[pa.Table]:
+def _read_packed(folder: str) -> Iterator[pa.Table]:
     for path in read_manifest(folder).paths(".parquet"):
         if path.startswith(CATALOGUE.removesuffix(".parquet")):
             table = _read(storage.join(folder, path), "sample_id", "family", "portion", "tokens", "packs")
@@ -116,7 +116,7 @@ def _packed(folder: str) -> Iterator[pa.Table]:
             )
 
 
-def _newly_seen(folder: str, ids: npt.NDArray[np.uint64], seen: npt.NDArray[np.bool_]) -> list[Row]:
+def _take_unseen(folder: str, ids: npt.NDArray[np.uint64], seen: npt.NDArray[np.bool_]) -> list[Row]:
     """Return a folder's catalogue rows for the packed documents not yet marked in `seen`, and mark them."""
     table = _read(storage.join(folder, CATALOGUE), "sample_id", "source", "parents", "reference", "target")
     own = table["sample_id"].to_numpy()
@@ -127,7 +127,7 @@ def _newly_seen(folder: str, ids: npt.NDArray[np.uint64], seen: npt.NDArray[np.b
     return rows
 
 
-def _origins(documents: Sequence[Row], folder: str) -> Iterator[tuple[str, str]]:
+def _trace_origins(documents: Sequence[Row], folder: str) -> Iterator[tuple[str, str]]:
     """Yield each document's target record name and the combined licence of all the records that it uses.
 
     The records are looked up in the catalogue in `folder`.

@@ -9,7 +9,7 @@ from nextscale.jobs.data_cards.card import DataCard
 from nextscale.jobs.data_cards.licences import OTHER
 from nextscale.jobs.data_cards.settings import Step
 
-_LICENCES = 50
+_MAX_LICENCE_ROWS = 50
 """The maximum number of rows in the licence table. Further rows are summed into one."""
 
 
@@ -83,9 +83,9 @@ def _licences(card: DataCard) -> Iterator[str]:
         yield f"{_code(OTHER)} stands for terms other than a common licence."
     rows: list[Sequence[object]] = [
         (one.family, _code(one.source) if one.source else "not traced", _code(one.licence), one.documents)
-        for one in card.licences[:_LICENCES]
+        for one in card.licences[:_MAX_LICENCE_ROWS]
     ]
-    if rest := card.licences[_LICENCES:]:
+    if rest := card.licences[_MAX_LICENCE_ROWS:]:
         rows.append(("", "", f"{len(rest):,} more rows", sum(one.documents for one in rest)))
     yield _table(("family", "source", "licence", "documents"), rows)
 

@@ -14,13 +14,13 @@ from nextscale.infra.manifest import find_manifest
 from nextscale.jobs.models.load import published_folder
 from nextscale.model.hub import local_folder, open_clip_name
 
-_BARE_WORKER = 512 << 20
+_BASE_WORKER_BYTES = 512 << 20
 """The bytes that a worker needs without a model, for its libraries and one work unit's images."""
 
-_WITH_ACTIVATIONS = 1.5
+_ACTIVATION_FACTOR = 1.5
 """The memory of weights and activations together, as a multiple of the weights alone."""
 
-_OF_TEXT_TOWERS = ("text.", "text_model.", "transformer.", "token_embedding.")
+_TEXT_TOWER_PREFIXES = ("text.", "text_model.", "transformer.", "token_embedding.")
 
 
 def worker_bytes(names: Iterable[str]) -> int:
@@ -32,19 +32,19 @@ def worker_bytes(names: Iterable[str]) -> int:
     for name in names:
         with suppress(OSError, ValueError, UserError, SafetensorError):
             total += _vision_bytes(name)
-    return _BARE_WORKER + int(_WITH_ACTIVATIONS * total)
+    return _BASE_WORKER_BYTES + int(_ACTIVATION_FACTOR * total)
 
 
 def _vision_bytes(name: str) -> int:
     if name.startswith(("hf-hub:", "local-dir:")):
-        return _in_folder(Path(open_clip_name(name).removeprefix("local-dir:")))
+        return _folder_weight_bytes(Path(open_clip_name(name).removeprefix("local-dir:")))
     if manifest := find_manifest(name):
         return sum(file.bytes for file in manifest.files if file.path.endswith(".safetensors"))
     with published_folder(name) as place:
-        return _in_folder(local_folder(place))
+        return _folder_weight_bytes(local_folder(place))
 
 
-def _in_folder(folder: Path) -> int:
+def _folder_weight_bytes(folder: Path) -> int:
     # A repository may hold the same weights for open_clip and for transformers.
     files = list(folder.glob("open_clip*.safetensors")) or list(folder.glob("*.safetensors"))
     if not files:
@@ -52,6 +52,6 @@ def _in_folder(folder: Path) -> int:
     weights = 0
     for file in files:
         with safe_open(file, "pt") as tensors:
-            names = [name for name in tensors.keys() if not name.startswith(_OF_TEXT_TOWERS)]  # noqa: SIM118
+            names = [name for name in tensors.keys() if not name.startswith(_TEXT_TOWER_PREFIXES)]  # noqa: SIM118
             weights += sum(math.prod(tensors.get_slice(name).get_shape()) for name in names)
     return 4 * weights

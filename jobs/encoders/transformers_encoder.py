@@ -79,7 +79,9 @@ class PublishedEncoder:
         if tower not in self._models:
             kind = getattr(transformers, self.config.architecture)
             with self._runner.loading():
-                model = load_published(_only(tower, kind) if self.config.has_text else kind, self._name)
+                model = load_published(
+                    _single_tower_class(tower, kind) if self.config.has_text else kind, self._name
+                )
                 self._models[tower] = model.eval().to(self._runner.device)
             if tower == "vision" and not (self._runner.on_gpu or self._runner.in_bf16):
                 self._tune_for_cpu(getattr(model, "vision_model", model).encoder)
@@ -193,7 +195,7 @@ def unit_length(vectors_BD: Tensor) -> Tensor:
     return functional.normalize(vectors_BD.float(), dim=-1)
 
 
-def _only(tower: Tower, kind: Any) -> Any:
+def _single_tower_class(tower: Tower, kind: Any) -> Any:
     """Return a subclass of a two-tower transformers model that has only `tower`.
 
     The other tower's weights are then never read.

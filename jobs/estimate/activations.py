@@ -182,11 +182,13 @@ def coding(
 
     `images` is the batch size. In bf16, the tokenizer needs half of the result.
     """
-    return 4 * weights(config) + images * schedule.width * schedule.height * _coding(task, config)
+    return 4 * weights(config) + images * schedule.width * schedule.height * _inference_bytes_per_pixel(
+        task, config
+    )
 
 
 @cache
-def _coding(task: str, config: TokenizerConfig) -> float:
+def _inference_bytes_per_pixel(task: str, config: TokenizerConfig) -> float:
     tokenizer, schedule = outline(config), square([1, _CELLS], config.stride)
     with counting(tokenizer) as memory, torch.no_grad():
         if task == "encode":
@@ -241,7 +243,7 @@ def training(build: Callable[[], tuple[nn.Module, Callable[[], Tensor]]]) -> int
 
 
 @dataclass(frozen=True)
-class Denoising:
+class DiffusionMemory:
     """The GPU memory that the diffusion decoder needs, in bytes."""
 
     weights: int
@@ -259,7 +261,7 @@ def diffusion_step(
     stage: StageName,
     learns: bool = False,
     checkpointing: bool = False,
-) -> Denoising:
+) -> DiffusionMemory:
     """Measure the diffusion decoder's memory in one training step, or one sampling step if not `learns`.
 
     For a pretrained backbone, only its configuration is read.
@@ -282,7 +284,7 @@ def diffusion_step(
             torch.autograd.backward(output_1Lyx.float().square().mean())
     whole = sum(weight.nbytes for weight in decoder.parameters())
     learning = sum(weight.nbytes for weight in decoder.learning().values())
-    return Denoising(whole, learning, max(encoding.peak, memory.peak))
+    return DiffusionMemory(whole, learning, max(encoding.peak, memory.peak))
 
 
 def _images(schedule: ScaleSchedule) -> Tensor:

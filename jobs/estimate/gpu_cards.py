@@ -43,7 +43,7 @@ CARDS = (
 GPUS_PER_HOST = 8
 """The number of GPUs per host that is assumed if no machine is known."""
 
-_MOST_GIB = 512
+_MAX_GIB = 512
 """The largest number that is read as GiB of GPU memory. A larger number, such as 3080, is a GPU's name."""
 
 
@@ -67,14 +67,14 @@ def card_named(name: str, where: str) -> Card:
         UserError: the name is neither in `CARDS` nor a size. The error cites `where`, the option or
             environment variable that gave the name.
     """
-    if known := [card for card in CARDS if _plain(card.name) == _plain(name)]:
+    if known := [card for card in CARDS if _normalise_name(card.name) == _normalise_name(name)]:
         return known[0]
     number = re.fullmatch(r"(\d+(?:\.\d+)?) ?(?:gi?b)?", name.strip().lower())
-    if number and 0 < float(number[1]) <= _MOST_GIB:
+    if number and 0 < float(number[1]) <= _MAX_GIB:
         return Card("GPU", float(number[1]))
     fix = f"Give its memory in GiB, such as 16, or one of {', '.join(card.name for card in CARDS)}"
     raise UserError(f"unknown GPU type {name[:60]!r}", where, fix)
 
 
-def _plain(name: str) -> str:
+def _normalise_name(name: str) -> str:
     return re.sub(r"nvidia|geforce|rtx|gi?b$|[^a-z0-9]", "", name.lower())

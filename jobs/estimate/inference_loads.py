@@ -69,7 +69,7 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
             assert recipe.curation.edit.in_context is not None
             # This is an upper bound: each input image is taken to use as much KV cache as a generated one.
             read = 2 * recipe.curation.edit.in_context.examples + 1
-            rows = read * rows_of(settings.sampling)
+            rows = read * rows_per_image(settings.sampling)
             cache = activations.generating(setup.transformer, largest(settings.level), rows)
             yield _generation(setup, settings.level, 1, settings.sampling, None, more=cache)
         case DrawSettings():
@@ -87,22 +87,22 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
             yield _reconstruction(setup, largest(settings.level), getattr(settings, "refinement", None))
 
 
-def generating(setup: Setup, schedule: ScaleSchedule, sampling: Sampling, images: int) -> float:
+def image_generation_bytes(setup: Setup, schedule: ScaleSchedule, sampling: Sampling, images: int) -> float:
     """Return the peak bytes of generating a batch of images in bf16, without the transformer's weights.
 
     Images are decoded after the KV cache is freed, so the larger of the two phases counts.
     """
-    codes = activations.generating(setup.transformer, schedule, images * rows_of(sampling))
-    decoded = coding("decode", setup.decoder, schedule, min(images, together(schedule))) / 2
+    codes = activations.generating(setup.transformer, schedule, images * rows_per_image(sampling))
+    decoded = coding("decode", setup.decoder, schedule, min(images, max_decode_batch(schedule))) / 2
     return max(codes + 2 * activations.weights(setup.decoder), decoded)
 
 
-def together(schedule: ScaleSchedule) -> int:
+def max_decode_batch(schedule: ScaleSchedule) -> int:
     """Return the maximum batch size for decoding images of this size, or encoding them to fit a codebook."""
     return max(1, min(256, PIXELS_AT_ONCE // (schedule.width * schedule.height)))
 
 
-def rows_of(sampling: Sampling) -> int:
+def rows_per_image(sampling: Sampling) -> int:
     """Return the number of batch rows per generated image: one, plus one for each kind of guidance in use."""
     is_guided = {sampling.guidance, sampling.final_guidance} - {None} != {1}
     return 1 + is_guided + (sampling.image_guidance is not None)
@@ -118,18 +118,24 @@ def _generation(
     more: float = 0,
 ) -> Load:
     schedule = largest(level)
-    held = 2 * weights_of(Learner(setup.transformer)).whole + _refining(setup, refinement, schedule) + more
-    need = setup.of_batches(lambda n: held + generating(setup, schedule, sampling, n), images, workers)
+    held = (
+        2 * weights_of(Learner(setup.transformer)).whole
+        + _diffusion_bytes(setup, refinement, schedule)
+        + more
+    )
+    need = setup.of_batches(
+        lambda n: held + image_generation_bytes(setup, schedule, sampling, n), images, workers
+    )
     return Load(lambda _: need)
 
 
 def _reconstruction(setup: Setup, schedule: ScaleSchedule, refinement: Refinement | None) -> Load:
     peak = max(coding("encode", setup.decoder, schedule, 1), coding("decode", setup.decoder, schedule, 1))
-    need = setup.of_batches(lambda _: peak + _refining(setup, refinement, schedule), 1)
+    need = setup.of_batches(lambda _: peak + _diffusion_bytes(setup, refinement, schedule), 1)
     return Load(lambda _: need)
 
 
-def _refining(setup: Setup, refinement: Refinement | None, schedule: ScaleSchedule) -> int:
+def _diffusion_bytes(setup: Setup, refinement: Refinement | None, schedule: ScaleSchedule) -> int:
     if refinement is None or setup.recipe.diffusion is None:
         return 0
     stage = list(setup.recipe.diffusion.stages)[-1]

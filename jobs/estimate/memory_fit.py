@@ -55,15 +55,15 @@ class Fitter:
         """
         fits = []
         for load in [*training_loads(self._setup, settings), *inference_loads(self._setup, key, settings)]:
-            chosen = _different(load.section, self._choose(load))
+            chosen = _drop_unchanged(load.section, self._choose(load))
             fits.append(self._describe(f"{key}, {load.role}" if load.role else key, load, chosen))
             if chosen:
-                settings = settings.model_copy(update={load.attribute: _changed(load.section, chosen)})
+                settings = settings.model_copy(update={load.attribute: _apply_changes(load.section, chosen)})
         return settings, fits
 
     def _choose(self, load: Load) -> Changes:
         """Return the fastest of a load's default settings that fits on the GPU, or else the smallest."""
-        ways = [{k: v for k, v in way.items() if _is_open(load.section, k)} for way in load.defaults]
+        ways = [{k: v for k, v in way.items() if _is_unset(load.section, k)} for way in load.defaults]
         room = USABLE * self._hardware.card.gib
         found = next((way for way in ways if _need(load, way).gpu <= room), None)
         return min(ways, key=lambda way: _need(load, way).gpu) if found is None else found
@@ -88,8 +88,10 @@ class Fitter:
             options = []
             for way in load.defaults:
                 if self._fits(found := _need(load, {**way, **remedy}), USABLE):
-                    written = {k: v for k, v in way.items() if not _is_open(section, k)}
-                    options.append((_as_options(load, _different(section, {**written, **remedy})), found))
+                    written = {k: v for k, v in way.items() if not _is_unset(section, k)}
+                    options.append(
+                        (_as_options(load, _drop_unchanged(section, {**written, **remedy})), found)
+                    )
             if options:
                 changes, found = min(options, key=lambda option: len(option[0]))
                 note = ", which changes the result" if _changes_the_result(remedy) else ""
@@ -105,25 +107,25 @@ class Fitter:
 
 
 def _need(load: Load, changes: Changes) -> Need:
-    return load.need(_changed(load.section, changes))
+    return load.need(_apply_changes(load.section, changes))
 
 
 def _changes_the_result(changes: Changes) -> bool:
     return bool(changes.keys() - HOW_IT_RUNS - {"gpus_per_worker"})
 
 
-def _is_open(section: BaseModel, key: str) -> bool:
+def _is_unset(section: BaseModel, key: str) -> bool:
     return key not in section.model_fields_set or getattr(section, key) is None
 
 
-def _different(section: BaseModel, changes: Changes) -> Changes:
+def _drop_unchanged(section: BaseModel, changes: Changes) -> Changes:
     return {key: new for key, new in changes.items() if reduce(getattr, key.split("."), section) != new}
 
 
-def _changed(section: S, changes: Changes) -> S:
+def _apply_changes(section: S, changes: Changes) -> S:
     for key, value in changes.items():
         name, _, inner = key.partition(".")
-        new: Any = _changed(getattr(section, name), {inner: value}) if inner else value
+        new: Any = _apply_changes(getattr(section, name), {inner: value}) if inner else value
         section = section.model_copy(update={name: new})
     return section
 

@@ -49,7 +49,7 @@ _VAR = TokenizerConfig(
 
 def tokenizer_shapes(recipe: Recipe, part: Literal["joint", "decoder"] = "joint") -> TokenizerConfig:
     """Return the configuration of the recipe's image tokenizer, after its stage `joint` or `decoder`."""
-    is_var = _unpinned(recipe.tokenizer.pretrained) in _VAR_FILES
+    is_var = _strip_commit(recipe.tokenizer.pretrained) in _VAR_FILES
     return _VAR if is_var else config_of(recipe.tokenizer, part)
 
 
@@ -64,10 +64,12 @@ def shapes_of(recipe: Recipe) -> TransformerConfig:
 
 def known_backbone(name: str | None) -> dict[str, Any] | None:
     """Return how a known language model's sizes differ from the preset `7b`, or None if it is unlisted."""
-    return next((sizes for known, sizes in _BACKBONES.items() if re.fullmatch(known, _unpinned(name))), None)
+    return next(
+        (sizes for known, sizes in _BACKBONES.items() if re.fullmatch(known, _strip_commit(name))), None
+    )
 
 
-def counting_text(recipe: Recipe) -> TextTokenizer:
+def load_counting_tokenizer(recipe: Recipe) -> TextTokenizer:
     """Return the text tokenizer with which to estimate token counts.
 
     This is the recipe's tokenizer, or the built-in one if the recipe names a known backbone's tokenizer that
@@ -82,5 +84,5 @@ def counting_text(recipe: Recipe) -> TextTokenizer:
         return load_text(BUILTIN)
 
 
-def _unpinned(name: str | None) -> str:
+def _strip_commit(name: str | None) -> str:
     return (name or "").partition(PIN)[0]

@@ -77,14 +77,14 @@ class Pass:
             optimizer.step()
             optimizer.zero_grad()
 
-        return _seconds(step) + self.untimed_flops / core_flops()
+        return _measure_seconds(step) + self.untimed_flops / core_flops()
 
 
 @cache
 def core_flops() -> float:
     """Measure the FLOP/s of one CPU core in a large matrix multiplication."""
     matrix = torch.ones(1024, 1024)
-    return 2 * 1024**3 / _seconds(lambda: matrix @ matrix)
+    return 2 * 1024**3 / _measure_seconds(lambda: matrix @ matrix)
 
 
 def transformer_step(config: TransformerConfig, document: Sequence[Part], copies: int) -> Pass:
@@ -234,7 +234,7 @@ def _run(forward: Callable[[], Tensor]) -> None:
         torch.autograd.backward(result)
 
 
-def _seconds(call: Callable[[], object]) -> float:
+def _measure_seconds(call: Callable[[], object]) -> float:
     """Return the mean CPU time of a call on one thread, in seconds, after a warm-up.
 
     Time spent waiting for a busy core is not counted.

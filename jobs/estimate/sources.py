@@ -48,7 +48,7 @@ def survey(recipe: Recipe, family: Family) -> Records:
         UserError: the source is empty, cannot be reached, or is a plug-in whose size is not stated.
     """
     from nextscale.jobs.estimate.network_sizes import (
-        counting_text,  # This import loads torch, which `shorter_sides` does not need.
+        load_counting_tokenizer,  # This import loads torch, which `shorter_sides` does not need.
     )
 
     if family in recipe.expected:
@@ -63,8 +63,10 @@ def survey(recipe: Recipe, family: Family) -> Records:
             f"sources.{family}",
             fix,
         )
-    shards, text = list_shards(family, source), counting_text(recipe)
-    found = merged([_part(family, source, list(own), text) for _, own in groupby(shards, attrgetter("part"))])
+    shards, text = list_shards(family, source), load_counting_tokenizer(recipe)
+    found = merged(
+        [_survey_part(family, source, list(own), text) for _, own in groupby(shards, attrgetter("part"))]
+    )
     drops = math.ceil(len(shards) / source.drop_shards)
     return found.model_copy(update={"per_shard": found.count / len(shards), "per_drop": found.count / drops})
 
@@ -96,7 +98,7 @@ def merged(parts: Sequence[Records]) -> Records:
     return Records(count=count, per_shard=count / shards, per_drop=count / drops, **means)
 
 
-def _part(family: Family, source: Source, shards: list[Shard], text: TextTokenizer) -> Records:
+def _survey_part(family: Family, source: Source, shards: list[Shard], text: TextTokenizer) -> Records:
     count: float = sum(shard.records for shard in shards)
     if isinstance(part_of(source, shards[0].part), UrlSource):
         return Records(count=count or len(shards) * sum(1 for _ in read.read_links(source, shards[0])))

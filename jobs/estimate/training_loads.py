@@ -11,7 +11,7 @@ from pydantic import BaseModel
 from nextscale.jobs.diffusion.settings import DiffusionSettings, DiffusionStage
 from nextscale.jobs.estimate import activations
 from nextscale.jobs.estimate.activations import PROMPT_TOKENS, Learner, coding
-from nextscale.jobs.estimate.inference_loads import generating, rows_of, together
+from nextscale.jobs.estimate.inference_loads import image_generation_bytes, max_decode_batch, rows_per_image
 from nextscale.jobs.estimate.loads import Changes, Load, Need, Setup, halves, largest
 from nextscale.jobs.estimate.network_sizes import known_backbone
 from nextscale.jobs.estimate.networks import semantic_step
@@ -32,19 +32,19 @@ def training_loads(setup: Setup, settings: BaseModel) -> Iterator[Load]:
     """Yield the memory model of each kind of process in a training job, or nothing for any other job."""
     match settings:
         case TrainSettings():
-            yield _stage(setup, settings)
+            yield _stage_load(setup, settings)
         case ReinforceSettings():
-            yield _reinforcement(setup, settings)
-            yield from [_rollouts(setup, settings)] if settings.reinforcement.rollout_actors else []
+            yield _reinforcement_load(setup, settings)
+            yield from [_rollout_load(setup, settings)] if settings.reinforcement.rollout_actors else []
         case TokenizerSettings():
-            yield _tokenizer(setup, settings)
+            yield _tokenizer_load(setup, settings)
         case SemanticSettings():
-            yield _semantic(setup, settings)
+            yield _semantic_load(setup, settings)
         case DiffusionSettings():
-            yield _diffusion(setup, settings)
+            yield _diffusion_load(setup, settings)
 
 
-def _stage(setup: Setup, settings: TrainSettings) -> Load:
+def _stage_load(setup: Setup, settings: TrainSettings) -> Load:
     config, own, start = setup.transformer, settings.stage, setup.recipe.model.pretrained
     is_first = settings.stage_name == next(iter(setup.recipe.stages)) and not own.start_from
     knows_images = not is_first or bool(start and not known_backbone(start) and find_export(start))
@@ -61,7 +61,7 @@ def _stage(setup: Setup, settings: TrainSettings) -> Load:
         )
         training = TransformerTraining(
             learner,
-            positions=_padded(stage.packing.max_tokens),
+            positions=_pad_length(stage.packing.max_tokens),
             checkpointing=stage.gradient_checkpointing,
             zero_stage=None if muon else stage.zero_stage,
             offload=stage.offload_optimizer and not muon,
@@ -90,19 +90,19 @@ def _stage_remedies(setup: Setup, stage: Stage) -> list[Changes]:
     ]
 
 
-def _reinforcement(setup: Setup, settings: ReinforceSettings) -> Load:
+def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
     schedule, own = largest(settings.level), settings.reinforcement
     context = PROMPT_TOKENS + schedule.tokens * isinstance(own.prompts, SceneEdits)
     workers, scored = setup.workers(own.workers), sum(schedule.lengths[: own.scales])
 
     def need(section: Reinforcement) -> Need:
         images = min(section.pictures_per_batch, section.pictures_per_prompt)
-        rows = images * rows_of(section.sampling)
+        rows = images * rows_per_image(section.sampling)
         rank = section.adapter_rank
         learner = Learner(setup.transformer, frozen=bool(rank), images_learn=False, rank=rank)
         training = TransformerTraining(
             learner,
-            positions=_padded(rows * (context + scored)),
+            positions=_pad_length(rows * (context + scored)),
             checkpointing=section.gradient_checkpointing,
             workers=workers,
             batches=math.ceil(own.prompts_per_step / workers) * math.ceil(own.pictures_per_prompt / images),
@@ -111,7 +111,9 @@ def _reinforcement(setup: Setup, settings: ReinforceSettings) -> Load:
         )
         weights, peak = weights_of(learner), training.peak + 2 * activations.weights(setup.decoder)
         if not section.rollout_actors:
-            peak = max(peak, training.state + generating(setup, schedule, section.sampling, images))
+            peak = max(
+                peak, training.state + image_generation_bytes(setup, schedule, section.sampling, images)
+            )
             peak += _REWARD_BYTES * len(_with_networks(section, setup.recipe.inference))
         reference = 2 * weights.whole * bool(section.kl_weight and not rank)
         each, first = training.host
@@ -124,23 +126,23 @@ def _reinforcement(setup: Setup, settings: ReinforceSettings) -> Load:
     return Load(need, own, "reinforcement", "reinforcement", defaults, remedies)
 
 
-def _rollouts(setup: Setup, settings: ReinforceSettings) -> Load:
+def _rollout_load(setup: Setup, settings: ReinforceSettings) -> Load:
     schedule, own = largest(settings.level), settings.reinforcement
     model = 2 * weights_of(Learner(setup.transformer)).whole
     need = setup.of_batches(
-        lambda images: model + generating(setup, schedule, own.sampling, images),
+        lambda images: model + image_generation_bytes(setup, schedule, own.sampling, images),
         min(own.pictures_per_batch, own.pictures_per_prompt),
         own.rollout_actors,
     )
     return Load(lambda _: need, role="rollouts")
 
 
-def _tokenizer(setup: Setup, settings: TokenizerSettings) -> Load:
+def _tokenizer_load(setup: Setup, settings: TokenizerSettings) -> Load:
     name, own = settings.stage_name, settings.tokenizer
     config = setup.decoder if name == "decoder" else setup.encoder
     config = config.pixel_branch() if name == "pixel" else config
     steps = list(zip(map(largest, settings.levels), own.batch_sizes(settings.levels), strict=True))
-    fitting_codes = max(coding("encode", config, one, together(one)) for one, _ in steps)
+    fitting_codes = max(coding("encode", config, one, max_decode_batch(one)) for one, _ in steps)
 
     def need(shared: TokenizerShared) -> Need:
         workers = setup.workers(shared.workers)
@@ -166,7 +168,7 @@ def _tokenizer(setup: Setup, settings: TokenizerSettings) -> Load:
     return Load(need, own, "tokenizer", "tokenizer", defaults, [{"workers": twice}] * can_double)
 
 
-def _semantic(setup: Setup, settings: SemanticSettings) -> Load:
+def _semantic_load(setup: Setup, settings: SemanticSettings) -> Load:
     step = semantic_step(setup.recipe)
     assert step.build is not None
     pair = activations.training(step.build) / setup.recipe.tokenizer.semantic.batch_size
@@ -180,7 +182,7 @@ def _semantic(setup: Setup, settings: SemanticSettings) -> Load:
     return Load(need, settings.semantic, "tokenizer.semantic", remedies=remedies)
 
 
-def _diffusion(setup: Setup, settings: DiffusionSettings) -> Load:
+def _diffusion_load(setup: Setup, settings: DiffusionSettings) -> Load:
     name, schedule = settings.stage_name, largest(settings.level)
     workers = setup.workers(settings.stage.workers)
     share = max(1, settings.stage.batch_size // workers)
@@ -200,5 +202,5 @@ def _diffusion(setup: Setup, settings: DiffusionSettings) -> Load:
     return Load(need, settings.stage, f"diffusion.{name}", "stage", defaults)
 
 
-def _padded(positions: int) -> int:
+def _pad_length(positions: int) -> int:
     return -(-positions // PADDED_TO) * PADDED_TO

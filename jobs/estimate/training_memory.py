@@ -22,7 +22,7 @@ _MOST_GATHERED = 1e9
 
 
 @dataclass(frozen=True)
-class Weights:
+class ParameterCounts:
     """The parameter counts of a transformer: total, trainable, and subsets that affect training memory."""
 
     whole: int
@@ -35,7 +35,7 @@ class Weights:
 
 
 @cache
-def weights_of(learner: Learner) -> Weights:
+def weights_of(learner: Learner) -> ParameterCounts:
     """Count a transformer's parameters by building it with one layer and multiplying by the layer count."""
     model = learner.build(1)
     in_layer = set(model.model.layers.parameters())
@@ -44,7 +44,7 @@ def weights_of(learner: Learner) -> Weights:
         chosen = filter(is_counted, model.parameters())
         return sum(one.numel() * (learner.config.layers if one in in_layer else 1) for one in chosen)
 
-    return Weights(
+    return ParameterCounts(
         whole=count(lambda _: True),
         learning=count(lambda one: one.requires_grad),
         matrices=count(lambda one: one.requires_grad and one.ndim == 2 and one in in_layer),

@@ -166,7 +166,7 @@ class _Flow:
 
     def curate(self, step: Step) -> Work:
         found, rate = merged([self._kept[key] for key in step.inputs]), self._rates.of(step.job)
-        share = _chosen_share(step)
+        share = _documents_per_record(step)
         kept = self._kept[step.key] = found.times(rate.kept if share is None else share)
         handled = found if share is None else kept
         size = rate.bytes * handled.count
@@ -177,7 +177,7 @@ class _Flow:
             size += kept.count * kept.kilobytes * 1e3 * step.settings.examples
         jobs = found.drops if step.by_drop else 1
         searches = step.job == "curate.t2i.deduplicate" and self._recipe.curation.t2i.across_drops
-        seconds, stored = _copy_search(
+        seconds, stored = _duplicate_search_cost(
             step, found.per_drop if jobs > 1 else found.count, searches and jobs > 1
         )
         embedding = getattr(step.settings, "embedding", None) if step.job == "curate.pictures.embed" else None
@@ -284,20 +284,23 @@ class _Flow:
     def replay(self, step: Step) -> Work:
         count, own = step.settings.images, self._kept[raw_asset("t2i")]
         self._kept[step.key] = own.times(count / max(1, own.count))
-        return self._draw(step, count, next(iter(self._recipe.stages.values())).level)
+        return self._generation_work(step, count, next(iter(self._recipe.stages.values())).level)
 
     def extract(self, step: Step) -> Work:
         family, found = step.inputs[0].partition("/")[0], self._kept[step.inputs[0]]
         self._documents.setdefault(family, []).append(found)
         levels = step.levels or tuple(self._recipe.levels)[:1]  # Text tokens are the same at every level.
         drops = found.drops if step.by_drop else 1
-        counts = {one: found.count * (self._used(family, one, found) if step.levels else 1) for one in levels}
+        counts = {
+            one: found.count * (self._used_fraction(family, one, found) if step.levels else 1)
+            for one in levels
+        }
         tokens = sum(count * self._length(family, level) for level, count in counts.items())
         return Work(
             step,
             records=found.count * len(levels),
             tokens=tokens,
-            bytes=self._stored(tokens),
+            bytes=self._token_bytes(tokens),
             passes=tuple(self._encoding(step, family, one, counts[one]) for one in step.levels),
             jobs=len(levels) * drops,
             workers=min(max(1, found.shards / drops), self._recipe.tokens.workers or math.inf),
@@ -316,7 +319,7 @@ class _Flow:
             config, canvas(self._schedule(level), views), "encode"
         )
 
-    def _used(self, family: str, level: str, found: Records) -> float:
+    def _used_fraction(self, family: str, level: str, found: Records) -> float:
         """Return the fraction of a family's documents that will be tokenised at a level.
 
         This assumes that all documents pass every selection condition and are large enough.
@@ -336,17 +339,17 @@ class _Flow:
         stage = self._recipe.stages[step.settings.stage_name]
         families = {(str(one.family), one.level) for one in stage.portions.values()}
         found = merged([one for family, _ in families for one in self._documents[family]])
-        tokens = self._epoch(stage)
+        tokens = self._epoch_tokens(stage)
         is_cut = stage.drops or any(one.has_conditions for one in stage.portions.values())
         note = "upper bound: counted without `select` and `drops`" if is_cut else ""
         return Work(
-            step, found.count, tokens=tokens, bytes=self._stored(tokens), workers=found.shards, note=note
+            step, found.count, tokens=tokens, bytes=self._token_bytes(tokens), workers=found.shards, note=note
         )
 
     def train(self, step: Step) -> Work:
         stage: Stage = step.settings.stage
         room, total = stage.packing.max_tokens * stage.packing.fill, sum(stage.mixture.values())
-        asked = stage.tokens or (stage.epochs or 0) * self._epoch(stage)
+        asked = stage.tokens or (stage.epochs or 0) * self._epoch_tokens(stage)
         passes, documents, tokens = [], 0.0, 0.0
         for name, portion in stage.portions.items():
             family, level, share = str(portion.family), str(portion.level), stage.mixture[name] / total
@@ -361,7 +364,7 @@ class _Flow:
     def reinforce(self, step: Step) -> Work:
         rl = step.settings.reinforcement
         pictures, schedule = rl.steps * rl.prompts_per_step * rl.pictures_per_prompt, self._schedule(rl.level)
-        drawn = self._draw(step, pictures * rl.completions, rl.level)
+        drawn = self._generation_work(step, pictures * rl.completions, rl.level)
         prefix = sum(schedule.lengths[: rl.scales]) / schedule.tokens
         passes = [(pictures * prefix, self._pack("t2i", rl.level, 1)), *drawn.passes]
         work = _training(step, pictures, passes, rl.workers + rl.rollout_actors, rl.threads)
@@ -373,13 +376,13 @@ class _Flow:
         prompts = fixed_prompts() if settings.prompts == "scenes" else settings.prompts
         count = CAPTIONS if prompts == "captions" else prompts if isinstance(prompts, int) else len(prompts)
         level = self._recipe.training(step.key.split("/")[1]).level
-        return self._draw(step, count * settings.samples_per_prompt, level)
+        return self._generation_work(step, count * settings.samples_per_prompt, level)
 
     def in_context(self, step: Step) -> Work:
         level = self._recipe.training(step.key.split("/")[1]).level
         queries = min(step.settings.queries, self._kept["in_context/composed"].count * step.settings.held_out)
         # Each query is generated three times: with its own examples, with other examples, and with none.
-        work = self._draw(step, 3 * queries, level)
+        work = self._generation_work(step, 3 * queries, level)
         return replace(
             work, passes=(*work.passes, (2 * queries * DRAWING, self._pack("in_context", level, 1)))
         )
@@ -395,7 +398,7 @@ class _Flow:
             TEXT_ENCODER: 3 * held + seen,
             FID: 4 * held + 2 * seen,
         }
-        work = self._draw(step, held + seen, level)
+        work = self._generation_work(step, held + seen, level)
         passes = [*work.passes, (held, self._encode(level)), (held, self._decode(level))]
         passes += [
             (judged[setting], Pass(flops=_JUDGE_FLOPS[setting] * ((size or 224) / 224) ** 2))
@@ -421,12 +424,12 @@ class _Flow:
             prompts = min(settings.make.size, len(CATEGORIES) * (settings.limit or math.inf))
         elif isinstance(settings, PluginBenchmark | EditCanvas):
             note = f"assumed: {prompts:,.0f} prompts; {note}"
-        work = self._draw(
+        work = self._generation_work(
             step, prompts * (settings.samples or suite.samples), self._recipe.training(stage).level
         )
         return replace(work, workers=prompts, note=note)
 
-    def _draw(self, step: Step, pictures: float, level: str) -> Work:
+    def _generation_work(self, step: Step, pictures: float, level: str) -> Work:
         schedule = self._schedule(level)
         refines = getattr(step.settings, "refinement", None)
         decoding = self._refine(pictures, level) if refines else (pictures, self._decode(level))
@@ -474,7 +477,7 @@ class _Flow:
     def _length(self, family: str, level: str) -> int:
         return position_count(self._document(family, level), self._recipe.model.context_mode)
 
-    def _epoch(self, stage: Stage) -> float:
+    def _epoch_tokens(self, stage: Stage) -> float:
         """Return the tokens in one epoch of a stage, where the scarcest portion limits the others."""
         available = {
             name: round(
@@ -487,13 +490,13 @@ class _Flow:
             1 - stage.packing.held_out
         )
 
-    def _stored(self, tokens: float) -> float:
+    def _token_bytes(self, tokens: float) -> float:
         """Return the bytes needed to store this many tokens, with their views and self-correction inputs."""
         correction, views = self._recipe.tokens.self_correction, self._recipe.tokens.views
         return 2 * tokens * (views.count if views else 1) * (1 + correction.probability * correction.share)
 
 
-def _copy_search(step: Step, drop: float, has_earlier_drops: bool) -> tuple[float, float]:
+def _duplicate_search_cost(step: Step, drop: float, has_earlier_drops: bool) -> tuple[float, float]:
     """Return the core-seconds and bytes per image of duplicate search, which a job's measured rate omits.
 
     `drop` is the number of images in one drop. The constants are rounded up from
@@ -506,7 +509,7 @@ def _copy_search(step: Step, drop: float, has_earlier_drops: bool) -> tuple[floa
     return (1e-5, 1300) if step.settings.min_similarity is None else (2.5e-4, 1300 + 4800)
 
 
-def _chosen_share(step: Step) -> float | None:
+def _documents_per_record(step: Step) -> float | None:
     """Return the number of documents that a step makes per input record, if the recipe sets it, or None."""
     settings = step.settings
     if step.job == "curate.understanding.write":

@@ -21,7 +21,7 @@ _FILES = (".pt", ".pth", ".bin", ".ckpt", ".safetensors", ".onnx")
 
 
 @dataclass(frozen=True)
-class Named:
+class ModelReference:
     """A reference from one setting to pretrained weights or a text tokenizer."""
 
     setting: str
@@ -75,7 +75,7 @@ class Named:
             hub.local_folder(path)
 
 
-def named_models(settings: Any, key: str = "") -> Iterator[Named]:
+def named_models(settings: Any, key: str = "") -> Iterator[ModelReference]:
     """Yield every model or text tokenizer that a recipe or a job's settings name, at any depth.
 
     `key` is the prefix for the dotted keys in the results.
@@ -88,7 +88,7 @@ def named_models(settings: Any, key: str = "") -> Iterator[Named]:
             value = getattr(settings, name)
             marks = [mark for mark in field.metadata if isinstance(mark, Weights)]
             if marks and value is not None:
-                yield Named(f"{key}{name}", value, marks[0].kind)
+                yield ModelReference(f"{key}{name}", value, marks[0].kind)
             yield from named_models(value, f"{key}{name}.")
 
 

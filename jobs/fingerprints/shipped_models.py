@@ -18,9 +18,16 @@ SETTINGS = "generate.json"
 """The name of the settings file that marks a folder as an exported model."""
 
 _FOLDER = Path(__file__).parents[1] / "models"
-_FIRST = "builtin"
+_FIRST_MODEL = "builtin"
 _PARTS = ("transformer", "joint", "decoder", "semantic", "diffusion", "text")
-_OF_A_MODEL = (SETTINGS, "config.json", "manifest.parquet", "tokenizer*.json", "vocab.*", "*.safetensors")
+_MODEL_FILE_PATTERNS = (
+    SETTINGS,
+    "config.json",
+    "manifest.parquet",
+    "tokenizer*.json",
+    "vocab.*",
+    "*.safetensors",
+)
 
 
 def shipped_models() -> dict[str, Path]:
@@ -37,7 +44,7 @@ def find_shipped(name: str) -> Path | None:
     name is not a model, and does not shadow the shipped one.
     """
     model, _, part = name.rstrip("/").partition("/")
-    if model == _FIRST:
+    if model == _FIRST_MODEL:
         return _FOLDER / name
     if part not in ("", *_PARTS) or model not in shipped_models() or _is_model(model) or _is_model(name):
         return None
@@ -56,4 +63,4 @@ def export_part(export: str | Path, part: str) -> Path:
 
 
 def _is_model(path: str) -> bool:
-    return Path(path).is_file() or any(any(Path(path).glob(pattern)) for pattern in _OF_A_MODEL)
+    return Path(path).is_file() or any(any(Path(path).glob(pattern)) for pattern in _MODEL_FILE_PATTERNS)

@@ -37,16 +37,16 @@ def fit_checks(
         runs_here: whether the jobs are about to run on this machine, so that its memory matters.
         was_trained: see `check_transformer`.
     """
-    yield from _of_recipe(recipe, jobs, was_trained)
+    yield from _recipe_checks(recipe, jobs, was_trained)
     if runs_here and any(key.startswith(("tokenizer/", "tokens/", "evaluation/")) for key in jobs):
         yield partial(_fetch_autoencoder, recipe)
     for settings in jobs.values():
-        yield from _of_job(recipe, settings, runs_here)
+        yield from _job_checks(recipe, settings, runs_here)
     yield from filter_checks(recipe, jobs, runs_here)
-    yield from _detectors(recipe, jobs)
+    yield from _detector_checks(recipe, jobs)
 
 
-def _of_recipe(recipe: Recipe, keys: Collection[str], was_trained: bool) -> Iterator[Check]:
+def _recipe_checks(recipe: Recipe, keys: Collection[str], was_trained: bool) -> Iterator[Check]:
     areas = {key.partition("/")[0] for key in keys}
     if "packs" in areas or "tokenizer/pixel" in keys or "tokenizer/joint" in keys:
         from nextscale.jobs.tokenizer.check import check_tokenizer
@@ -66,19 +66,19 @@ def _of_recipe(recipe: Recipe, keys: Collection[str], was_trained: bool) -> Iter
             yield partial(warn, Notice(f"replay.prompts: {what}. {fix}"))
 
 
-def _of_job(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterator[Check]:
+def _job_checks(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterator[Check]:
     if isinstance(settings, ImportSettings):
         from nextscale.jobs.tokenizer.pretrained import require_part
 
         yield partial(require_part, settings)
     if isinstance(settings, CodebookSettings):
-        yield partial(_codebook, recipe, settings)
+        yield partial(_check_codebook, recipe, settings)
     if isinstance(settings, EmbedSettings | TopicSettings) and _is_published(settings):
         from nextscale.jobs.semantic.check import check_encoder
 
         yield partial(check_encoder, recipe, settings)
     if isinstance(settings, LocateSettings):
-        yield partial(_subject_encoder, settings)
+        yield partial(_check_subject_encoder, settings)
     if isinstance(settings, TokenizerSettings) and settings.pretrained:
         from nextscale.jobs.tokenizer.start import configure
 
@@ -92,7 +92,7 @@ def _of_job(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterator[Ch
 
         yield partial(read_prompts, settings, recipe.seed)
     if isinstance(settings, DiffusionSettings) and runs_here and not isinstance(settings.backbone, Small):
-        yield partial(_diffusion_backbone, recipe, settings)
+        yield partial(_check_diffusion_backbone, recipe, settings)
 
 
 def _is_published(settings: EmbedSettings | TopicSettings) -> bool:
@@ -101,7 +101,7 @@ def _is_published(settings: EmbedSettings | TopicSettings) -> bool:
     )
 
 
-def _subject_encoder(settings: LocateSettings) -> None:
+def _check_subject_encoder(settings: LocateSettings) -> None:
     from nextscale.jobs.curate.t2i.main_subject.attention import require_dinov2
     from nextscale.jobs.curate.t2i.main_subject.locate import BLAMED
     from nextscale.jobs.models.errors import blaming
@@ -118,7 +118,7 @@ def _fetch_autoencoder(recipe: Recipe) -> None:
         fetch_autoencoder(section)
 
 
-def _codebook(recipe: Recipe, settings: CodebookSettings) -> None:
+def _check_codebook(recipe: Recipe, settings: CodebookSettings) -> None:
     from nextscale.jobs.estimate.sources import survey
     from nextscale.jobs.tokenizer.fit import autoencoder_config, require_images
 
@@ -130,7 +130,7 @@ def _codebook(recipe: Recipe, settings: CodebookSettings) -> None:
     require_images(round(images), config, nearest(settings.level.schedules(), 1, 1))
 
 
-def _diffusion_backbone(recipe: Recipe, settings: DiffusionSettings) -> None:
+def _check_diffusion_backbone(recipe: Recipe, settings: DiffusionSettings) -> None:
     import torch
 
     from nextscale.jobs.diffusion.train import require_backbone
@@ -140,7 +140,7 @@ def _diffusion_backbone(recipe: Recipe, settings: DiffusionSettings) -> None:
     require_backbone(settings, config_of(recipe.tokenizer), device, settings.stage.workers)
 
 
-def _detectors(recipe: Recipe, jobs: Mapping[str, BaseModel]) -> Iterator[Check]:
+def _detector_checks(recipe: Recipe, jobs: Mapping[str, BaseModel]) -> Iterator[Check]:
     rewards = recipe.reinforcement.rewards if recipe.reinforcement and "training/rl" in jobs else {}
     judges: dict[str, object] = {f"reinforcement.rewards.{name}": one for name, one in rewards.items()}
     for name, benchmark in recipe.benchmarks.items():

@@ -9,7 +9,7 @@ from pydantic import BaseModel
 
 from nextscale.jobs.benchmarks.downloads import require_downloaded
 from nextscale.jobs.benchmarks.settings import CanvasPromptSettings, PromptSettings
-from nextscale.jobs.vlm.retired_models import shutdown_of
+from nextscale.jobs.vlm.retired_models import describe_shutdown
 from nextscale.jobs.vlm.settings import OpenAiEndpoint
 
 
@@ -30,7 +30,7 @@ def retired_models(jobs: Mapping[str, BaseModel]) -> list[str]:
     """
     users = {one.model: key for key, settings in reversed(list(jobs.items())) for one in _endpoints(settings)}
     fix = "Stored answers stay valid, but another model's are not comparable; see docs/benchmarks.md"
-    return [f"{key}: {said}. {fix}" for model, key in users.items() if (said := shutdown_of(model))]
+    return [f"{key}: {said}. {fix}" for model, key in users.items() if (said := describe_shutdown(model))]
 
 
 def _endpoints(node: Any) -> Iterator[OpenAiEndpoint]:

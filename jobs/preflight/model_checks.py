@@ -11,7 +11,7 @@ from pydantic import BaseModel
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.settings import MetricsSettings
-from nextscale.jobs.fingerprints.named_models import Named, named_models
+from nextscale.jobs.fingerprints.named_models import ModelReference, named_models
 from nextscale.jobs.fingerprints.pins import find_pin, find_usable_pin, pin, pinned, replace_unserved_pins
 from nextscale.jobs.preflight.architecture_checks import fit_checks
 from nextscale.jobs.preflight.benchmarks import require_benchmarks, retired_models
@@ -95,7 +95,7 @@ def _unusable_judges(settings: MetricsSettings) -> Iterator[str]:
             yield f"some scores will be missing: {error}"
 
 
-def _why_unchecked(model: Named, is_here: bool, runs: bool) -> str | None:
+def _why_unchecked(model: ModelReference, is_here: bool, runs: bool) -> str | None:
     try:
         model.require_files(weights=runs and is_here)
     except UnavailableError as error:

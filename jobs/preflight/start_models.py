@@ -43,7 +43,9 @@ def check_starts(recipe: Recipe) -> None:
         config = next(reversed(configs.values()), None)
         if start := recipe.reinforcement.start_from:
             base = find_base("reinforcement.start_from", start, weights=False)
-            base.require_tokenizers(recipe.model, config_of(recipe.tokenizer), _first_tokenizer(recipe))
+            base.require_tokenizers(
+                recipe.model, config_of(recipe.tokenizer), _start_tokenizer_folder(recipe)
+            )
             config = base.config
         if config and config.prefix_rank:
             fix = "Set it to null, or start from the model before reinforcement learning"
@@ -54,29 +56,29 @@ def check_starts(recipe: Recipe) -> None:
 
 def _check_base(base: Base, recipe: Recipe) -> None:
     tokenizer, model = recipe.tokenizer, recipe.model
-    base.require_tokenizers(model, config_of(tokenizer), _first_tokenizer(recipe))
+    base.require_tokenizers(model, config_of(tokenizer), _start_tokenizer_folder(recipe))
     base.require_inputs(model)
     if (own := base.config.input_features) != model.input_features:
         warn(Notice(f"model.input_features: {base.name} keeps its own value. Set it to {own}"))
     # This is only a warning, because the recipe that trained the model's tokenizer may reproduce it exactly.
-    if base.export and not _first_name(recipe):
+    if base.export and not _start_tokenizer_name(recipe):
         what = f"{base.name} will be refused unless the new image tokenizer turns out identical to its own"
         warn(Notice(f"{base.setting}: {what}. {base.tokenizer_fix}"))
 
 
-def _first_name(recipe: Recipe) -> str | None:
+def _start_tokenizer_name(recipe: Recipe) -> str | None:
     """Return the name of the existing image tokenizer that a recipe uses or fine-tunes, or None."""
     section = recipe.tokenizer
     stage = section.joint or section.pixel
     return section.pretrained or (stage.start_from if stage else None)
 
 
-def _first_tokenizer(recipe: Recipe) -> str | None:
+def _start_tokenizer_folder(recipe: Recipe) -> str | None:
     """Return the folder of the image tokenizer that a recipe starts from, or None if it has no such folder.
 
     Only tokenizers in nextscale's own format have one.
     """
-    if (name := _first_name(recipe)) is None:
+    if (name := _start_tokenizer_name(recipe)) is None:
         return None
     with _blamed(), _source(located(name, "joint"), "joint", weights=False) as path:
         return str(path) if path.is_dir() else None

@@ -168,7 +168,7 @@ class Recipe(Section):
     """Sample ids to exclude from all packs. `nextscale forget` adds to a separate list in the home."""
 
     @model_validator(mode="after")
-    def _names_agree(self) -> Self:
+    def _check_level_and_stage_names(self) -> Self:
         used = [("tokenizer", name) for name in self.tokenizer.levels]
         used += [("tokenizer_evaluation", name) for name in self.tokenizer_evaluation.levels or ()]
         for name, stage in self.stages.items():
@@ -190,7 +190,7 @@ class Recipe(Section):
         return self
 
     @model_validator(mode="after")
-    def _metrics_have_stages(self) -> Self:
+    def _check_metrics_stages(self) -> Self:
         if self.metrics and "metrics" in self.benchmarks:
             raise ValueError("benchmarks.metrics: this name is reserved for the section `metrics`")
         if self.metrics and (unknown := sorted(set(self.metrics.stages or ()) - set(self.trainings))):
@@ -198,7 +198,7 @@ class Recipe(Section):
         return self
 
     @model_validator(mode="after")
-    def _benchmarks_have_stages(self) -> Self:
+    def _check_benchmark_stages(self) -> Self:
         if "fixed_prompts" in self.benchmarks:
             raise ValueError("benchmarks.fixed_prompts: this name is reserved for `evaluation`")
         for name, benchmark in self.benchmarks.items():
@@ -207,7 +207,7 @@ class Recipe(Section):
         return self
 
     @model_validator(mode="after")
-    def _diffusion_fits(self) -> Self:
+    def _check_diffusion(self) -> Self:
         if self.diffusion is None:
             wanted = {"evaluation": self.evaluation} | {
                 f"benchmarks.{k}": v for k, v in self.benchmarks.items()
@@ -227,7 +227,7 @@ class Recipe(Section):
         return self
 
     @model_validator(mode="after")
-    def _portions_can_exist(self) -> Self:
+    def _check_portions(self) -> Self:
         """Reject a stage's `select` filters if no document could match them, before curation starts."""
         topics = {*self.curation.t2i.topics.taxonomy, self.curation.t2i.topics.other}
         selected = [
@@ -252,7 +252,7 @@ class Recipe(Section):
         return self
 
     @model_validator(mode="after")
-    def _scores_have_records(self) -> Self:
+    def _check_scores(self) -> Self:
         for family, section in self.curation:
             if getattr(section, "scores", None) and family not in self.sources.given():
                 raise ValueError(
@@ -269,7 +269,7 @@ class Recipe(Section):
         return self
 
     @model_validator(mode="after")
-    def _overlap_has_benchmarks(self) -> Self:
+    def _check_overlap_datasets(self) -> Self:
         known: dict[str, Dataset | None] = {}
         for family, section in self.curation:
             for name, score in getattr(section, "scores", {}).items():
@@ -286,7 +286,7 @@ class Recipe(Section):
         return self
 
     @model_validator(mode="after")
-    def _starts_are_there(self) -> Self:
+    def _check_start_from(self) -> Self:
         for number, (name, stage) in enumerate(self.stages.items()):
             start, earlier = stage.start_from, list(self.stages)[:number]
             if found := stage.starts_from(earlier):
@@ -301,7 +301,7 @@ class Recipe(Section):
         return self
 
     @model_validator(mode="after")
-    def _in_context_has_edits(self) -> Self:
+    def _check_in_context(self) -> Self:
         if not (self.curation.edit and self.curation.edit.in_context):
             return self
         if "edit" not in self._curated_families():
@@ -313,13 +313,13 @@ class Recipe(Section):
         return self
 
     @model_validator(mode="after")
-    def _replay_has_a_model(self) -> Self:
+    def _check_replay(self) -> Self:
         if self.replay and self.replay.is_on and self.model.pretrained is None:
             raise ValueError("replay needs `model.pretrained`, which generates its images")
         return self
 
     @model_validator(mode="after")
-    def _held_out_by_all(self) -> Self:
+    def _check_held_out(self) -> Self:
         for (before, earlier), (name, one) in pairwise(self.stages.items()):
             if one.packing.held_out > earlier.packing.held_out:
                 what = f"{name} would hold out documents that {before} trains on"
@@ -334,7 +334,7 @@ class Recipe(Section):
         return self
 
     @model_validator(mode="after")
-    def _batches_can_be_shared(self) -> Self:
+    def _check_tokenizer_batches(self) -> Self:
         if not self.tokenizer.is_frozen:
             self.tokenizer.batch_sizes([self.levels[name] for name in self.tokenizer.levels])
         return self
@@ -342,7 +342,7 @@ class Recipe(Section):
     # This validator comes last, so that it wraps all others and warnings are issued only for a valid recipe.
     @model_validator(mode="wrap")
     @classmethod
-    def _of_any_format(
+    def _validate_any_format(
         cls, values: Any, handler: ModelWrapValidatorHandler[Self], info: ValidationInfo
     ) -> Self:
         if not isinstance(values, dict):

@@ -24,7 +24,7 @@ from nextscale.infra.notices import Notice, OldSpelling
 FORMAT = 2
 """The newest recipe format version."""
 
-_UNSTATED = 2
+_DEFAULT_FORMAT = 2
 """The format assumed for a recipe that has no `format` key and whose other keys do not reveal one."""
 
 _SOURCES = ("sources.*", "sources.*.parts.*")
@@ -40,7 +40,7 @@ class _Changes:
     """Functions that convert what a default cannot express, such as values that the next format rejects."""
 
 
-def _numbers_as_in_yaml(values: Any) -> Any:
+def _convert_yaml_numbers(values: Any) -> Any:
     """Convert the YAML numbers that only format 1 accepted.
 
     These are `.inf` for no limit, and seeds such as `0x2a` or `007`.
@@ -49,7 +49,7 @@ def _numbers_as_in_yaml(values: Any) -> Any:
         return values
     found = {}
     for key, value in values.items():
-        found[key] = _numbers_as_in_yaml(value)
+        found[key] = _convert_yaml_numbers(value)
         if value in (math.inf, ".inf", ".Inf", ".INF"):
             found[key] = sys.float_info.max
         elif key == "seed" and isinstance(value, str) and len(value) < 100:
@@ -63,14 +63,14 @@ def _without_idle_repeats(values: Any) -> Any:
     families = {"t2i", "understanding", "edit", "subject", "video", "text"}
 
     def of_stage(stage: Any) -> Any:
-        idle = families - _group(_group(stage).get("mixture", {"t2i": 1})).keys()
-        repeats = next(_found(stage, "packing.repeats"), None)
+        idle = families - _given_keys(_given_keys(stage).get("mixture", {"t2i": 1})).keys()
+        repeats = next(_find_at_path(stage, "packing.repeats"), None)
         if not isinstance(repeats, dict) or idle.isdisjoint(repeats):
             return stage
         used = {family: times for family, times in repeats.items() if family not in idle}
-        return _mapped(stage, "packing.repeats", lambda _: used)
+        return _map_at_path(stage, "packing.repeats", lambda _: used)
 
-    return _mapped(values, "stages.*", of_stage)
+    return _map_at_path(values, "stages.*", of_stage)
 
 
 def _with_first_generator(values: Any) -> Any:
@@ -82,7 +82,7 @@ def _with_first_generator(values: Any) -> Any:
         return _with_default(source, ["generator"], 1) if is_generated else source
 
     for path in _SOURCES:
-        values = _mapped(values, path, of_source)
+        values = _map_at_path(values, path, of_source)
     return values
 
 
@@ -95,7 +95,7 @@ _CHANGES = {
             "stages.*.packing.held_out": 0.0,
             "stages.*.decay_embeddings": True,
         },
-        rewrites=(_numbers_as_in_yaml, _without_idle_repeats, _with_first_generator),
+        rewrites=(_convert_yaml_numbers, _without_idle_repeats, _with_first_generator),
     ),
 }
 
@@ -146,7 +146,7 @@ Hand-written recipes rarely have them all.
 """
 
 
-class _Stated(BaseModel):
+class _FormatKey(BaseModel):
     """The `format` key alone. It is validated first, since a newer release's recipe may have unknown keys."""
 
     format: int | None = Field(default=None, ge=1)
@@ -177,51 +177,51 @@ def upgrade(values: dict[str, Any], context: Mapping[str, Any]) -> tuple[dict[st
     place = f"{context['path']}: " if "path" in context else ""
     notices: list[Notice] = []
     number = (
-        _Stated.model_validate(values).format
+        _FormatKey.model_validate(values).format
         # The file is checked first, because an override must not change the meaning of the other settings.
-        or _shown_format(context.get("written", values))
-        or _Stated(format=context.get("assumed_format")).format
-        or _shown_format(values)
+        or _infer_format(context.get("written", values))
+        or _FormatKey(format=context.get("assumed_format")).format
+        or _infer_format(values)
     )
     if number is None:
-        number = _UNSTATED
-        if _as_meant(values, 1) != _as_meant(values, number):
+        number = _DEFAULT_FORMAT
+        if _apply_format_changes(values, 1) != _apply_format_changes(values, number):
             what = "the recipe states no format, so it has the defaults of format 2"
             fix = "Add `format: 1` if it was written for nextscale 0.1.0, else `format: 2`"
             notices.append(Notice(f"{place}{what}. {fix}"))
-    values = _as_meant(values, number)
+    values = _apply_format_changes(values, number)
     if number == 1 or _is_stored(values) or _is_generated(values):
         values = {"metrics": None, "data_cards": False} | values
     # That benchmark has the same asset key as the section `metrics`.
-    elif "metrics" in _group(values.get("benchmarks")):
+    elif "metrics" in _given_keys(values.get("benchmarks")):
         values = {"metrics": None} | values
     for path, old, new in _old_spellings(values):
-        values = _mapped(values, path, {old: new}.get)
+        values = _map_at_path(values, path, {old: new}.get)
         notices.append(OldSpelling(f"{place}{path}: {old!r} is now called {new!r}"))
     return values | {"format": number}, notices
 
 
 def _is_generated(values: dict[str, Any]) -> bool:
     """Return whether every text-to-image source of a recipe is the synthetic scenes dataset."""
-    sources = list(_found(values, "sources.t2i.parts.*")) or _found(values, "sources.t2i")
+    sources = list(_find_at_path(values, "sources.t2i.parts.*")) or _find_at_path(values, "sources.t2i")
     kinds = [one.get("kind") if isinstance(one, dict) else getattr(one, "kind", None) for one in sources]
     return all(kind == "scenes" for kind in kinds)
 
 
 def _is_stored(values: dict[str, Any]) -> bool:
-    return all(list(_found(values, path)) for path in _ALWAYS_STORED)
+    return all(list(_find_at_path(values, path)) for path in _ALWAYS_STORED)
 
 
-def _shown_format(values: dict[str, Any]) -> int | None:
+def _infer_format(values: dict[str, Any]) -> int | None:
     """Infer the format of a recipe without a `format` key from its keys and values, or return None.
 
     Releases 0.1.0 and 0.1.1 did not write the key, but each has keys or values that the other lacks.
     """
     is_new = any(
-        _group(group).keys() & keys.split()
+        _given_keys(group).keys() & keys.split()
         for path, keys in _NEW_KEYS.items()
-        for group in _found(values, path)
-    ) or any(test(value) for path, test in _NEW_VALUES.items() for value in _found(values, path))
+        for group in _find_at_path(values, path)
+    ) or any(test(value) for path, test in _NEW_VALUES.items() for value in _find_at_path(values, path))
     if _is_stored(values):
         return 2 if is_new else 1
     if _old_spellings(values):
@@ -230,10 +230,10 @@ def _shown_format(values: dict[str, Any]) -> int | None:
 
 
 def _old_spellings(values: Any) -> list[tuple[str, str, str]]:
-    return [(path, old, new) for (path, old), new in _RENAMED.items() if old in _found(values, path)]
+    return [(path, old, new) for (path, old), new in _RENAMED.items() if old in _find_at_path(values, path)]
 
 
-def _as_meant(values: Any, number: int) -> Any:
+def _apply_format_changes(values: Any, number: int) -> Any:
     for changes in (_CHANGES[one] for one in range(number, FORMAT)):
         for rewrite in changes.rewrites:
             values = rewrite(values)
@@ -242,49 +242,49 @@ def _as_meant(values: Any, number: int) -> Any:
     return values
 
 
-def _group(node: Any) -> dict[str, Any]:
+def _given_keys(node: Any) -> dict[str, Any]:
     """Return the explicitly set keys and values of a section or dict, or {} for any other value."""
     if isinstance(node, BaseModel):
         return {key: getattr(node, key) for key in node.model_fields_set}
     return node if isinstance(node, dict) else {}
 
 
-def _found(node: Any, path: str) -> Iterator[Any]:
+def _find_at_path(node: Any, path: str) -> Iterator[Any]:
     if not path:
         yield node
         return
     step, _, rest = path.partition(".")
-    for key, child in _group(node).items():
+    for key, child in _given_keys(node).items():
         if step in ("*", key):
-            yield from _found(child, rest)
+            yield from _find_at_path(child, rest)
 
 
-def _updated(node: Any, children: dict[str, Any]) -> Any:
+def _replace_children(node: Any, children: dict[str, Any]) -> Any:
     """Return a section or dict with some children replaced, as a copy, since a YAML anchor may share it."""
     if not children:
         return node
     return node.model_copy(update=children) if isinstance(node, BaseModel) else node | children
 
 
-def _mapped(node: Any, path: str, change: Callable[[Any], Any]) -> Any:
+def _map_at_path(node: Any, path: str, change: Callable[[Any], Any]) -> Any:
     if not path:
         return change(node)
     step, _, rest = path.partition(".")
-    children = _group(node).items()
-    return _updated(
-        node, {key: _mapped(child, rest, change) for key, child in children if step in ("*", key)}
+    children = _given_keys(node).items()
+    return _replace_children(
+        node, {key: _map_at_path(child, rest, change) for key, child in children if step in ("*", key)}
     )
 
 
 def _with_default(node: Any, path: list[str], default: Any) -> Any:
     if not isinstance(node, dict | BaseModel):
         return node  # Validation will report the wrong type.
-    (step, *rest), given = path, _group(node)
+    (step, *rest), given = path, _given_keys(node)
     if not rest:
-        return node if step in given else _updated(node, {step: default})
+        return node if step in given else _replace_children(node, {step: default})
     if step.endswith("?"):
         key = step.removesuffix("?")
         given = {key: getattr(node, key) if isinstance(node, BaseModel) else node.get(key, {})}
     elif step != "*":
         given = {step: given[step]} if step in given else {}
-    return _updated(node, {key: _with_default(child, rest, default) for key, child in given.items()})
+    return _replace_children(node, {key: _with_default(child, rest, default) for key, child in given.items()})

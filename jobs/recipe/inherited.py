@@ -25,14 +25,14 @@ from nextscale.jobs.models.settings import Model
 from nextscale.model.hub import PIN, is_hub_name
 
 _WHERE = "model.pretrained"
-_LAYOUT = Model(preset="tiny").options()
+_DEFAULT_OPTIONS = Model(preset="tiny").options()
 """The defaults of the transformer options that a recipe cannot leave at null."""
-_SHAPES = frozenset(("circle", "square", "circles", "squares", "triangles"))
+_SCENE_WORDS = frozenset(("circle", "square", "circles", "squares", "triangles"))
 """Words that show that a model was trained on prompts about the synthetic scenes.
 
 Plurals are included because the emoji captions contain the singulars too.
 """
-_TEXT_ROOM = 1024
+_TEXT_TOKENS = 1024
 """The number of tokens that a pack reserves for text, in addition to two images."""
 
 Values = dict[str, Any]
@@ -53,15 +53,15 @@ def inherit(
     Raises:
         UserError: the recipe needs settings from a nextscale model, but `model.pretrained` is not one.
     """
-    name, before = _pretrained(values), _pretrained(written)
+    name, before = _pretrained_name(values), _pretrained_name(written)
     if name is None:
         return values
     # The hub is contacted only if the recipe is incomplete without the model's settings.
     is_needed = not {"tokenizer", "levels"} <= values.keys()
-    if before not in (None, name) and _group(written.get("tokenizer")).get("pretrained") == before:
+    if before not in (None, name) and _as_dict(written.get("tokenizer")).get("pretrained") == before:
         try:
-            taken = _offered(str(before), dict(written), True, home)
-            values, is_needed = _without(values, _unless_set(taken, overridden)), True
+            taken = _read_inherited_values(str(before), dict(written), True, home)
+            values, is_needed = _drop_inherited(values, _drop_overridden(taken, overridden)), True
         except UserError as error:
             what = f"the recipe has settings of {before}, which cannot be read"
             raise UserError(
@@ -69,35 +69,37 @@ def inherit(
             ) from error
     elif before == name:
         values = _with_rates_for_lora(values, written, overridden, home)
-    return _with(values, _offered(name, values, is_needed, home))
+    return _fill_missing(values, _read_inherited_values(name, values, is_needed, home))
 
 
 def _with_rates_for_lora(
     values: Values, written: Mapping[str, Any], overridden: Collection[str], home: str | None
 ) -> Values:
     """Update the inherited learning rate of each stage in which an override turns LoRA on or off."""
-    stages, before = dict(_group(values.get("stages"))), _group(written.get("stages"))
+    stages, before = dict(_as_dict(values.get("stages"))), _as_dict(written.get("stages"))
     for key, stage in stages.items():
-        was = _group(before.get(key))
+        was = _as_dict(before.get(key))
         is_set = f"stages.{key}" in overridden or f"stages.{key}.learning_rate" in overridden
-        if not is_set and (was.get("lora") is None) != (_group(stage).get("lora") is None):
+        if not is_set and (was.get("lora") is None) != (_as_dict(stage).get("lora") is None):
             # The model may have been deleted, or may not be a nextscale model.
             with suppress(UserError, KeyError):
                 old, new = (
-                    _offered(str(_pretrained(values)), one, True, home)["stages"][key]["learning_rate"]
+                    _read_inherited_values(str(_pretrained_name(values)), one, True, home)["stages"][key][
+                        "learning_rate"
+                    ]
                     for one in (dict(written), values)
                 )
                 stages[key] = stage | {"learning_rate": new} if _is_same(was["learning_rate"], old) else stage
     return values | {"stages": stages} if stages else values
 
 
-def _pretrained(values: Mapping[str, Any]) -> str | None:
+def _pretrained_name(values: Mapping[str, Any]) -> str | None:
     model = values.get("model")
     name = model.get("pretrained") if isinstance(model, dict) else getattr(model, "pretrained", None)
     return name if isinstance(name, str) else None
 
 
-def _offered(name: str, values: Values, is_needed: bool, home: str | None) -> Values:
+def _read_inherited_values(name: str, values: Values, is_needed: bool, home: str | None) -> Values:
     """Return the recipe values that a pretrained model provides, or {} if it is not a nextscale export."""
     if not (is_needed or find_shipped(name) or Path(name).expanduser().is_dir()):
         return {}
@@ -106,7 +108,7 @@ def _offered(name: str, values: Values, is_needed: bool, home: str | None) -> Va
         export = find_export(f"{name}{PIN}{commit}" if commit else name)
     if export:
         try:
-            return _read(name, Path(export.folder), values)
+            return _read_export(name, Path(export.folder), values)
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
             if is_needed:
                 what = f"{name} is incomplete or damaged ({type(error).__name__}: {error})"
@@ -117,26 +119,26 @@ def _offered(name: str, values: Values, is_needed: bool, home: str | None) -> Va
     return {}
 
 
-def _read(name: str, folder: Path, values: Values) -> Values:
+def _read_export(name: str, folder: Path, values: Values) -> Values:
     export, config = (_json(folder / file) for file in (SETTINGS, "transformer/config.json"))
     level = FrameLevel.model_validate(export["levels"][export["level"]])
     stage = {
         "level": export["level"],
         "dialogue": config.get("dialogue", False),
-        "packing": {"max_tokens": 2 * max(one.tokens for one in level.schedules()) + _TEXT_ROOM},
+        "packing": {"max_tokens": 2 * max(one.tokens for one in level.schedules()) + _TEXT_TOKENS},
     }
     offered = {
         "tokenizer": {"pretrained": name},
         "levels": export["levels"],
-        "model": {key: config.get(key, default) for key, default in _LAYOUT.items()},
+        "model": {key: config.get(key, default) for key, default in _DEFAULT_OPTIONS.items()},
         "stages": {
             key: stage
-            | {"learning_rate": _learning_rate(config["hidden"], _group(own).get("lora") is not None)}
-            for key, own in _group(values.get("stages")).items()
+            | {"learning_rate": _learning_rate(config["hidden"], _as_dict(own).get("lora") is not None)}
+            for key, own in _as_dict(values.get("stages")).items()
         },
         "evaluation": {"sampling": export["sampling"]},
     }
-    prompts = "scenes" if _SHAPES.issubset(export.get("words") or ()) else export.get("prompts")
+    prompts = "scenes" if _SCENE_WORDS.issubset(export.get("words") or ()) else export.get("prompts")
     if values.get("replay") is not None and prompts:
         offered["replay"] = {"prompts": prompts}
     return offered
@@ -156,11 +158,11 @@ def _json(path: Path) -> Any:
     return json.loads(decode_text(path.read_bytes()))
 
 
-def _group(node: Any) -> Values:
+def _as_dict(node: Any) -> Values:
     return node if isinstance(node, dict) else {}
 
 
-def _with(values: Values, offered: Values) -> Values:
+def _fill_missing(values: Values, offered: Values) -> Values:
     found = dict(values)
     for key, value in offered.items():
         # If the recipe trains its own tokenizer or defines a level, that section is kept unchanged.
@@ -168,8 +170,12 @@ def _with(values: Values, offered: Values) -> Values:
             found[key] = value
         elif key == "levels":
             found[key] = _with_levels(found[key], value) if isinstance(found[key], dict) else found[key]
-        elif isinstance(value, dict) and isinstance(found[key], dict) and not _trains(key, found[key]):
-            found[key] = _with(found[key], value)
+        elif (
+            isinstance(value, dict)
+            and isinstance(found[key], dict)
+            and not _trains_tokenizer(key, found[key])
+        ):
+            found[key] = _fill_missing(found[key], value)
     return found
 
 
@@ -178,17 +184,17 @@ def _with_levels(own: Values, offered: Values) -> Values:
 
     A recipe level that sets only `pad` is the model's level of that name with the padding added.
     """
-    padded = {name for name in own.keys() & offered.keys() if _group(own[name]).keys() == {"pad"}}
+    padded = {name for name in own.keys() & offered.keys() if _as_dict(own[name]).keys() == {"pad"}}
     return offered | own | {name: offered[name] | own[name] for name in padded}
 
 
-def _trains(key: str, section: Values) -> bool:
+def _trains_tokenizer(key: str, section: Values) -> bool:
     return key == "tokenizer" and section.get("pixel") is not None
 
 
-def _unless_set(offered: Values, overridden: Collection[str], path: str = "") -> Values:
+def _drop_overridden(offered: Values, overridden: Collection[str], path: str = "") -> Values:
     return {
-        key: _unless_set(value, overridden, f"{path}{key}.")
+        key: _drop_overridden(value, overridden, f"{path}{key}.")
         if isinstance(value, dict) and key != "levels"
         else value
         for key, value in offered.items()
@@ -196,7 +202,7 @@ def _unless_set(offered: Values, overridden: Collection[str], path: str = "") ->
     }
 
 
-def _without(values: Values, offered: Values) -> Values:
+def _drop_inherited(values: Values, offered: Values) -> Values:
     found = {}
     for key, value in values.items():
         if key == "levels" and isinstance(value, dict) and key in offered:
@@ -204,7 +210,7 @@ def _without(values: Values, offered: Values) -> Values:
                 name: one for name, one in value.items() if not _is_level_of(one, offered[key].get(name))
             }
         elif isinstance(value, dict) and isinstance(offered.get(key), dict):
-            if left := _without(value, offered[key]):
+            if left := _drop_inherited(value, offered[key]):
                 found[key] = left
         elif key not in offered or not _is_same(value, offered[key]):
             found[key] = value
@@ -213,7 +219,7 @@ def _without(values: Values, offered: Values) -> Values:
 
 def _is_level_of(written: Any, offered: Any) -> bool:
     """Return whether a level in the recipe file equals the pretrained model's level, ignoring `pad`."""
-    return offered is not None and not _without(_group(written), offered).keys() - {"pad"}
+    return offered is not None and not _drop_inherited(_as_dict(written), offered).keys() - {"pad"}
 
 
 def _is_same(written: Any, offered: Any) -> bool:

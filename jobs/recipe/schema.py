@@ -28,7 +28,7 @@ Schema = dict[str, Any]
 TAGS = ("kind", "mode")
 """The discriminator keys, whose value selects one of several section types."""
 
-_IMPLIED = ("folder", "plugin", "residual")
+_IMPLIED_TAGS = ("folder", "plugin", "residual")
 """The discriminator values that a recipe may omit, because they are the default choice."""
 
 _MAY_BE_OMITTED = {
@@ -46,7 +46,7 @@ def recipe_schema(recipe: type[BaseModel] = Recipe) -> Schema:
     """
     sections = [recipe, *BUILTINS.values()]
     references, schema = models_json_schema(
-        [(section, "validation") for section in sections], schema_generator=_Described
+        [(section, "validation") for section in sections], schema_generator=_SchemaGenerator
     )
     schema["$defs"]["Score"]["allOf"] = [
         {
@@ -56,7 +56,7 @@ def recipe_schema(recipe: type[BaseModel] = Recipe) -> Schema:
         for name, options in BUILTINS.items()
     ]
     root = schema["$defs"].pop(recipe.__name__)
-    return {"$schema": _Described.schema_dialect, **root, **schema}
+    return {"$schema": _SchemaGenerator.schema_dialect, **root, **schema}
 
 
 def editor_schema() -> Schema:
@@ -90,7 +90,7 @@ def _accept_yaml_scalars(node: Any) -> None:
         node["type"] = ["string", "number"]
 
 
-class _Described(GenerateJsonSchema):
+class _SchemaGenerator(GenerateJsonSchema):
     @cached_property
     def _generic(self) -> dict[str, int]:
         return {}
@@ -112,7 +112,7 @@ class _Described(GenerateJsonSchema):
             section = self.generate_inner(choice)
             tagged = {"allOf": [section, {"required": [schema["discriminator"]]}]}
             if tagged not in choices:  # One section may have several tags.
-                choices.append(section if tag in _IMPLIED else tagged)
+                choices.append(section if tag in _IMPLIED_TAGS else tagged)
         return {"anyOf": choices}
 
     def model_schema(self, schema: core_schema.ModelSchema) -> Schema:
@@ -128,7 +128,7 @@ class _Described(GenerateJsonSchema):
                 key["description"] = description
             if not field.is_required():
                 defaults[name] = field.get_default(call_default_factory=True, validated_data=defaults)
-                key["default"] = _as_written(defaults[name])
+                key["default"] = _default_to_json(defaults[name])
         return found
 
     def get_defs_ref(self, core_mode_ref: Any) -> Any:
@@ -143,13 +143,13 @@ class _Described(GenerateJsonSchema):
         return super().get_defs_ref((reference, mode))
 
 
-def _as_written(value: Any) -> Any:
+def _default_to_json(value: Any) -> Any:
     """Convert a default to JSON as a recipe would write it. A section keeps only its tag and the keys set."""
     if isinstance(value, BaseModel):
         stated = [name for name in type(value).model_fields if name in (*TAGS, *value.model_fields_set)]
-        return {name: _as_written(getattr(value, name)) for name in stated}
+        return {name: _default_to_json(getattr(value, name)) for name in stated}
     if isinstance(value, dict):
-        return {key: _as_written(one) for key, one in value.items()}
+        return {key: _default_to_json(one) for key, one in value.items()}
     return to_jsonable_python(value)
 
 

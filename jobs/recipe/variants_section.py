@@ -15,11 +15,11 @@ from nextscale.infra.safe_yaml import with_types
 BASELINE = "baseline"
 """The name under which the unmodified recipe is listed among its variants."""
 
-_SHARED = ("format", "name", "seeds", "variants", "nightly", "forgotten")
+_SHARED_KEYS = ("format", "name", "seeds", "variants", "nightly", "forgotten")
 """The recipe keys that all variants share, and that no variant may override."""
 
 
-def _as_values(changes: Any) -> Any:
+def _parse_overrides(changes: Any) -> Any:
     if not changes:
         raise ValueError("does not differ from the baseline. Add a setting, such as `model.separate_heads`")
     if not isinstance(changes, dict):
@@ -27,12 +27,12 @@ def _as_values(changes: Any) -> Any:
     for key in map(str, changes):
         if not all(key.split(".")):
             raise ValueError(f"{key!r} is not of the form key.subkey")
-        if key.partition(".")[0] in _SHARED:
+        if key.partition(".")[0] in _SHARED_KEYS:
             raise ValueError(f"{key!r} applies to all variants. Set it at the top of the recipe")
     return with_types(changes)
 
 
-def _well_named(variants: dict[str, Any]) -> dict[str, Any]:
+def _check_variant_names(variants: dict[str, Any]) -> dict[str, Any]:
     for name in variants:
         if name.lower() == BASELINE:
             raise ValueError(f"{name!r} is the name of the recipe itself. Choose another")
@@ -41,17 +41,17 @@ def _well_named(variants: dict[str, Any]) -> dict[str, Any]:
     return variants
 
 
-def _all_different(seeds: list[int]) -> list[int]:
+def _check_unique_seeds(seeds: list[int]) -> list[int]:
     if twice := [seed for seed in seeds if seeds.count(seed) > 1]:
         raise ValueError(f"{twice[0]} appears twice")
     return seeds
 
 
 Variants = Annotated[
-    dict[str, Annotated[dict[str, JsonValue], BeforeValidator(_as_values)]],
+    dict[str, Annotated[dict[str, JsonValue], BeforeValidator(_parse_overrides)]],
     Field(max_length=100),
-    AfterValidator(_well_named),
+    AfterValidator(_check_variant_names),
 ]
 Seeds = Annotated[
-    list[Annotated[int, Field(ge=0, lt=2**32)]], Field(max_length=100), AfterValidator(_all_different)
+    list[Annotated[int, Field(ge=0, lt=2**32)]], Field(max_length=100), AfterValidator(_check_unique_seeds)
 ]

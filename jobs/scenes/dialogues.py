@@ -55,7 +55,10 @@ def _questions(scene: Scene, rng: random.Random) -> list[str]:
     if edit is None or _any_held_out(edit.after):
         return []
     before, after = set(scene.shapes), set(edit.after.shapes)
-    turns = [f"{edit.instruction} What changes?", f"{_placed(before - after)} to {_placed(after - before)}"]
+    turns = [
+        f"{edit.instruction} What changes?",
+        f"{_list_with_positions(before - after)} to {_list_with_positions(after - before)}",
+    ]
     targets = single_targets(scene, rng)
     for target in rng.sample(targets, len(targets)):
         shape = scene.shapes[min(target.members)]
@@ -75,7 +78,7 @@ def _listing(scene: Scene, rng: random.Random) -> list[str]:
     return ["Where is each shape?", answer] if answer else []
 
 
-def _placed(shapes: Iterable[Shape]) -> str:
+def _list_with_positions(shapes: Iterable[Shape]) -> str:
     """List shapes with their positions, as in `top left: red star, bottom: blue cross`."""
     named = (f"{place_name(one.x, one.y)}: {one.color} {one.kind}" for one in _in_reading_order(shapes))
     return ", ".join(named) or "nothing"

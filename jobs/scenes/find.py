@@ -94,7 +94,9 @@ def find_shapes(image: Image.Image) -> Found:
     count, labels_HW = cv2.connectedComponents(differs_HW, connectivity=4)
     clear_pixels = np.bincount(labels_HW[distance_HW > _CLEAR_CONTRAST], minlength=count)
     shapes = [number for number in range(1, count) if clear_pixels[number] >= _MIN_AREA]
-    return Found(background, tuple(_look_at(pixels_HW3, away_3N, ground_3, labels_HW == n) for n in shapes))
+    return Found(
+        background, tuple(_classify_region(pixels_HW3, away_3N, ground_3, labels_HW == n) for n in shapes)
+    )
 
 
 def _find_background(pixels_HW3: Pixels, planes_3N: Array) -> tuple[str, Array]:
@@ -124,7 +126,7 @@ def _median(pixels_HW3: Pixels, mask_HW: Mask) -> Array:
     return np.array([(low + high) / 2 for low, high in middles], np.float32)
 
 
-def _look_at(pixels_HW3: Pixels, away_3N: Array, ground_3: Array, mask_HW: Mask) -> Region:
+def _classify_region(pixels_HW3: Pixels, away_3N: Array, ground_3: Array, mask_HW: Mask) -> Region:
     """Classify the colour, size and kind of one region. `away_3N` is each pixel minus the background."""
     # The colour is the median of the innermost quarter, away from the soft edge.
     padded_HW = cv2.copyMakeBorder(mask_HW.astype(np.uint8), 1, 1, 1, 1, cv2.BORDER_CONSTANT)

@@ -32,7 +32,7 @@ THINGS = {
 }
 """Everyday things that have each colour, each followed by the matching verb."""
 
-_ASKING = ("Draw {}.", "Show me {}.", "I would like a picture of {}.", "Paint {}.")
+_INSTRUCTIONS = ("Draw {}.", "Show me {}.", "I would like a picture of {}.", "Paint {}.")
 
 
 def riddle(truth: Truth, seed: int, index: int) -> tuple[str, str]:
@@ -56,13 +56,15 @@ def riddle(truth: Truth, seed: int, index: int) -> tuple[str, str]:
         hints.append(f"{phrase('shape', clause.count)} {mark} in the colour of {thing}")
         facts += [f"{thing} {verb} {clause.color}", f"a shape {mark} is {phrase(clause.kind)}"]
         shapes.append(phrase(clause.kind, clause.count, clause.color))
-    reasoning = f"{', '.join(dict.fromkeys(facts))}: {_arranged(shapes, truth)}"
+    reasoning = f"{', '.join(dict.fromkeys(facts))}: {_join_phrases(shapes, truth)}"
     if truth.background:
         reasoning += f" on a {truth.background} background"
-    return rng.choice(_ASKING).format(_arranged(hints, truth)), f"{reasoning[0].upper()}{reasoning[1:]}."
+    return rng.choice(_INSTRUCTIONS).format(
+        _join_phrases(hints, truth)
+    ), f"{reasoning[0].upper()}{reasoning[1:]}."
 
 
-def _arranged(phrases: Sequence[str], truth: Truth) -> str:
+def _join_phrases(phrases: Sequence[str], truth: Truth) -> str:
     """Join one phrase per clause into a description, with the two shapes' relation if the truth has one."""
     position = truth.include[-1].position
     if position is None:

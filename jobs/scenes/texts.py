@@ -41,12 +41,12 @@ def write_text(seed: int, index: int, scenes: Scenes = sample_scene) -> SceneTex
         sound = (n for n in earlier if random_for("text flaw", seed, n).random() >= FLAWED_SHARE)
         original = next(sound, None)
         if original is None:
-            return SceneText(_sound(seed, index, scenes), None)
-        text = _sound(seed, original, scenes)
+            return SceneText(_write_clean_text(seed, index, scenes), None)
+        text = _write_clean_text(seed, original, scenes)
         if flaw == "rewritten":
             text += " This was written down again by somebody else."
         return SceneText(text, flaw)
-    text = _sound(seed, index, scenes)
+    text = _write_clean_text(seed, index, scenes)
     if flaw == "short":
         text = text.split(".")[0] + "."
     elif flaw == "symbols":
@@ -58,7 +58,7 @@ def write_text(seed: int, index: int, scenes: Scenes = sample_scene) -> SceneTex
     return SceneText(text, flaw)
 
 
-def _sound(seed: int, index: int, scenes: Scenes) -> str:
+def _write_clean_text(seed: int, index: int, scenes: Scenes) -> str:
     """Generate a flawless text that describes three or four scenes, each in a paragraph of true sentences."""
     rng = random_for("text", seed, index)
     shown = [scenes(seed, 10 * index + number) for number in range(rng.choice((3, 4)))]

@@ -150,7 +150,7 @@ def sample_video(seed: int, index: int, motion: str | None = None) -> Video:
         at = rng.uniform(0.25, 0.75) * seconds
         video = replace(video, after=other, begin=at, end=at)
     elif "object" in motion:
-        video = _moving(rng, video, 2 if motion == "objects" else 1)
+        video = _add_moving_shapes(rng, video, 2 if motion == "objects" else 1)
     camera = _camera(rng, motion)
     return replace(
         video, camera=camera, textured=camera != Camera() or motion == "shake" or rng.random() < 0.5
@@ -159,7 +159,9 @@ def sample_video(seed: int, index: int, motion: str | None = None) -> Video:
 
 def frames(video: Video, size: int, fps: float = FPS) -> Iterator[Frame]:
     """Render a video at `size` pixels per side, and yield one frame at a time."""
-    grounds = {scene.background: _ground(video, scene, size) for scene in (video.before, video.after)}
+    grounds = {
+        scene.background: _render_background(video, scene, size) for scene in (video.before, video.after)
+    }
     rng = random.Random(f"{video.seed} light")
     for number in range(round(video.seconds * fps)):
         time = number / fps
@@ -167,7 +169,7 @@ def frames(video: Video, size: int, fps: float = FPS) -> Iterator[Frame]:
         picture = _view(grounds[scene.background], camera, size)
         for shape in scene.shapes:
             picture.paste(COLORS[shape.color], mask=_mask(shape, camera, size))
-        yield Frame(time, _lit(np.asarray(picture), video.motion, rng))
+        yield Frame(time, _add_noise_or_flicker(np.asarray(picture), video.motion, rng))
 
 
 def transition(video: Video, start: float, end: float) -> str:
@@ -189,7 +191,7 @@ def transition(video: Video, start: float, end: float) -> str:
     return f"{text[0].upper()}{text[1:]}."
 
 
-def _moving(rng: random.Random, video: Video, count: int) -> Video:
+def _add_moving_shapes(rng: random.Random, video: Video, count: int) -> Video:
     """Return the video with a new random scene in which `count` shapes move without touching any other."""
     while True:
         scene = sample_scene(rng.getrandbits(31), 0)
@@ -204,11 +206,11 @@ def _moving(rng: random.Random, video: Video, count: int) -> Video:
             steps = [math.dist((a.x, a.y), (b.x, b.y)) for a, b in zip(scene.shapes, shapes, strict=True)]
             shortest = min(steps[:count])
             moved = replace(moved, end=min(video.seconds, begin + shortest / _MIN_SPEED))
-            if shortest >= _MIN_STEP and _free(moved):
+            if shortest >= _MIN_STEP and _shapes_stay_apart(moved):
                 return moved
 
 
-def _free(video: Video) -> bool:
+def _shapes_stay_apart(video: Video) -> bool:
     """Return whether all shapes of a video stay apart while they move."""
     for step in range(11):
         shapes = video.scene(video.begin + step / 10 * (video.end - video.begin)).shapes
@@ -230,7 +232,7 @@ def _camera(rng: random.Random, motion: str) -> Camera:
     return Camera()
 
 
-def _ground(video: Video, scene: Scene, size: int) -> Image.Image:
+def _render_background(video: Video, scene: Scene, size: int) -> Image.Image:
     """Render a scene's background, extended beyond the frame, with a texture if the video has one."""
     side = _WORLD * size
     ground = Image.new("RGB", (side, side), BACKGROUNDS[scene.background])
@@ -269,7 +271,9 @@ def _mask(shape: Shape, camera: Camera, size: int) -> Image.Image:
     return mask.reduce(_SMOOTH)
 
 
-def _lit(pixels_hw3: npt.NDArray[np.uint8], motion: str, rng: random.Random) -> npt.NDArray[np.uint8]:
+def _add_noise_or_flicker(
+    pixels_hw3: npt.NDArray[np.uint8], motion: str, rng: random.Random
+) -> npt.NDArray[np.uint8]:
     """Add sensor noise or brightness flicker to a frame, if that is the video's kind of motion."""
     if motion == "noise":
         # The sum of two uniform bytes has a standard deviation of 104.

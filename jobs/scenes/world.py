@@ -160,8 +160,8 @@ def _place(rng: random.Random, looks: list[tuple[str, str]], arranged: bool) -> 
     for look, cell in zip(looks, cells, strict=True):
         side = SIZES[size_of[look]] * rng.uniform(1 - _SIZE_JITTER, 1 + _SIZE_JITTER)
         row, column = divmod(cell, len(CENTRES))
-        x = _within(CENTRES[column] + rng.uniform(-_CENTRE_JITTER, _CENTRE_JITTER), side, _MARGIN)
-        y = _within(CENTRES[row] + rng.uniform(-_CENTRE_JITTER, _CENTRE_JITTER), side, _MARGIN)
+        x = _clamp_to_margin(CENTRES[column] + rng.uniform(-_CENTRE_JITTER, _CENTRE_JITTER), side, _MARGIN)
+        y = _clamp_to_margin(CENTRES[row] + rng.uniform(-_CENTRE_JITTER, _CENTRE_JITTER), side, _MARGIN)
         shape = Shape(*look, size_of[look], x, y, side)
         if any(too_close(shape, other, _GAP) for other in shapes):
             return None
@@ -171,10 +171,12 @@ def _place(rng: random.Random, looks: list[tuple[str, str]], arranged: bool) -> 
 
 def put(shape: Shape, x: float, y: float, margin: float) -> Shape:
     """Return the shape moved to (x, y), or as near to it as the margin from the image's edge allows."""
-    return replace(shape, x=_within(x, shape.side, margin), y=_within(y, shape.side, margin))
+    return replace(
+        shape, x=_clamp_to_margin(x, shape.side, margin), y=_clamp_to_margin(y, shape.side, margin)
+    )
 
 
-def _within(at: float, side: float, margin: float) -> float:
+def _clamp_to_margin(at: float, side: float, margin: float) -> float:
     """Clamp one coordinate of a shape's centre so that the shape keeps its margin from the image's edge."""
     nearest_edge = margin + side / 2
     return min(max(at, nearest_edge), 1 - nearest_edge)

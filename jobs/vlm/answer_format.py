@@ -19,7 +19,7 @@ from pydantic.fields import FieldInfo
 
 from nextscale.jobs.vlm.question import A
 
-_MOST_OBJECTS = 32
+_MAX_JSON_STARTS = 32
 """The maximum number of opening braces in a reply that are tried as the start of its JSON object."""
 
 _THOUGHT_END = re.compile(r"</think(?:ing)?>|\[/THINK]|◁/think▷")
@@ -68,17 +68,19 @@ def instruction(answer: type[BaseModel], as_json: bool) -> str:
     """
     fields = answer.model_fields
     if as_json:
-        keys = ", ".join(f'"{name}"{_allowed(field, "true or false")}' for name, field in fields.items())
+        keys = ", ".join(
+            f'"{name}"{_describe_options(field, "true or false")}' for name, field in fields.items()
+        )
         return f"Answer with one JSON object that has these keys: {keys}."
     if is_free(answer) and len(fields) == 1:
         return ""
     starts = ", then ".join(
-        f'"{label(name)}"{_allowed(field, "yes or no")}' for name, field in fields.items()
+        f'"{label(name)}"{_describe_options(field, "yes or no")}' for name, field in fields.items()
     )
     return f"Begin the lines of your reply with {starts}."
 
 
-def _allowed(field: FieldInfo, flag: str) -> str:
+def _describe_options(field: FieldInfo, flag: str) -> str:
     if not (values := options(field)):
         return ""
     if field.annotation is int:
@@ -100,24 +102,26 @@ def find_answer(text: str, answer: type[A]) -> A | None:
     The reasoning must already have been removed from `text`.
     """
     text = _WRAPPER.sub("", text).strip()
-    for found in _objects(text):
+    for found in _find_json_objects(text):
         with suppress(ValidationError):
             return answer.model_validate_json(found)
     if _JSON.search(text):  # Broken JSON must not be accepted as free text.
         return None
-    values = _lines(_PREAMBLE.sub("", text, count=1), answer)
+    values = _split_labelled_lines(_PREAMBLE.sub("", text, count=1), answer)
     with suppress(ValidationError):
-        return answer.model_validate({name: _value(said, answer.model_fields[name]) for name, said in values})
+        return answer.model_validate(
+            {name: _clean_value(said, answer.model_fields[name]) for name, said in values}
+        )
     return None
 
 
-def _objects(text: str) -> Iterator[str]:
-    for brace in islice(re.finditer(r"\{", text), _MOST_OBJECTS):
+def _find_json_objects(text: str) -> Iterator[str]:
+    for brace in islice(re.finditer(r"\{", text), _MAX_JSON_STARTS):
         with suppress(ValueError, RecursionError):
             yield text[brace.start() : json.JSONDecoder().raw_decode(text, brace.start())[1]]
 
 
-def _lines(text: str, answer: type[BaseModel]) -> list[tuple[str, str]]:
+def _split_labelled_lines(text: str, answer: type[BaseModel]) -> list[tuple[str, str]]:
     """Split labelled lines into (field name, text) pairs. An answer with a single field needs no label."""
     names = list(answer.model_fields)
     if len(names) == 1:
@@ -130,7 +134,7 @@ def _lines(text: str, answer: type[BaseModel]) -> list[tuple[str, str]]:
     return [(name, text[begin:end]) for (_, begin, name), end in zip(found, ends, strict=False)]
 
 
-def _value(said: str, field: FieldInfo) -> str:
+def _clean_value(said: str, field: FieldInfo) -> str:
     said = said.strip()
     if field.annotation is str:
         return quoted[1] if (quoted := _QUOTED.fullmatch(said)) else said

@@ -15,13 +15,13 @@ from nextscale.jobs.vlm.invalid_answers import CUT_OFF, NO_TEXT, THINKING
 from nextscale.jobs.vlm.question import Question, Reply
 from nextscale.jobs.vlm.settings import Asked
 
-_SLACK = 6
+_MALFORMED_MARGIN = 6
 """The number of malformed answers above the allowed fraction at which a worker stops. Fewer may be chance."""
 
-_REFUSALS = 16
+_MAX_REFUSALS = 16
 """The number of refusals at which a worker stops, if the model has not answered any question yet."""
 
-_SHOWN = 120
+_EXCERPT_LENGTH = 120
 
 SAME_ANSWER_FIX = "Check that the model sees images; if they are all alike, set vlm.max_identical=null"
 
@@ -30,7 +30,7 @@ class UselessAnswersError(UserError):
     """The error raised when a model replies, but its answers are malformed, refused or all identical."""
 
 
-def topic_of(question: Question[Any]) -> str:
+def hash_topic(question: Question[Any]) -> str:
     """Return a hash that differs between questions that should get different answers.
 
     The hash covers the question's images. For a score, it covers the prompt's values instead, because all
@@ -55,16 +55,16 @@ def should_differ(reply: Reply[Any]) -> bool:
 
 def excerpt(text: str) -> str:
     """Return the start of a model's output, quoted and escaped for printing to a terminal."""
-    return printable(repr(text[:_SHOWN] + ("..." if len(text) > _SHOWN else "")))
+    return printable(repr(text[:_EXCERPT_LENGTH] + ("..." if len(text) > _EXCERPT_LENGTH else "")))
 
 
-def malformed(number: int, asked: int, faults: Counter[str]) -> str:
+def describe_malformed(number: int, asked: int, faults: Counter[str]) -> str:
     """Return a message with the number of unusable answers and the three most common reasons."""
     why = ", ".join(f"{fault}: {times}" for fault, times in faults.most_common(3))
     return f"{number} of {asked} answers cannot be used" + (f" ({why})" if why else "")
 
 
-def remedy(faults: Mapping[str, int], settings: Asked, section: str = "vlm") -> str:
+def suggest_fix(faults: Mapping[str, int], settings: Asked, section: str = "vlm") -> str:
     """Return advice on which setting to change, based on the most common fault among malformed answers."""
     fault = max(faults, key=faults.__getitem__, default="")
     more = f"Raise {section}.max_tokens (now {settings.max_tokens})"
@@ -89,13 +89,13 @@ class Watch:
         self._tokens = 0
         self._last: dict[str, Any] = {}
         self._topics: defaultdict[str, set[str]] = defaultdict(set)
-        """The topics (see `topic_of`) that got the latest answer in a row, for each prompt."""
+        """The topics (see `hash_topic`) that got the latest answer in a row, for each prompt."""
         self._judges: set[str] = set()
         """The prompts whose verdicts have varied. They may then repeat, as a good judge's do on clean data.
         """
         self._scores: set[int] = set()
         self._scored: set[str] = set()
-        """The topics (see `topic_of`) that were scored while all scores were still the same."""
+        """The topics (see `hash_topic`) that were scored while all scores were still the same."""
 
     def count(self, reply: Reply[Any]) -> None:
         """Count a reply, and stop the job if too many replies are unusable.
@@ -109,10 +109,10 @@ class Watch:
         last = f"; the last: {excerpt(reply.raw[-1])}" if reply.raw and reply.raw[-1] else ""
         if reply.problem == "malformed":
             self._faults[reply.detail] += 1
-            if problems["malformed"] >= _SLACK + settings.max_malformed * problems.total():
-                what = malformed(problems["malformed"], problems.total(), self._faults)
-                raise self._stop(what + last, remedy(self._faults, settings, self._section))
-        if problems["refused"] >= _REFUSALS and not problems[None] and settings.min_answered:
+            if problems["malformed"] >= _MALFORMED_MARGIN + settings.max_malformed * problems.total():
+                what = describe_malformed(problems["malformed"], problems.total(), self._faults)
+                raise self._stop(what + last, suggest_fix(self._faults, settings, self._section))
+        if problems["refused"] >= _MAX_REFUSALS and not problems[None] and settings.min_answered:
             fix = f"Check that {self._section}.model accepts images, or choose another"
             raise self._stop(f"{problems['refused']} questions were refused and none was answered{last}", fix)
 
@@ -132,7 +132,7 @@ class Watch:
             self._last[question.prompt] = reply.answer
             topics.clear()
         if should_differ(reply) and question.prompt not in self._judges:
-            topics.add(topic_of(question))
+            topics.add(hash_topic(question))
         if len(topics) > most:
             what = f"{len(topics)} different images in a row got the same answer"
             raise self._stop(f"{what}, {excerpt(reply.answer.model_dump_json())}", SAME_ANSWER_FIX)
@@ -149,7 +149,7 @@ class Watch:
             return
         self._scores.add(score)
         if len(self._scores) == 1:
-            self._scored.add(topic_of(question))
+            self._scored.add(hash_topic(question))
         if len(self._scored) > self._settings.max_identical:
             fix = "Choose a larger model; if the score is right, set vlm.max_identical=null"
             raise self._stop(f"its first {len(self._scored)} verdicts all have the score {score}", fix)

@@ -12,14 +12,14 @@ SubjectKind = Literal["human", "animal", "object", "abstract", "style", "none"]
 """The kind of subject that two images share (paper 5.3), or `none` if they share nothing."""
 
 
-def _filled(text: str) -> str:
+def _normalise_text(text: str) -> str:
     if not text.strip():
         raise ValueError("the text is empty")
     return " ".join(text.split())
 
 
 # This is a validator and not a limit in the schema, because some servers do not support `minLength`.
-Text = Annotated[str, AfterValidator(_filled)]
+Text = Annotated[str, AfterValidator(_normalise_text)]
 """Non-empty text, with each run of whitespace reduced to one space."""
 
 

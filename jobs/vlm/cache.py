@@ -14,14 +14,14 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import NewerFormatError, require_json_format
-from nextscale.jobs.vlm.invalid_answers import fault_of
+from nextscale.jobs.vlm.invalid_answers import find_fault
 from nextscale.jobs.vlm.question import A, Question, Reply
 from nextscale.jobs.vlm.request import Request
 
 _FORMAT = 1
 """The format version of the cache files. Version 1 is implied, and is not written into them."""
 
-_LIMIT = 1 << 20
+_MAX_FILE_BYTES = 1 << 20
 """The maximum size of a cache file, in bytes."""
 
 
@@ -50,7 +50,9 @@ def read_answer(folder: str | None, name: str, question: Question[A]) -> Reply[A
     if uri is None or not storage.exists(uri):
         return None
     try:
-        data = require_json_format(storage.read_bytes(uri, _LIMIT), _FORMAT, "the cached answer", uri)
+        data = require_json_format(
+            storage.read_bytes(uri, _MAX_FILE_BYTES), _FORMAT, "the cached answer", uri
+        )
         entry = _Entry.model_validate_json(data)
         answer = question.answer.model_validate(entry.answer)
     except NewerFormatError:
@@ -74,7 +76,7 @@ def recall(folder: str | None, request: Request[A]) -> Reply[A] | None:
     Cached answers are checked again, because release 0.1.1 also stored echoes and contradictions.
     """
     reply = read_answer(folder, request.name, request.question)
-    return reply if reply and reply.answer and not fault_of(reply.answer, request.template) else None
+    return reply if reply and reply.answer and not find_fault(reply.answer, request.template) else None
 
 
 def store_answer(folder: str | None, name: str, reply: Reply[A]) -> None:

@@ -26,7 +26,7 @@ from nextscale.jobs.vlm.answer_format import without_thoughts
 from nextscale.jobs.vlm.invalid_answers import CUT_OFF, THINKING
 from nextscale.jobs.vlm.question import A, Problem, Reply
 from nextscale.jobs.vlm.request import Message, Request
-from nextscale.jobs.vlm.retired_models import shutdown_of
+from nextscale.jobs.vlm.retired_models import describe_shutdown
 from nextscale.jobs.vlm.settings import OpenAiEndpoint
 
 MAX_REPLY = 4 << 20
@@ -40,18 +40,18 @@ MAX_WAIT = 600.0
 
 _LONGEST_PAUSE = 60.0
 
-_DECODED = 2
+_MAX_DECODING = 2
 """The maximum number of questions whose images are decoded at once. The largest images take 300 MB each."""
 
-_LATER = (408, 409, 425, 429)
+_RETRY_STATUSES = (408, 409, 425, 429)
 _FILTERED = ("content_filter", "content_policy_violation", "safety", "recitation")
 _CUT_OFF = ("length", "model_length", "max_tokens", "repetition")
 _ABORTED = ("abort", "aborted", "cancelled", "error", "insufficient_system_resource")
 
-_LONGEST_RAW = 1 << 14
+_MAX_RAW_LENGTH = 1 << 14
 """The maximum number of characters kept from the end of a model's raw output."""
 
-_REJECTED = {
+_REJECTION_PATTERNS = {
     "max_tokens": "max_completion_tokens",
     "temperature": "temperature",
     "seed": "seed",
@@ -101,7 +101,7 @@ class Client:
     def __init__(self, settings: OpenAiEndpoint, key: str, rejected: set[str] | None = None) -> None:
         self._settings = settings
         self._key = key
-        self._decoding = asyncio.Semaphore(_DECODED)
+        self._decoding = asyncio.Semaphore(_MAX_DECODING)
         self._places = asyncio.Semaphore(settings.concurrency)
         # Attempts are counted and paced here, so the library must not retry.
         self._openai = AsyncOpenAI(
@@ -188,11 +188,13 @@ class Client:
         rejected = set(self._rejected)
         while True:
             body = _body(self._settings, request, reasked, rejected)
-            outcome = await self._in_turn(
+            outcome = await self._send_rate_limited(
                 {"model": self._settings.model, "messages": messages}, body, request
             )
-            ours = [name for name in _REJECTED if name in body and name not in self._settings.extra_body]
-            blamed = [name for name in ours if re.search(_REJECTED[name], outcome.detail)]
+            ours = [
+                name for name in _REJECTION_PATTERNS if name in body and name not in self._settings.extra_body
+            ]
+            blamed = [name for name in ours if re.search(_REJECTION_PATTERNS[name], outcome.detail)]
             if not blamed or not outcome.detail.startswith("HTTP"):
                 break
             rejected.add(blamed[0])
@@ -202,7 +204,7 @@ class Client:
             self._rejected |= new
         return outcome
 
-    async def _in_turn(
+    async def _send_rate_limited(
         self, messages: dict[str, Any], body: dict[str, Any], request: Request[A]
     ) -> Outcome[A]:
         settings = self._settings
@@ -326,7 +328,7 @@ def read_completion(body: bytes, request: Request[A]) -> Outcome[A]:
         tokens.completion_tokens or 0,
         detail=detail,
         model=completion.model or "",
-        raw=raw[-_LONGEST_RAW:],
+        raw=raw[-_MAX_RAW_LENGTH:],
     )
 
 
@@ -374,16 +376,16 @@ def read_error(error: Exception, settings: OpenAiEndpoint, key: str) -> Outcome[
     detail = " ".join(detail.replace(key, "***").split())[:300]
     if not isinstance(error, APIStatusError):
         return Outcome(problem="unreachable", detail=detail)
-    _refuse_settings(error, settings, detail)
+    _raise_if_fatal(error, settings, detail)
     if error.code in _FILTERED:
         return Outcome(problem="refused", detail=detail)
-    if error.status_code >= 500 or error.status_code in _LATER:
+    if error.status_code >= 500 or error.status_code in _RETRY_STATUSES:
         wait = _retry_after(error.response.headers, settings)
         return Outcome(problem="unreachable", detail=detail, wait=wait)
     return Outcome(problem="no_answer", detail=detail)
 
 
-def _refuse_settings(error: APIStatusError, settings: OpenAiEndpoint, detail: str) -> None:
+def _raise_if_fatal(error: APIStatusError, settings: OpenAiEndpoint, detail: str) -> None:
     """Raise a `UserError` if an HTTP error means a wrong key, model or URL, or an account without credit.
 
     The server's message is omitted if it may contain the key.
@@ -394,7 +396,7 @@ def _refuse_settings(error: APIStatusError, settings: OpenAiEndpoint, detail: st
         raise UserError(f"the server does not accept {what} ({error.status_code})", url, "Set the right key")
     if error.status_code in (404, 405):
         fix = "Correct vlm.model, or vlm.base_url, which usually ends in /v1"
-        if shutdown := shutdown_of(settings.model):
+        if shutdown := describe_shutdown(settings.model):
             fix = f"{shutdown}; docs/benchmarks.md#judges lists others. Otherwise, correct `base_url`"
         raise UserError(f"no model {settings.model!r}, or a wrong URL ({detail})", url, fix)
     if error.status_code == 402 or error.code == "insufficient_quota":

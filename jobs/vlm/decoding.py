@@ -91,7 +91,7 @@ class Writer:
     def _write(self, space: str) -> Generator[int, None, None]:
         fields = self._answer.model_fields
         if len(fields) == 1 and is_free(self._answer):
-            self.text = yield from self._free(self._style.max_tokens, one_line=False)
+            self.text = yield from self._write_free_text(self._style.max_tokens, one_line=False)
             if self.text and self._style.opening:
                 self.text = self.text[0].upper() + self.text[1:]
             elif self.text and self._style.start:
@@ -105,7 +105,7 @@ class Writer:
             if field.annotation is str:
                 yield from self._encode(start)
                 budget = self._style.max_tokens // len(text_fields(self._answer))
-                values[name] = yield from self._free(budget, one_line=True)
+                values[name] = yield from self._write_free_text(budget, one_line=True)
                 if values[name] is None:
                     return
             else:
@@ -133,7 +133,7 @@ class Writer:
             left = {tokens[1:]: value for tokens, value in left.items() if tokens[:1] == (token,)}
             yield token
 
-    def _free(self, budget: int, one_line: bool) -> Generator[int, None, str | None]:
+    def _write_free_text(self, budget: int, one_line: bool) -> Generator[int, None, str | None]:
         """Yield sampled tokens until a free text ends, and return the text.
 
         If the budget runs out or a sentence repeats, only the complete sentences before that are returned.
@@ -175,7 +175,7 @@ class Writer:
         return str(self._vocabulary.tokenizer.decode(tokens, skip_special_tokens=True))
 
 
-def steering(writers: Sequence[Writer]) -> dict[str, Any]:
+def build_generate_arguments(writers: Sequence[Writer]) -> dict[str, Any]:
     """Return keyword arguments that make transformers' `generate` take each row's tokens from its `Writer`.
 
     Generation stops when all writers are done.

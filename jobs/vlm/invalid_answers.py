@@ -33,7 +33,7 @@ _REFUSAL = re.compile(
 _EXAMPLE = re.compile(r'"\w+"\s*:\s*"([^"]*)"')
 _MARKS = re.compile(r"<<<|>>>|\{(?:caption|instruction|prompt|seconds)\}")
 _FILLERS = ("string", "description", "image", "picture", "photo", "null", "n a", "placeholder")
-_PHRASE = 4
+_NGRAM_WORDS = 4
 """The number of words per n-gram for detecting echoes and loops.
 
 Shorter phrases may occur both in a prompt and in a genuine answer.
@@ -45,7 +45,7 @@ def is_refusal(text: str) -> bool:
     return bool(_REFUSAL.match(text[:200].lower().replace("\u2019", "'")))
 
 
-def fault_of(answer: BaseModel, template: str) -> str | None:
+def find_fault(answer: BaseModel, template: str) -> str | None:
     """Return why an answer is unusable (a contradiction, refusal, echo or loop), or None if it is usable.
 
     Args:
@@ -80,7 +80,7 @@ def is_contradiction(answer: type[BaseModel], values: Mapping[str, Any]) -> bool
 
 def is_copied(text: str, prompt: str, share: float = 0.6) -> bool:
     """Return whether more than the fraction `share` of a text's word 4-grams also occur in the prompt."""
-    known, phrases = set(_phrases(prompt)), _phrases(text)
+    known, phrases = set(_ngrams(prompt)), _ngrams(text)
     return sum(phrase in known for phrase in phrases) > share * len(phrases)
 
 
@@ -98,7 +98,7 @@ def _is_placeholder(text: str, field: str, template: str) -> bool:
 
 
 def _is_loop(text: str) -> bool:
-    phrases = _phrases(text)
+    phrases = _ngrams(text)
     return len(phrases) >= 8 and len(set(phrases)) < len(phrases) / 2
 
 
@@ -106,6 +106,6 @@ def _words(text: str) -> list[str]:
     return re.findall(r"\w+", text.casefold())
 
 
-def _phrases(text: str) -> list[tuple[str, ...]]:
+def _ngrams(text: str) -> list[tuple[str, ...]]:
     words = _words(text)
-    return [tuple(words[start : start + _PHRASE]) for start in range(len(words) - _PHRASE + 1)]
+    return [tuple(words[start : start + _NGRAM_WORDS]) for start in range(len(words) - _NGRAM_WORDS + 1)]

@@ -34,7 +34,7 @@ _OPENING = "The image shows"
 The model continues with `a red car.`, where it would otherwise write `In this image I can see a car.`
 """
 
-_SMALL = 2_000_000_000
+_SMALL_MODEL_PARAMETERS = 2_000_000_000
 """The parameter count below which a model gets the short prompts by default."""
 
 
@@ -43,7 +43,7 @@ class LocalVlm:
 
     def __init__(self, settings: TransformersModel, cache: str | None) -> None:
         check_prompts(settings.prompts)
-        is_small = count_weights(settings.model) < _SMALL
+        is_small = count_weights(settings.model) < _SMALL_MODEL_PARAMETERS
         if settings.short_prompts is None:
             settings = settings.model_copy(update={"short_prompts": is_small})
         self._settings, self._cache = settings, cache
@@ -91,7 +91,7 @@ class LocalVlm:
                 styles = [self._style(request, attempt) for request in asked]
                 written = self._model.answer(asked, [images[number] for number in rows], styles)
                 for number, (writer, prompt_tokens) in zip(rows, written, strict=True):
-                    replies[number] = _after(replies[number], requests[number], writer, prompt_tokens)
+                    replies[number] = _add_attempt(replies[number], requests[number], writer, prompt_tokens)
         return replies
 
     def _style(self, request: Request[Any], attempt: int) -> Style:
@@ -109,7 +109,7 @@ class LocalVlm:
         )
 
 
-def _after(before: Reply[A], request: Request[A], writer: Writer, prompt_tokens: int) -> Reply[A]:
+def _add_attempt(before: Reply[A], request: Request[A], writer: Writer, prompt_tokens: int) -> Reply[A]:
     """Return the reply updated with one more attempt: its parsed answer, and the accumulated token counts."""
     answer = None if writer.text is None else request.parse(writer.text)
     problem: Problem | None = None

@@ -16,7 +16,7 @@ from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.media.encoding import message_part
 from nextscale.jobs.media.images import decode, picture_format
 from nextscale.jobs.vlm.answer_format import find_answer, instruction, is_free, without_thoughts
-from nextscale.jobs.vlm.invalid_answers import EMPTY, MISFIT, fault_of, is_refusal
+from nextscale.jobs.vlm.invalid_answers import EMPTY, MISFIT, find_fault, is_refusal
 from nextscale.jobs.vlm.prompts import fill_prompt, template
 from nextscale.jobs.vlm.prompts.short_prompts import SHORT_PROMPTS
 from nextscale.jobs.vlm.question import A, Problem, Question
@@ -27,7 +27,7 @@ _LOSSLESS = ("png", "gif", "bmp", "tif")
 _QUALITY = 95
 
 _NO_HINT = re.compile(r"\n\nThe text between the marks[^\n]*\n\n<<<\n\n>>>")
-_DECISIVE = {
+_CACHE_KEY_SETTINGS = {
     "model",
     "temperature",
     "max_tokens",
@@ -100,14 +100,14 @@ class Request(Generic[A]):
         said = without_thoughts(text)
         answer = find_answer(said, self.question.answer)
         is_refused = is_refusal(said) and "{" not in said
-        return None if answer is None or is_refused or fault_of(answer, self.template) else answer
+        return None if answer is None or is_refused or find_fault(answer, self.template) else answer
 
     def explain(self, text: str) -> tuple[Problem, str]:
         """Return the problem and its detail that explain why `parse` found no answer in a model's output."""
         if is_refusal(said := without_thoughts(text)):
             return "refused", ""
         answer = find_answer(said, self.question.answer)
-        fault = fault_of(answer, self.template) if answer is not None else None
+        fault = find_fault(answer, self.template) if answer is not None else None
         return "malformed", fault or (MISFIT if said else EMPTY)
 
 
@@ -128,7 +128,7 @@ def prepare(question: Question[A], settings: Asked) -> Request[A]:
         "images": [hashlib.sha256(data).hexdigest() for data in question.images],
         "text": text + ending,
         "schema": schema,
-        **{name: value for name, value in as_compared(settings).items() if name in _DECISIVE},
+        **{name: value for name, value in as_compared(settings).items() if name in _CACHE_KEY_SETTINGS},
     }
     if is_local := isinstance(settings, TransformersModel):
         content |= {"kind": settings.kind, "commit": settings.model.partition(PIN)[2]}

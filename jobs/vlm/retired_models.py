@@ -11,7 +11,7 @@ from pathlib import Path
 _ENTRY = re.compile(r'((?:"[^"\s]+"[,:]\s*)+)Announced\s+shutdown\s+date:\s+(\d{4}-\d\d-\d\d)')
 
 
-def shutdown_of(model: str) -> str | None:
+def describe_shutdown(model: str) -> str | None:
     """Return a clause such as `OpenAI shut gpt-4 down on 2026-10-23`, or None if no shutdown is announced."""
     if (day := _dates().get(model.removeprefix("openai/"))) is None:
         return None

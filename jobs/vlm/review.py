@@ -8,12 +8,12 @@ from typing import Any
 
 from nextscale.infra import storage
 from nextscale.infra.manifest import Manifest, read_table
-from nextscale.jobs.vlm.answer_monitor import SAME_ANSWER_FIX, excerpt, malformed, remedy
+from nextscale.jobs.vlm.answer_monitor import SAME_ANSWER_FIX, describe_malformed, excerpt, suggest_fix
 from nextscale.jobs.vlm.settings import Asked
 from nextscale.jobs.vlm.transcript import REPLIES
 from nextscale.jobs.vlm.usage import Usage
 
-_FEWEST_ALIKE = 5
+_MIN_IDENTICAL = 5
 """The minimum number of different images at which one identical answer for all of them is reported."""
 
 
@@ -34,7 +34,7 @@ def review(folder: str, manifest: Manifest, model: Asked) -> list[str]:
 def _problems(said: Usage, replies: list[dict[str, Any]], model: Asked) -> Iterator[str]:
     if said.malformed > model.max_malformed * said.asked:
         faults = Counter(row["detail"] for row in replies if row["problem"] == "malformed")
-        yield f"{malformed(said.malformed, said.asked, faults)}. {remedy(faults, model)}"
+        yield f"{describe_malformed(said.malformed, said.asked, faults)}. {suggest_fix(faults, model)}"
     elif said.asked and not said.answered and model.min_answered:
         why = next((row["detail"] or row["problem"] for row in replies), "")
         what = f"none of {said.asked} questions was answered" + (f" ({why})" if why else "")
@@ -42,6 +42,6 @@ def _problems(said: Usage, replies: list[dict[str, Any]], model: Asked) -> Itera
     for prompt in sorted({row["prompt"] for row in replies}) if model.max_identical else ():
         rows = [row for row in replies if row["prompt"] == prompt and row["answer"]]
         topics = {row["topic"] for row in rows} - {None}
-        if len(topics) >= _FEWEST_ALIKE and len({row["answer"] for row in rows}) == 1:
+        if len(topics) >= _MIN_IDENTICAL and len({row["answer"] for row in rows}) == 1:
             answer = excerpt(rows[0]["answer"])
             yield f"all {len(rows)} images got the same answer, {answer}. {SAME_ANSWER_FIX}"

@@ -55,7 +55,7 @@ def loop_beside(close: Callable[[], Awaitable[None]]) -> Iterator[asyncio.Abstra
 
 _LOG = logging.getLogger(__name__)
 
-_AHEAD = 2
+_READ_AHEAD = 2
 """The number of questions read ahead per concurrent request, so that the server is never idle."""
 
 
@@ -99,7 +99,7 @@ class ServerVlm:
                 for question in questions:
                     reply = self._reply(client, question)
                     waiting.append((question, asyncio.run_coroutine_threadsafe(reply, loop)))
-                    if len(waiting) == _AHEAD * self._settings.concurrency:
+                    if len(waiting) == _READ_AHEAD * self._settings.concurrency:
                         yield from take()
                 while waiting:
                     yield from take()

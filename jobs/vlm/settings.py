@@ -43,13 +43,13 @@ with `thresholds={"vlm": SPEED_ONLY}` keeps its outputs when they change.
 """
 
 
-def _adds_only(body: dict[str, JsonValue]) -> dict[str, JsonValue]:
+def _check_extra_body(body: dict[str, JsonValue]) -> dict[str, JsonValue]:
     if ours := sorted(body.keys() & {"model", "messages", "stream", "n"}):
         raise ValueError(f"cannot set {ours[0]}")
     return body
 
 
-_ExtraBody = Annotated[dict[str, JsonValue], AfterValidator(_adds_only)]
+_ExtraBody = Annotated[dict[str, JsonValue], AfterValidator(_check_extra_body)]
 
 
 class SourceText(Section):

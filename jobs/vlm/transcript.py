@@ -13,7 +13,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import FileEntry, Output
 from nextscale.jobs.runtime.unit_progress import track
-from nextscale.jobs.vlm.answer_monitor import UselessAnswersError, should_differ, topic_of
+from nextscale.jobs.vlm.answer_monitor import UselessAnswersError, hash_topic, should_differ
 from nextscale.jobs.vlm.question import A, Question, Reply, Vlm
 from nextscale.jobs.vlm.settings import Asked, VlmSettings
 from nextscale.jobs.vlm.usage import check_reached, merge_usage, usage
@@ -92,5 +92,5 @@ def _row(question: Question[Any], reply: Reply[Any]) -> dict[str, Any]:
         "raw": reply.raw,
         "prompt_tokens": reply.prompt_tokens,
         "completion_tokens": reply.completion_tokens,
-        "topic": topic_of(question) if should_differ(reply) else None,
+        "topic": hash_topic(question) if should_differ(reply) else None,
     }

@@ -20,7 +20,7 @@ from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.models.errors import blaming
 from nextscale.jobs.vlm.answer_format import options
 from nextscale.jobs.vlm.answers import Caption
-from nextscale.jobs.vlm.decoding import Style, Vocabulary, Writer, steering
+from nextscale.jobs.vlm.decoding import Style, Vocabulary, Writer, build_generate_arguments
 from nextscale.jobs.vlm.request import Request
 from nextscale.jobs.vlm.settings import SUGGESTED_MODEL, TransformersModel
 from nextscale.model.hub import local_folder
@@ -31,7 +31,7 @@ _FIX = f"Use an image-text-to-text model from transformers, such as {SUGGESTED_M
 _TILING = ("do_image_splitting", "crop_to_patches", "do_pan_and_scan")
 """The names that different image processors use for the option that splits an image into tiles."""
 
-_LABELS = 256
+_LABEL_TOKENS = 256
 """The token allowance for an answer's labels and choices, in addition to `max_tokens` of free text."""
 
 
@@ -79,7 +79,9 @@ class Model:
         if self._device == "cuda":
             self._dtype = torch.bfloat16 if torch.cuda.is_bf16_supported() else torch.float16
         with blaming("vlm.model", _FIX):
-            self._processor = _processor(local_folder(settings.model, weights=False), settings.split_images)
+            self._processor = _load_processor(
+                local_folder(settings.model, weights=False), settings.split_images
+            )
             self._model = load_published(AutoModelForImageTextToText, settings.model, dtype=self._dtype)
         with enough_memory(
             "the model does not fit in GPU memory", "vlm.device", "Set it to cpu, or free the GPU"
@@ -124,7 +126,9 @@ class Model:
         with enough_memory(what, "vlm", fix), quiet(), computing_on(self._settings.threads):
             inputs = self._inputs(prompts, images).to(self._device, dtype=self._dtype)
             self._model.generate(
-                **inputs, max_new_tokens=self._settings.max_tokens + _LABELS, **steering(writers)
+                **inputs,
+                max_new_tokens=self._settings.max_tokens + _LABEL_TOKENS,
+                **build_generate_arguments(writers),
             )
         lengths = inputs["attention_mask"].sum(1).tolist() if "input_ids" in inputs else [0] * len(writers)
         return list(zip(writers, lengths, strict=True))
@@ -165,7 +169,7 @@ class Model:
         return f"{prompt}\n</think>\n\n" if prompt.rstrip().endswith("<think>") else prompt
 
 
-def _processor(folder: Path, split_images: bool) -> Any:
+def _load_processor(folder: Path, split_images: bool) -> Any:
     """Load the processor that converts texts and images to a model's inputs, and configure it for batching.
 
     Raises:

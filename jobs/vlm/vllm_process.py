@@ -26,7 +26,7 @@ from nextscale.model.hub import local_folder
 
 _HOST = "127.0.0.1"
 _MAX_IMAGES = 8
-_OURS = ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "VLLM_API_KEY")
+_HIDDEN_VARIABLES = ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "VLLM_API_KEY")
 """The environment variables hidden from the server, since they would expose our packages or require a key."""
 
 
@@ -43,7 +43,7 @@ class StartedVlm:
             self._port = free.getsockname()[1]
         # The name is unique, so another program that takes the port first is not mistaken for this server.
         self._name = f"nextscale-{os.getpid()}-{self._port}"
-        environment = {name: value for name, value in os.environ.items() if name not in _OURS}
+        environment = {name: value for name, value in os.environ.items() if name not in _HIDDEN_VARIABLES}
         self._child = Child(self._command(settings), env=environment)
         self.close = self._child.close
         """Stop the server and wait for it to exit. This also happens when the object is garbage-collected."""

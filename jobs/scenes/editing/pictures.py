@@ -111,7 +111,7 @@ def lighting(scene: Scene, rng: random.Random) -> SceneEdit | None:
     """
     lights = []
     for light, effect in _LIGHTS.items():
-        ground = nearest_color(_seen(effect, BACKGROUNDS[scene.background]), _PALETTE)
+        ground = nearest_color(_apply_to_color(effect, BACKGROUNDS[scene.background]), _PALETTE)
         if ground in BACKGROUNDS and ground != scene.background and _stays_clear(scene, effect):
             lights.append((light, ground))
     if not lights:
@@ -129,10 +129,10 @@ def zoom(scene: Scene, rng: random.Random) -> SceneEdit | None:
         shape = scene.shapes[min(target.members)]
         if shape.size != "large":
             words = tuple(f"{start} {target.words}" for start in _NEARER)
-            found.append((_magnified(scene, shape.x, shape.y, shape.size, "large"), words))
+            found.append((_zoom_scene(scene, shape.x, shape.y, shape.size, "large"), words))
     for old in ("large", "medium"):
         if any(shape.size == old for shape in scene.shapes):
-            found.append((_magnified(scene, 0.5, 0.5, old, "small"), _FURTHER))
+            found.append((_zoom_scene(scene, 0.5, 0.5, old, "small"), _FURTHER))
     possible = [(after, words) for after, words in found if after]
     if not possible:
         return None
@@ -195,13 +195,15 @@ def style(scene: Scene, rng: random.Random) -> SceneEdit:
             "style", [(None, s.color, None) for s in scene.shapes], scene.background, exclude=filled
         )
         found.append((say(rng, *_OUTLINES), truth, partial(draw, outlines=True)))
-    ground = nearest_color(_seen(ImageOps.invert, BACKGROUNDS[scene.background]), _PALETTE)
-    negative = {color: nearest_color(_seen(ImageOps.invert, COLORS[color]), COLORS) for color in COLORS}
+    ground = nearest_color(_apply_to_color(ImageOps.invert, BACKGROUNDS[scene.background]), _PALETTE)
+    negative = {
+        color: nearest_color(_apply_to_color(ImageOps.invert, COLORS[color]), COLORS) for color in COLORS
+    }
     truth = claims("style", [(s.kind, negative[s.color], s.size) for s in scene.shapes], ground)
     found.append((say(rng, *_NEGATIVE), truth, partial(_draw_with, effect=ImageOps.invert)))
     wording = say(rng, *_GRAY)
     colors = dict.fromkeys(shape.color for shape in scene.shapes)
-    grays = {nearest_color(_seen(grayscale, COLORS[color]), COLORS) for color in colors}
+    grays = {nearest_color(_apply_to_color(grayscale, COLORS[color]), COLORS) for color in colors}
     if _stays_clear(scene, grayscale) and grays.isdisjoint(colors):
         colorful = [Clause(color=color) for color in colors]
         truth = claims("style", _without_colors(scene), scene.background, exclude=colorful)
@@ -219,7 +221,7 @@ def _draw_with(scene: Scene, size: int, effect: Effect) -> Image.Image:
 
 
 @functools.cache
-def _seen(effect: Effect, color: RGB) -> RGB:
+def _apply_to_color(effect: Effect, color: RGB) -> RGB:
     """Return the RGB colour that results from applying an effect to `color`."""
     red, green, blue = effect(Image.new("RGB", (1, 1), color)).tobytes()
     return red, green, blue
@@ -231,13 +233,13 @@ def _stays_clear(scene: Scene, effect: Effect) -> bool:
     The shapes must also cover a small enough area, because a shape's new colour may resemble a background
     colour, and the detector then chooses by area.
     """
-    ground = _seen(effect, BACKGROUNDS[scene.background])
+    ground = _apply_to_color(effect, BACKGROUNDS[scene.background])
     covered = sum(s.side**2 for s in scene.shapes)
-    distances = (math.dist(_seen(effect, COLORS[s.color]), ground) for s in scene.shapes)
+    distances = (math.dist(_apply_to_color(effect, COLORS[s.color]), ground) for s in scene.shapes)
     return covered < _MOST_COVER and min(distances) >= _CONTRAST
 
 
-def _magnified(scene: Scene, x: float, y: float, old: str, new: str) -> Scene | None:
+def _zoom_scene(scene: Scene, x: float, y: float, old: str, new: str) -> Scene | None:
     """Zoom a scene around (x, y), which becomes the centre, so that shapes of size `old` get the size `new`.
 
     Shapes that end up entirely outside the image are removed.
@@ -260,7 +262,7 @@ def _magnified(scene: Scene, x: float, y: float, old: str, new: str) -> Scene | 
     return found if has_room(found) else None
 
 
-def _face(word: str, size: int) -> ImageFont.FreeTypeFont:
+def _fit_font(word: str, size: int) -> ImageFont.FreeTypeFont:
     """Return Pillow's built-in font at the largest size at which the word fits an image of side `size`."""
     face = ImageFont.load_default(_TEXT_HEIGHT * size)
     narrower = min(1, _TEXT_WIDTH * size / face.getlength(word))
@@ -271,7 +273,7 @@ def _face(word: str, size: int) -> ImageFont.FreeTypeFont:
 
 def _is_free(scene: Scene, word: str, y: float) -> bool:
     """Return whether a word centred at height `y` would stay clear of all shapes and of the image's edge."""
-    left, top, right, bottom = _face(word, _REFERENCE).getbbox(word, anchor="mm")
+    left, top, right, bottom = _fit_font(word, _REFERENCE).getbbox(word, anchor="mm")
     width, height = (length / _REFERENCE + 2 * _STROKE for length in (right - left, bottom - top))
     if max(width / 2, height / 2 + abs(y - 0.5)) > 0.5:
         return False
@@ -288,7 +290,7 @@ def _draw_with_word(scene: Scene, size: int, word: str, color: str, y: float) ->
     layer = Image.new("L", (side, side))
     stroke = round(_STROKE * side)
     ImageDraw.Draw(layer).text(
-        (side / 2, y * side), word, 255, _face(word, side), anchor="mm", stroke_width=stroke
+        (side / 2, y * side), word, 255, _fit_font(word, side), anchor="mm", stroke_width=stroke
     )
     picture.paste(_PALETTE[color], mask=layer.reduce(4))
     return picture

@@ -43,7 +43,7 @@ def add(scene: Scene, rng: random.Random) -> SceneEdit | None:
         kind, color, size = like.kind, like.color, like.size
         what = f"another {color} {kind}"
     else:
-        free = [(kind, color) for kind in KINDS for color in COLORS if not _shown(scene, kind, color)]
+        free = [(kind, color) for kind in KINDS for color in COLORS if not _has_shape(scene, kind, color)]
         kind, color = rng.choice(free)
         size = rng.choice(list(SIZES))
         what = phrase(kind, color=color, size=size)
@@ -64,7 +64,7 @@ def add(scene: Scene, rng: random.Random) -> SceneEdit | None:
     ]
     where = rng.choice([_PLACES[int(shape.y * 3)][int(shape.x * 3)], *sides[:1]])
     verb = rng.choice(("Add", "Add", "Put", "Draw", "Place"))
-    wrong = _changed(after, [len(scene.shapes)], color=rng.choice(_other_colors(scene, shape)))
+    wrong = _update_shapes(after, [len(scene.shapes)], color=rng.choice(_other_colors(scene, shape)))
     text = say(rng, f"{verb} {what} {where}")
     return SceneEdit("add", text, scene, after, claims_of("add", after), mistakes={"color": wrong})
 
@@ -72,7 +72,7 @@ def add(scene: Scene, rng: random.Random) -> SceneEdit | None:
 def remove(scene: Scene, rng: random.Random) -> SceneEdit | None:
     """Build an edit that removes one shape, or a group of identical shapes."""
     target, other = _choose(scene, rng, placed=True)
-    after = _without(scene, target)
+    after = _remove_shapes(scene, target)
     text = say(
         rng,
         f"Remove {target.words}",
@@ -81,7 +81,7 @@ def remove(scene: Scene, rng: random.Random) -> SceneEdit | None:
         f"Take {target.words} away",
         f"Get rid of {target.words}",
     )
-    mistakes = {"shape": _without(scene, other)} if other else {}
+    mistakes = {"shape": _remove_shapes(scene, other)} if other else {}
     return SceneEdit("remove", text, scene, after, claims_of("remove", after), mistakes=mistakes)
 
 
@@ -90,11 +90,11 @@ def replace(scene: Scene, rng: random.Random) -> SceneEdit | None:
     target, other = _choose(scene, rng, placed=True)
     shape = scene.shapes[min(target.members)]
     color = shape.color if rng.random() < _SAME_COLOR else rng.choice(list(COLORS))
-    kinds = [kind for kind in KINDS if kind != shape.kind and not _shown(scene, kind, color)]
+    kinds = [kind for kind in KINDS if kind != shape.kind and not _has_shape(scene, kind, color)]
     if not kinds:
         return None
     kind = rng.choice(kinds)
-    after = _changed(scene, target.members, kind=kind, color=color)
+    after = _update_shapes(scene, target.members, kind=kind, color=color)
     new = phrase(kind, len(target.members), color)
     text = say(
         rng,
@@ -104,9 +104,11 @@ def replace(scene: Scene, rng: random.Random) -> SceneEdit | None:
         f"Swap {target.words} for {new}",
     )
     wrong = rng.choice(_other_colors(scene, shape))
-    mistakes = {"color": _changed(scene, target.members, kind=kind, color=wrong)} if wrong != color else {}
+    mistakes = (
+        {"color": _update_shapes(scene, target.members, kind=kind, color=wrong)} if wrong != color else {}
+    )
     if other:
-        mistakes["shape"] = _changed(scene, other.members, kind=kind, color=color)
+        mistakes["shape"] = _update_shapes(scene, other.members, kind=kind, color=color)
     return SceneEdit("replace", text, scene, after, claims_of("replace", after), mistakes=mistakes)
 
 
@@ -115,7 +117,7 @@ def recolour(scene: Scene, rng: random.Random) -> SceneEdit | None:
     target, other = _choose(scene, rng, placed=True)
     shape = scene.shapes[min(target.members)]
     color, wrong = rng.sample(_other_colors(scene, shape), 2)
-    after = _changed(scene, target.members, color=color)
+    after = _update_shapes(scene, target.members, color=color)
     text = say(
         rng,
         f"Make {target.words} {color}",
@@ -123,9 +125,9 @@ def recolour(scene: Scene, rng: random.Random) -> SceneEdit | None:
         f"Change the color of {target.words} to {color}",
         f"Color {target.words} {color}",
     )
-    mistakes = {"color": _changed(scene, target.members, color=wrong)}
+    mistakes = {"color": _update_shapes(scene, target.members, color=wrong)}
     if other and scene.shapes[min(other.members)].color != color:
-        mistakes["shape"] = _changed(scene, other.members, color=color)
+        mistakes["shape"] = _update_shapes(scene, other.members, color=color)
     return SceneEdit("recolour", text, scene, after, claims_of("recolour", after), mistakes=mistakes)
 
 
@@ -133,7 +135,7 @@ def resize(scene: Scene, rng: random.Random) -> SceneEdit | None:
     """Build an edit that resizes a shape or a group of shapes, or return None if no other size fits."""
     target, other = _choose(scene, rng, placed=False)
     old = scene.shapes[min(target.members)].size
-    after = {size: _resized(scene, target.members, size) for size in SIZES if size != old}
+    after = {size: _resize_shapes(scene, target.members, size) for size in SIZES if size != old}
     sizes = [size for size, found in after.items() if has_room(found)]
     if not sizes:
         return None
@@ -147,7 +149,7 @@ def resize(scene: Scene, rng: random.Random) -> SceneEdit | None:
     )
     mistakes = {}
     if other and scene.shapes[min(other.members)].size != size:
-        mistakes["shape"] = _resized(scene, other.members, size)
+        mistakes["shape"] = _resize_shapes(scene, other.members, size)
     truth = claims_of("resize", after[size])
     return SceneEdit("resize", text, scene, after[size], truth, mistakes=mistakes)
 
@@ -164,9 +166,9 @@ def move(scene: Scene, rng: random.Random) -> SceneEdit | None:
     (number,), (reference,) = target.members, fixed.members
     shape, other = scene.shapes[number], scene.shapes[reference]
     places = dict.fromkeys(put(shape, x, y, MARGIN) for y, x in itertools.product(_GRID, _GRID))
-    moved = [_with(scene, {number: place}) for place in places]
+    moved = [_replace_shapes(scene, {number: place}) for place in places]
     exchanged = put(shape, other.x, other.y, MARGIN), put(other, shape.x, shape.y, MARGIN)
-    swapped = _with(scene, {number: exchanged[0], reference: exchanged[1]})
+    swapped = _replace_shapes(scene, {number: exchanged[0], reference: exchanged[1]})
     goals = [
         (relation, after)
         for after in filter(has_room, [*moved, swapped])
@@ -194,31 +196,31 @@ def _choose(scene: Scene, rng: random.Random, placed: bool) -> tuple[Target, Tar
     return target, rng.choice(others) if others else None
 
 
-def _shown(scene: Scene, kind: str, color: str) -> bool:
+def _has_shape(scene: Scene, kind: str, color: str) -> bool:
     return any((s.kind, s.color) == (kind, color) for s in scene.shapes)
 
 
 def _other_colors(scene: Scene, shape: Shape) -> list[str]:
     """Return the colours that a shape can be changed to, which no shape of its kind in the scene has."""
-    return [color for color in COLORS if color != shape.color and not _shown(scene, shape.kind, color)]
+    return [color for color in COLORS if color != shape.color and not _has_shape(scene, shape.kind, color)]
 
 
-def _with(scene: Scene, new: Mapping[int, Shape]) -> Scene:
+def _replace_shapes(scene: Scene, new: Mapping[int, Shape]) -> Scene:
     """Return a copy of the scene in which the shapes at the given indices are replaced."""
     return dataclasses.replace(scene, shapes=tuple(new.get(n, s) for n, s in enumerate(scene.shapes)))
 
 
-def _without(scene: Scene, target: Target) -> Scene:
+def _remove_shapes(scene: Scene, target: Target) -> Scene:
     shapes = tuple(s for n, s in enumerate(scene.shapes) if n not in target.members)
     return dataclasses.replace(scene, shapes=shapes)
 
 
-def _changed(scene: Scene, members: Iterable[int], **fields: Any) -> Scene:
+def _update_shapes(scene: Scene, members: Iterable[int], **fields: Any) -> Scene:
     """Return a copy of the scene in which the shapes at the indices `members` have new field values."""
-    return _with(scene, {n: dataclasses.replace(scene.shapes[n], **fields) for n in members})
+    return _replace_shapes(scene, {n: dataclasses.replace(scene.shapes[n], **fields) for n in members})
 
 
-def _resized(scene: Scene, members: Iterable[int], size: str) -> Scene:
+def _resize_shapes(scene: Scene, members: Iterable[int], size: str) -> Scene:
     """Return a copy of the scene with the shapes `members` resized, and moved only to clear the edge."""
     new = {n: dataclasses.replace(scene.shapes[n], size=size, side=SIZES[size]) for n in members}
-    return _with(scene, {n: put(shape, shape.x, shape.y, MARGIN) for n, shape in new.items()})
+    return _replace_shapes(scene, {n: put(shape, shape.x, shape.y, MARGIN) for n, shape in new.items()})

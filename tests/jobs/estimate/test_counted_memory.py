@@ -16,7 +16,7 @@ from tests.model.tokenizer import var_reference
 from nextscale.jobs.estimate import activations
 from nextscale.jobs.estimate.activations import Learner, coding, transformer_step
 from nextscale.jobs.estimate.gpu_cards import H100, Hardware
-from nextscale.jobs.estimate.inference_loads import generating
+from nextscale.jobs.estimate.inference_loads import image_generation_bytes
 from nextscale.jobs.estimate.loads import Setup
 from nextscale.jobs.estimate.network_sizes import shapes_of, tokenizer_shapes
 from nextscale.jobs.estimate.training_memory import TokenizerTraining, TransformerTraining, weights_of
@@ -180,7 +180,7 @@ def test_generation_against_the_generator_on_fake_cuda(images):
     recipe = read_recipe(str(SHIPPED / "paper-7b.yaml"), ["tokenizer.semantic.pretrained=null"])
     setup, schedule = Setup(recipe, Hardware(H100, 1)), nearest(table14(18), 1, 1)
     weights = 2 * weights_of(Learner(setup.transformer)).whole
-    planned = (weights + generating(setup, schedule, Sampling(), images)) / GIB
+    planned = (weights + image_generation_bytes(setup, schedule, Sampling(), images)) / GIB
     assert planned == pytest.approx(counted["peak"], rel=0.05)
 
 
