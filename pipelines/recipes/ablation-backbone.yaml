@@ -1,17 +1,19 @@
 # yaml-language-server: $schema=recipe.schema.json
-# The paper's Figure 9 and Table 1 at small scale, with a published language model: two output heads,
-# and a quarter of text in the mixture. It downloads 270 MB, and stores 15 models of 540 MB.
+# The paper's Figure 9 and Table 1 at small scale, with a published language model. One variant has two
+# output heads, and in the other, a quarter of the mixture is text. The run downloads 270 MB, and stores
+# 15 models of 540 MB each.
 #
 #     nextscale run --recipe ablation-backbone --home ./backbone
 #
-# docs/evaluation.md explains variants and seeds. Its trainings are too short to beat chance: raise `steps`.
+# docs/evaluation.md explains variants and seeds. As written, the trainings are too short to beat chance,
+# so raise `steps`.
 
 format: 2
 name: ablation-backbone
 seeds: [0, 1, 2]
 variants:
   two_heads: {model.separate_heads: true}
-  with_text: {stages.finetune.mixture: {t2i: 0.75, text: 0.25}}   # shares the baseline's alignment
+  with_text: {stages.finetune.mixture: {t2i: 0.75, text: 0.25}}   # reuses the baseline's alignment stage
 
 sources:
   t2i: {kind: scenes, count: 700, shard_records: 700}

@@ -22,7 +22,7 @@ curation:
 levels:
   demo: {schedule: [1, 2, 3, 4, 6, 8], cell: 8}
 
-tokenizer:              # both continue builtin's, and share the training of the pixel branch
+tokenizer:              # both variants start from builtin's tokenizer, and share the training of the pixel branch
   preset: scenes
   level: demo
   workers: 1

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=recipe.schema.json
-# CIFAR-10 (Alex Krizhevsky, 2009) in half an hour of one core: colour photographs of 32x32 pixels, in ten classes.
+# CIFAR-10 (Alex Krizhevsky, 2009) in half an hour on one core: colour photographs of 32x32 pixels, in ten classes.
 #
 #     curl -O https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz
 #     python -m bench.data.cifar_data cifar-10-binary.tar.gz ./cifar-10 --images 30000

@@ -1,18 +1,18 @@
 # yaml-language-server: $schema=recipe.schema.json
 # The whole pipeline on a laptop, without downloads: `nextscale demo`.
 #
-# A recipe describes a whole project. Results depend only on this file and the sources: the same recipe gives
-# the same bytes, and after a change only what depends on the changed line is rebuilt.
+# A recipe describes a whole project. Results depend only on this file and the sources, so the same recipe gives
+# the same bytes. After you change a line, only the outputs that depend on it are rebuilt.
 # Change a setting for one run with `nextscale demo --set stages.alignment.steps=20`, or copy the file
 # and run the copy with `nextscale run --recipe my.yaml`. Misspelt keys are errors; they are never ignored.
 
-format: 2        # whose defaults apply; keep it in a copy, and later releases read the copy alike
+format: 2        # selects the defaults; keep this line in a copy, so that later releases use the same ones
 name: demo
-seed: 0          # for everything random: shuffles, corrections, initial weights
+seed: 0          # for everything random: shuffles, self-correction, initial weights
 
 # Where the images come from. `scenes` renders images of 1 to 4 coloured shapes, with captions. The content
 # of every scene is known, so the trained model can be scored from the pixels it generates.
-# The other kinds are `folder`, `webdataset` and `parquet`; see folder.yaml.
+# Other kinds include `folder`, `webdataset` and `parquet`; see folder.yaml.
 sources:
   t2i:
     kind: scenes
@@ -27,7 +27,7 @@ sources:
   subject:              # albums in which a shape recurs
     kind: scene_albums
     count: 300
-  video:                # short videos; frames of those in which something moves become documents
+  video:                # short videos; if something moves in a video, its frames become a document
     kind: scene_videos
     count: 48
     shard_records: 24
@@ -47,9 +47,9 @@ curation:
       max_frame: 1         # off: a large square would look like a framed image
     duplicates:
       max_distance: 2            # bits of the 64-bit perceptual hash
-      max_colour_difference: 4   # steps of 0..255
+      max_colour_difference: 4   # in brightness or tint, on a scale from 0 to 255
     topics:
-      by: picture       # by the image's embedding from the small encoder, trained on captions; or `caption`
+      by: picture       # classifies the image's embedding from the `semantic` encoder below; or `caption`
       prompt: a {}      # template that makes a word read like a caption
       taxonomy:         # words for each topic; the topic nearest to the image wins
         crosses: [cross, crosses]
@@ -62,7 +62,7 @@ curation:
     captions:
       min_characters: 3
   understanding:        # the same images with questions and answers
-    rewritten: 0.4      # these are shares of the images; without a model, captions stay as they are
+    rewritten: 0.4      # each number is a fraction of the images; without a VLM, captions are not rewritten
     knowledge: 0.2      # questions about colours and counts, answered from the known content of a scene
     inverted: 0.1       # the image first, then its caption
     text_rich: null     # scenes contain no text
@@ -80,7 +80,7 @@ curation:
     max_similarity: 0.999
     min_similarity: 0.2
   video:
-    filters:            # 1 keeps all; by default, clips are ranked by aesthetics and sharpness
+    filters:            # a rank of 1 keeps all clips; the defaults keep only the most aesthetic and sharpest
       max_looks_rank: 1
       max_clarity_rank: 1
   text:
@@ -90,8 +90,8 @@ curation:
     share: 0.2
 
 # Resolution levels: the token grids of an image, coarse to fine. The finest grid of `demo` has 8x8 cells of
-# 8x8 pixels, so an image of 64x64 pixels takes 130 tokens; at half the size, in `small`, it takes 30. The
-# tokenizer and each stage name their level.
+# 8x8 pixels, so an image of 64x64 pixels takes 130 tokens. The level `small` has half the size, and takes
+# 30 tokens. The tokenizer and each stage name the level that they use.
 levels:
   small:
     schedule: [1, 2, 3, 4]
@@ -99,13 +99,13 @@ levels:
   demo:
     schedule: [1, 2, 3, 4, 6, 8]
     cell: 8             # pixels per cell of the finest grid
-    max_frames: 2       # of a video; more would not fit into a pack
+    max_frames: 2       # frames per video; more would not fit into a pack
 
-# The image tokenizer: turns images into codebook indices and back. It is trained in three stages, after a
-# small encoder that learns image semantics from the captions.
-# `start_from: builtin/...` continues from the model that comes with nextscale, so a few steps are enough.
+# The image tokenizer: turns images into codebook indices and back. First, a small encoder learns image
+# semantics from the captions. Then the tokenizer is trained in three stages.
+# `start_from: builtin/...` continues from the shipped model `builtin`, so a few steps are enough.
 # `nextscale demo --from-scratch` starts from new weights instead, with more steps and higher learning rates.
-# `--set tokenizer.pretrained=builtin` uses that tokenizer as it is, without any training.
+# `--set tokenizer.pretrained=builtin` uses builtin's tokenizer as it is, without any training.
 tokenizer:
   preset: scenes
   level: demo
@@ -139,28 +139,28 @@ tokenizer:
     learning_rate: 1e-4
     warmup_steps: 5
 
-# Token extraction. Some input codes are sampled instead of taking the nearest one, and later scales make up
-# for them, so that the model learns to correct its own mistakes.
+# Token extraction. For some inputs, one of the few nearest codes is sampled instead of taking the nearest.
+# The targets of later scales compensate for the error, so that the model learns to correct its own mistakes.
 tokens:
   self_correction:
-    # The paper corrects 60% of the tokens, among the 50 nearest of 32,768 codes, and trains on billions of
-    # images. Corrected tokens are harder to predict, so this short run uses few of them.
-    probability: 1.0    # of the images
-    share: 0.1          # of each scale's tokens
+    # The paper samples 60% of the tokens from the 50 nearest of 32,768 codes, and trains on billions of
+    # images. Such tokens make prediction harder, so this short run uses few of them.
+    probability: 1.0    # fraction of the images that get self-correction
+    share: 0.1          # fraction of each scale's tokens that are sampled
     top_k: 2            # number of nearest codes to sample from
 
 # The transformer, which reads text and generates images scale by scale.
 model:
   preset: tiny
   # The input of each scale is the sum of all coarser scales. With the paper's `residual`, the model must
-  # collect these through attention, which takes longer to learn than the demo runs.
+  # collect the coarser scales through attention, which takes longer to learn than the demo runs.
   input_features: accumulated
 
-# Training stages: the paper's, scaled down. Each starts from the one before.
+# The paper's training stages, scaled down. Each stage starts from the weights of the one before.
 stages:
   alignment:            # trains only the new weights for images: connector, embeddings, output rows
     start_from: builtin/transformer
-    dialogue: false     # as in pretraining; `sft` returns to the dialogues that this model knows
+    dialogue: false     # plain documents, as in pretraining; `sft` returns to the chat format that builtin knows
     level: small
     trainable: new
     steps: 20
@@ -179,12 +179,12 @@ stages:
     learning_rate: 2e-4
     warmup_steps: 10
     packing: *packing
-  pretrain_512:         # the same at the full size, with a little of everything
+  pretrain_512:         # trains all weights on full-size images, with some data of the other families
     level: demo
     steps: 100
     packs_per_step: 2
     workers: 2            # started by Ray Train
-    mixture:              # shares of the tokens
+    mixture:              # each family's fraction of the tokens
       t2i: 0.935
       understanding: 0.02
       edit: 0.02
@@ -193,9 +193,9 @@ stages:
       text: 0.01
     learning_rate: 2e-4
     warmup_steps: 10
-    scale_reweight: 0.5   # alpha in the paper's eq. 2: the few tokens of the coarse scales decide the layout
+    scale_reweight: 0.5   # alpha in the paper's eq. 2: gives more weight to the coarse scales, which decide the layout
     packing: *packing
-  continued:            # the images with the best aesthetic scores, at a lower rate
+  continued:            # trains on the images with the best aesthetic scores, at a lower learning rate
     level: demo
     steps: 20
     packs_per_step: 2
@@ -206,7 +206,7 @@ stages:
     warmup_steps: 0
     scale_reweight: 0.5
     packing: *packing
-  sft:                  # fine-tuning on dialogues, of which only answers count in the loss
+  sft:                  # fine-tuning on dialogues; only the answers count in the loss
     level: demo
     steps: 40
     packs_per_step: 2
@@ -216,22 +216,22 @@ stages:
       understanding: 0.05
       thinking: 0.05    # riddles, solved before the image is generated
     dialogue: true
-    keep_every: 20      # the evaluation also samples the checkpoints of these steps
+    keep_every: 20      # keeps a checkpoint at this interval; the evaluation also samples from each
     learning_rate: 2e-4
     warmup_steps: 0
     scale_reweight: 0.5
     packing: *packing
 
-# Reinforcement learning (GRPO): the model samples each prompt several times, and learns from the best.
+# Reinforcement learning (GRPO): the model generates several images per prompt, and learns from the best ones.
 reinforcement:
   level: demo
   steps: 8
   prompts_per_step: 4
-  scales: 4             # only the first scales learn, in an adapter; they decide the layout
+  scales: 4             # trains an adapter for only the first four scales, which decide the layout
   learning_rate: 3e-4
   sampling: {guidance: 1, temperature: 0.8, final_temperature: 0.1}
   rewards:
-    claims: {kind: scenes}   # the share of the prompt's claims that the pixels confirm
+    claims: {kind: scenes}   # the reward is the fraction of the prompt's claims that the pixels confirm
 
 # Fixed prompts, sampled after a stage. With `scenes`, each image is scored against its prompt.
 evaluation:
@@ -243,6 +243,6 @@ evaluation:
     temperature: 0.8        # for the coarsest scale, which decides the layout
     final_temperature: 0.1  # for the finest scale, which adds the details
 
-# Benchmarks, after the same stages. For GenEval, DPG, WISE and the others, see docs/benchmarks.md.
+# Benchmarks, run after the same stages as the evaluation. For GenEval, DPG, WISE and the others, see docs/benchmarks.md.
 benchmarks:
   scenes: {kind: scenes, limit: 8, samples: 2}   # GenEval's protocol on scenes; 8 prompts of each kind

@@ -1,8 +1,9 @@
 # yaml-language-server: $schema=recipe.schema.json
-# Over a thousand named things at 96x96 pixels, alone, at places and in pairs: about one core-hour.
+# The shipped model `emoji`: over a thousand named emoji at 96x96 pixels, shown alone, at a given position or
+# in pairs. Training takes about one core-hour.
 #
 #     python -m bench.data.emoji_data ./emoji-data              # in a checkout; see docs/pretrained.md
-#     nextscale run --recipe emoji --home ./emoji-home     # resumes exactly, so it can be trained in blocks
+#     nextscale run --recipe emoji --home ./emoji-home     # you can stop it at any time; it resumes exactly
 #
 # demo.yaml explains each section.
 
@@ -20,7 +21,7 @@ curation:
       min_sharpness: 0
       max_border: 1
       max_frame: 1
-    duplicates:         # a thing recurs on slightly different shades, each time with another caption
+    duplicates:         # an emoji recurs on slightly different shades with different captions, so only exact matches count
       max_distance: 0
       max_colour_difference: 0
 
@@ -66,7 +67,7 @@ stages:
     steps: 2400
     packs_per_step: 1
     workers: 1
-    dialogue: true      # so that it does not learn to predict prompts
+    dialogue: true      # so that the model does not learn to predict prompts
     optimizer: muon
     learning_rate: 3e-3
     new_learning_rate: 5e-3
@@ -74,14 +75,14 @@ stages:
     warmup_steps: 50
     final_learning_rate: 0.02
     decay: 0.4
-    weight_decay: 0.01  # it has to memorise
+    weight_decay: 0.01  # low, because the model has to memorise the emoji
     caption_dropout: 0
     checkpoint_every: 250
     keep_every: 1000
     packing: &packing
       max_tokens: 1536
       fill: 1.0
-  rare:                 # large batches: Adam pushes the logit of a rare code down between its occurrences
+  rare:                 # uses large batches, because Adam pushes a rare code's logit down in steps without that code
     level: emoji
     steps: 100
     packs_per_step: 8
@@ -108,7 +109,7 @@ evaluation:
     - a cat face next to a pizza
     - a crown above a frog on pink
   samples_per_prompt: 2
-  sampling:             # a prompt has one right image
+  sampling:             # greedy, because each prompt has only one correct image
     guidance: 1
     top_k: 1
 

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=recipe.schema.json
-# Fashion-MNIST (Zalando Research, MIT licence) in ten minutes of one core: grey product photographs of 28x28 pixels.
+# Fashion-MNIST (Zalando Research, MIT licence) in ten minutes on one core: grey product photographs of 28x28 pixels.
 #
 #     python -m bench.data.fashion_data /usr/share/datasets/fashion-mnist ./fashion-mnist --images 20000
 #     nextscale run --recipe fashion-mnist-fast
@@ -11,7 +11,7 @@ format: 2
 name: fashion-mnist-fast
 seed: 0
 
-sources:                # a third of the images: encoding the others would take time from training
+sources:                # only a third of the images: encoding the others would leave less time for training
   t2i: {kind: parquet, uri: ./fashion-mnist}
 
 curation:
@@ -19,15 +19,15 @@ curation:
     filters:
       min_side: 28
       min_entropy: 0.5  # a few images are nearly all black
-      max_border: 1     # the black around a product is neither a border
-      max_frame: 1      # nor a letterbox
+      max_border: 1     # off: the black background is not a border
+      max_frame: 1      # off: the black background is not a letterbox
 
 levels:
   "28":
     schedule: [1, 2, 4, 7]   # 70 tokens
     cell: 4
 
-tokenizer:              # the pixel branch alone
+tokenizer:              # only the pixel branch, without a semantic one
   preset: scenes
   sizes: {codebook_size: 512, pixel_width: 16, multipliers: [1], latent_channels: 32, encoder_channels: 16, decoder_blocks: 0}
   level: "28"
@@ -35,13 +35,13 @@ tokenizer:              # the pixel branch alone
   checkpoint_every: 1000
   losses:
     l1: 0.3
-    perceptual: 0       # needs VGG-16's weights
+    perceptual: 0       # off: LPIPS needs VGG-16's weights
     margin: 0.3         # keeps the background black
   codebook_fit: damped
   pixel: {steps: 2000, learning_rate: 1e-2, warmup_steps: 20}
 
 tokens:
-  batch_size: 64        # one such image alone is nearly all overhead
+  batch_size: 64        # encoding such small images one at a time would be nearly all overhead
   workers: 1
   prefetch: 0
   self_correction: {probability: 0}
@@ -61,7 +61,7 @@ stages:
     workers: 1
     optimizer: muon
     learning_rate: 2e-2
-    decay: 0.6          # more steps continue from before the decay
+    decay: 0.6          # if you raise `steps`, training resumes from the last checkpoint before the decay
     final_learning_rate: 0.02
     checkpoint_every: 1000
     packing: {max_tokens: 1216, fill: 1.0, held_out: 0.01}
@@ -74,4 +74,4 @@ evaluation:
 
 metrics:
   encoder_size: 56
-  text_encoder: null    # the benchmark's classifier judges the classes
+  text_encoder: null    # not needed: the benchmark's own classifier checks the classes

@@ -5,7 +5,7 @@
 #     nextscale run --recipe fashion-mnist
 #     nextscale generate "ankle boot" -o boot.png
 #
-# The two trainings are sized for about nine minutes of one core. To train longer, multiply `tokenizer.pixel.steps` and
+# The two trainings are sized for about nine minutes on one core. To train longer, multiply `tokenizer.pixel.steps` and
 # `stages.pretrain.steps`. fashion-mnist-fast.yaml learns faster; demo.yaml explains each section.
 
 format: 2
@@ -20,15 +20,15 @@ curation:
     filters:
       min_side: 28
       min_entropy: 0.5  # a few images are nearly all black
-      max_border: 1     # the black around a product is neither a border
-      max_frame: 1      # nor a letterbox
+      max_border: 1     # off: the black background is not a border
+      max_frame: 1      # off: the black background is not a letterbox
 
 levels:
   "28":
     schedule: [1, 2, 4, 7]   # 70 tokens
     cell: 4
 
-tokenizer:              # the pixel branch alone
+tokenizer:              # only the pixel branch, without a semantic one
   preset: scenes
   sizes: {codebook_size: 512, multipliers: [1], latent_channels: 32, decoder_channels: 48}
   level: "28"
@@ -36,7 +36,7 @@ tokenizer:              # the pixel branch alone
   batch_size: 32
   checkpoint_every: 500
   losses:
-    perceptual: 0       # needs VGG-16's weights
+    perceptual: 0       # off: LPIPS needs VGG-16's weights
     clamp: true         # keeps the background black
   codebook_fit: damped
   pixel:
@@ -44,7 +44,7 @@ tokenizer:              # the pixel branch alone
     learning_rate: 2e-3
 
 tokens:
-  batch_size: 32        # one such image alone is nearly all overhead
+  batch_size: 32        # encoding such small images one at a time would be nearly all overhead
   self_correction: {probability: 0}
 
 model:
@@ -62,7 +62,7 @@ stages:
     workers: 1
     learning_rate: 2e-3
     warmup_steps: 50
-    decay: 0.6          # more steps continue from before the decay
+    decay: 0.6          # if you raise `steps`, training resumes from the last checkpoint before the decay
     final_learning_rate: 0.02
     scale_reweight: 0.5
     checkpoint_every: 570
@@ -79,4 +79,4 @@ evaluation:
 
 metrics:
   encoder_size: 56
-  text_encoder: null    # the benchmark's classifier judges the classes
+  text_encoder: null    # not needed: the benchmark's own classifier checks the classes

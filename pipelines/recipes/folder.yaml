@@ -11,10 +11,11 @@
 # For photographs, photos.yaml gives far better images.
 #
 # As written, this is the paper's pipeline at 256 pixels, which is slow on a CPU. In a new home, `--recipe folder`
-# fits it to the images and the machine, on a CPU to 64 pixels and minutes: see docs/photos.md. It runs as written
-# with `--fit off`, from a copy of this file, and if you set `levels` or the tokenizer's preset, as below.
+# therefore adapts the settings to your images and your machine. On a CPU, it chooses 64 pixels and a training of
+# minutes; see docs/photos.md. The recipe runs as written if you pass `--fit off`, if you run a copy of this file,
+# or if you set `levels` or the tokenizer's preset.
 
-format: 2        # whose defaults apply; keep it in a copy, and later releases read the copy alike
+format: 2        # selects the defaults; keep this line in a copy, so that later releases use the same ones
 name: folder
 seed: 0
 
@@ -24,29 +25,30 @@ sources:
     uri: ./pictures     # a folder, or s3://bucket/prefix
     shard_records: 64   # unit of work for one core: small, so that even a small folder keeps all cores busy
     drop_shards: 256
-    # Others: {kind: webdataset, uri: s3://bucket/tars} with key.jpg and key.txt in each tar;
-    #         {kind: parquet, uri: ./tables, image_column: jpg, caption_column: caption};
-    #         published datasets in their own schemas, and more families: see docs/sources.md
+    # Other kinds of source:
+    #   {kind: webdataset, uri: s3://bucket/tars}, with key.jpg and key.txt in each tar
+    #   {kind: parquet, uri: ./tables, image_column: jpg, caption_column: caption}
+    # For published datasets in their own schemas, and for more families, see docs/sources.md.
   # video: {uri: ./videos}   # interleaved frames and text; add `video` to a stage's mixture
-  subject: t2i          # look for pairs of one subject in the same images, folder by folder
+  subject: t2i          # searches each folder of the t2i images for pairs that show the same subject
 
 curation:
   t2i:
     filters:
-      max_bytes: 50_000_000      # both are checked before decoding,
+      max_bytes: 50_000_000      # both limits are checked before decoding,
       max_pixels: 100_000_000    # since a small file can claim to be a huge image
-      min_side: 64               # level 256 needs up to 128, and a run warns; with enough data, use 256
+      min_side: 64               # level 256 needs up to 128 pixels, so a run warns about 64; with enough data, use 256
       max_aspect: 4.0            # the schedules cover 1:4 to 4:1
       min_entropy: 1.0           # bits; low for nearly solid images
       min_sharpness: 5.0         # low for blurred images
-      max_border: 0.6            # share of the area in a uniform border: screenshots, scans
-      max_frame: 0.05            # share in bands along the sides: letterboxes, captions, watermarked frames
+      max_border: 0.6            # fraction of the area in a uniform border: screenshots, scans
+      max_frame: 0.05            # fraction of the area in bands along the sides: letterboxes, captions, watermarked frames
     duplicates:
       max_distance: 10
       max_colour_difference: 24
     # Semantic deduplication and aesthetic filtering, with published models:
     # embedding:
-    #   encoder: {kind: transformers, model: google/siglip-base-patch16-224}   # also for subjects
+    #   encoder: {kind: transformers, model: google/siglip-base-patch16-224}   # also used for subject pairs
     #   aesthetic: {kind: laion, weights: sac+logos+ava1-l14-linearMSE.pth}
     # selection: {min_aesthetic: 5, min_similarity: auto}
     topics:
@@ -66,9 +68,9 @@ curation:
       by: source               # or vlm: the model in the section `vlm` captions every image
       min_characters: 3
       max_characters: 2000
-  understanding:               # images followed by text about them; the numbers are shares of the images
+  understanding:               # images followed by text about them; the numbers are fractions of the images
     rewritten: 0.5
-    knowledge: 0.1             # needs a model; without one, these are rejected as no_answer
+    knowledge: 0.1             # needs a VLM; without one, these records are rejected as no_answer
     inverted: 0.1
     text_rich: {min_characters: 8}   # questions about text in images; null turns them off
   edit:
@@ -77,15 +79,15 @@ curation:
   subject:
     filters: {min_side: 64, max_border: 0.6}
     min_similarity: auto       # the encoder's own threshold
-  video:                       # the defaults select from millions of web videos; these keep your own
-    crop_bars: true            # letterboxes and pillarboxes
-    filters: {max_looks_rank: 1, max_clarity_rank: 1}   # 0.3 and 0.5 keep only the most aesthetic and sharpest
-    classes: {}                # by default, half of the clips with people are rejected
+  video:                       # the defaults are meant for millions of web videos; these looser settings keep your own
+    crop_bars: true            # crops off letterboxes and pillarboxes
+    filters: {max_looks_rank: 1, max_clarity_rank: 1}   # the defaults, 0.3 and 0.5, keep only the most aesthetic and sharpest
+    classes: {}                # off; the default would reject half of the clips with people
     source_scores: {min_aesthetic: null, min_clarity: null, min_motion: null}
-  # thinking: {share: 0.1}     # reasoning before the image, for this share of them; needs a model
+  # thinking: {share: 0.1}     # reasoning before the image, for this fraction of the images; needs a VLM
 
-# The model that answers questions about images. `source` uses none and keeps the captions as they are.
-# To caption the images that have no caption, also on a CPU:
+# The vision-language model (VLM) that answers questions about images. `source` uses no model, and keeps the captions as they are.
+# To caption the images that have no caption (this also works on a CPU):
 #   {kind: transformers, model: HuggingFaceTB/SmolVLM-256M-Instruct}
 # For an OpenAI-compatible server, such as vLLM or SGLang:
 #   {kind: openai, base_url: http://127.0.0.1:8000/v1, model: ...}
@@ -98,10 +100,10 @@ levels:
     scales: 12          # 12 for level 256, 16 for 512, 18 for 1024
     cell: 16
 
-# The image tokenizer, trained in the paper's three stages. `photo` is meant for CPUs. With GPUs, use the
+# The image tokenizer, trained in the paper's three stages. The preset `photo` is meant for CPUs. With GPUs, use the
 # paper's settings:
 #   preset: nextflow
-#   level: ["256", "512", "1024"]   # several at once, if `levels` has them
+#   level: ["256", "512", "1024"]   # trains on several levels at once; `levels` must define them
 #   batch_size: 256
 #   ema: 0.9999
 #   face_oversampling: 3          # show images with faces three times as often
@@ -109,14 +111,14 @@ levels:
 #   losses: {}                    # TokenFlow's weights
 #   semantic: {pretrained: google/siglip2-so400m-patch16-naflex}
 #   pixel: {steps: 500_000, adversarial_start: 20_000}
-# Or train none: `pretrained` alone names a finished one, such as ./tokenflow_clipb_32k_enhanced.pt.
+# To skip this training, set only `pretrained` to a finished tokenizer, such as ./tokenflow_clipb_32k_enhanced.pt.
 tokenizer:
   preset: photo
   level: "256"
   batch_size: 8
   checkpoint_every: 100
   losses:
-    perceptual: 0       # needs VGG-16's weights
+    perceptual: 0       # off: LPIPS needs VGG-16's weights
   min_psnr: 14
   min_codebook_use: 0.02
   semantic:             # a small encoder that learns image semantics from captions
@@ -140,9 +142,9 @@ tokens:
     top_k: 50
 
 model:
-  preset: tiny          # with a GPU: small, 2b or 7b; remove it if you write `pretrained` here
+  preset: tiny          # with a GPU: small, 2b or 7b; remove this line if you set `pretrained`
   # pretrained: Qwen/Qwen2.5-0.5B   # a folder or hub name: start from its text weights and text tokenizer
-  # text_tokenizer: Qwen/Qwen2.5-7B   # for a preset: a folder or hub name instead of the builtin one
+  # text_tokenizer: Qwen/Qwen2.5-7B   # with a preset: a folder or hub name, in place of the built-in text tokenizer
 
 stages:
   alignment:
@@ -169,7 +171,7 @@ stages:
 
 evaluation:
   stages: [pretrain_256]
-  prompts:              # your own prompts, or `captions` for some of those of the images
+  prompts:              # your own prompts, or `captions` to use a sample of your captions
     - a brown bear
     - a red apple on a table
     - a sailing boat on the sea

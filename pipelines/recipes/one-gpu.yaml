@@ -5,9 +5,10 @@
 #     nextscale plan --recipe one-gpu --set sources.t2i.uri=./mine --card RTX-4090
 #     nextscale run --recipe one-gpu --set sources.t2i.uri=./mine
 #
-# Both models are downloaded from Hugging Face. On a smaller GPU, `run` turns on what saves memory, or says
-# what to change: docs/gpus.md. The language model knows no images at first, so it learns only what yours
-# show, and needs many. The rates and lengths are starting points: this recipe has not run on a GPU yet.
+# Both models are downloaded from Hugging Face. On a smaller GPU, `run` turns on settings that save memory, or
+# tells you what to change; see docs/gpus.md. The language model has never seen an image, so it learns only what
+# your images show, and needs many of them. The learning rates and training lengths are starting points: this
+# recipe has not run on a GPU yet.
 
 format: 2
 name: one-gpu
@@ -16,7 +17,7 @@ device: cuda
 
 sources:
   t2i:
-    kind: folder        # others: docs/sources.md
+    kind: folder        # for other kinds, see docs/sources.md
     uri: ./pictures
     shard_records: 512
 
@@ -28,7 +29,7 @@ curation:
 # vlm: {kind: transformers, model: HuggingFaceTB/SmolVLM-256M-Instruct}
 
 levels:
-  "256": {schedule: [1, 2, 3, 4, 5, 6, 8, 10, 13, 16], cell: 16}   # VAR's; images are cropped to squares
+  "256": {schedule: [1, 2, 3, 4, 5, 6, 8, 10, 13, 16], cell: 16}   # VAR's schedule; images are cropped to squares
 
 tokenizer:
   pretrained: FoundationVision/var/vae_ch160v4096z32.pth
@@ -38,11 +39,11 @@ tokens:
 
 model:
   pretrained: Qwen/Qwen2.5-0.5B
-  input_features: accumulated   # as VAR reads its codes
+  input_features: accumulated   # sums all coarser scales, as VAR does
   separate_heads: true          # image codes need no logits over 152,000 text tokens
 
 stages:
-  alignment:            # only the weights added for images
+  alignment:            # trains only the weights that were added for images
     level: "256"
     trainable: new
     epochs: 1
@@ -50,8 +51,8 @@ stages:
     workers: 1
     learning_rate: 1e-3
     packing: &packing
-      max_tokens: 4096  # five images with captions
-      min_balance: 0    # a few packs cannot be equally full
+      max_tokens: 4096  # holds five images with their captions
+      min_balance: 0    # turns off the balance check, which a small number of packs cannot meet
   pretrain_256:
     level: "256"
     epochs: 20

@@ -5,9 +5,9 @@
 #     nextscale plan --recipe one-node --set expected.t2i.count=1e7 --card H100
 #     nextscale run --recipe one-node --set sources.t2i.uri=/data/tars
 #
-# All models are downloaded from Hugging Face. On smaller GPUs, `run` turns on what saves memory, or says
-# what to change: docs/gpus.md. The rates and lengths are starting points: this recipe has not run on
-# GPUs yet.
+# All models are downloaded from Hugging Face. On smaller GPUs, `run` turns on settings that save memory, or
+# tells you what to change; see docs/gpus.md. The learning rates and training lengths are starting points: this
+# recipe has not run on GPUs yet.
 
 format: 2
 name: one-node
@@ -16,20 +16,20 @@ device: cuda
 
 sources:
   t2i:
-    kind: webdataset    # key.jpg and key.txt in each tar, as img2dataset writes them; others: docs/sources.md
+    kind: webdataset    # key.jpg and key.txt in each tar, as img2dataset writes them; for other kinds, see docs/sources.md
     uri: ./tars
 
 curation:
   t2i:
     filters: {min_side: 256}
-    scores:             # docs/safety.md
+    scores:             # safety filters; see docs/safety.md
       unsafe: {target: "builtin:unsafe", gpus: 0.25}
       watermark: {target: "builtin:watermark", max: 0.94, gpus: 0.25}
-      unlicensed: {target: "builtin:licence"}   # only records each licence, by which a stage can select
+      unlicensed: {target: "builtin:licence"}   # rejects nothing; records each licence, so that a stage can select by it
       # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`: docs/safety.md#decontamination
       # foreign: {target: "builtin:language", options: {allow: [en]}}
 
-levels:                 # those of the tokenizer; images are cropped to squares
+levels:                 # the schedules that the tokenizer was trained with; images are cropped to squares
   "256": {schedule: [1, 2, 3, 4, 5, 6, 8, 10, 13, 16], cell: 16}
   "512": {schedule: [1, 2, 3, 4, 6, 9, 13, 18, 24, 32], cell: 16}
 
@@ -42,11 +42,11 @@ tokens:
 
 model:
   pretrained: Qwen/Qwen2.5-1.5B
-  input_features: accumulated   # as VAR and Switti read these codes
+  input_features: accumulated   # sums all coarser scales, as VAR and Switti do
   separate_heads: true          # image codes need no logits over 152,000 text tokens
 
 stages:
-  alignment:            # only the weights added for images
+  alignment:            # trains only the weights that were added for images
     level: "256"
     trainable: new
     epochs: 0.2
@@ -70,7 +70,7 @@ stages:
     packs_per_step: 32
     workers: 8
     learning_rate: 1e-4
-    scale_reweight: 0.9   # or the many fine codes spoil the coarse scales (eq. 2)
+    scale_reweight: 0.9   # keeps the many fine codes from outweighing the coarse scales in the loss (the paper's eq. 2)
     warmup_steps: 200
     checkpoint_every: 1000
     packing: *packing

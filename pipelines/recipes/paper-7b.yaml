@@ -2,11 +2,12 @@
 # The paper's training: Qwen2.5-VL-7B learns to understand and generate images, in the six stages of Table 2.
 # A short side branch teaches it to reason before it generates (6.4).
 #
-#     nextscale plan --recipe paper-7b                             # what it takes
-#     nextscale run --recipe paper-7b --select packs/alignment     # up to the packs of the first stage
+#     nextscale plan --recipe paper-7b                             # estimates time, memory and cost
+#     nextscale run --recipe paper-7b --select packs/alignment     # runs up to the packs of the first stage
 #
-# It is meant for a cluster (`ray_address`) with data in a bucket. Copy this file, and put your own addresses
-# in. Table 2 gives rates, tokens and numbers of documents; what the paper leaves open is marked with `ours`.
+# It is meant for a cluster (`ray_address`) with data in a bucket. Copy this file, and fill in your own
+# addresses. The learning rates and the numbers of tokens and documents come from Table 2. Where the paper leaves
+# a setting open, our choice is marked with `ours`. Numbers such as (6.4) are sections of the paper.
 
 format: 2
 name: paper-7b
@@ -15,7 +16,7 @@ launcher: ray_jobs
 ray_address: http://127.0.0.1:8265
 device: cuda
 
-# Published datasets that the paper names, with images and texts as their authors list them (5.1 to 5.5).
+# Published datasets that the paper names, in the formats in which their authors distribute them (5.1 to 5.5).
 sources:
   t2i:
     kind: mix
@@ -31,7 +32,7 @@ sources:
     kind: mix
     parts:
       uniworld: {kind: uniworld, uri: s3://data/uniworld-v1}
-      realedit: {kind: realedit, uri: s3://data/realedit}   # with its images downloaded: see docs/sources.md
+      realedit: {kind: realedit, uri: s3://data/realedit}   # download its images first: see docs/sources.md
       sharegpt4o: {kind: sharegpt4o, uri: s3://data/sharegpt-4o-image}
   subject: {kind: omnicorpus, uri: s3://data/omnicorpus-cc, fetch: *fetch}
   video: {kind: koala, uri: s3://data/koala-36m}
@@ -42,14 +43,14 @@ sources:
       megamath: {kind: megamath, uri: s3://data/megamath}
       chat: {kind: messages, uri: s3://data/chats}   # for SFT; the paper names no source of its dialogues
 
-# For `nextscale plan`, which lists a source only if it is not named here. About so many records leave the
-# documents of Table 2 after curation; their sizes are ours.
+# Expected sizes of the sources. `nextscale plan` uses them instead of listing a source's files. The counts are
+# chosen so that curation leaves about as many documents as Table 2 has. The sizes of the records are ours.
 expected:
   t2i: {count: 2e9, kilobytes: 100, megapixels: 0.5, text_tokens: 150}
   understanding: {count: 4e6}
   edit: {count: 25e6, kilobytes: 400, megapixels: 2}
   subject: {count: 1e7}
-  video: {count: 5e8, kilobytes: 200, megapixels: 30}    # clips; the kilobytes are those of the frames that stay
+  video: {count: 5e8, kilobytes: 200, megapixels: 30}    # counts clips; the kilobytes cover only the frames that are kept
   text: {count: 8e8, kilobytes: 4, megapixels: 0, text_tokens: 900}
 
 curation:
@@ -68,8 +69,8 @@ curation:
     filters: {min_side: 256}
     scores:
       <<: *safety
-      unlicensed: {target: "builtin:licence"}   # only records each licence, by which a stage can select
-    similar_across_drops: true        # copies are searched in all drops, by hash and by embedding
+      unlicensed: {target: "builtin:licence"}   # rejects nothing; records each licence, so that a stage can select by it
+    similar_across_drops: true        # searches all drops for duplicates, by hash and by embedding
     embedding: {encoder: {kind: open_clip}, aesthetic: {kind: laion, weights: ./sac+logos+ava1-l14-linearMSE.pth}}
     selection: {min_aesthetic: 5, min_similarity: auto}   # ours
     topics:                           # zero-shot (5.2), on two levels (Figure 14); the taxonomy is ours
@@ -122,14 +123,14 @@ levels:
 
 tokenizer:
   preset: nextflow
-  drops: [t2i-0000, t2i-0001, t2i-0002, t2i-0003]   # each worker lists their images: name some of every part
+  drops: [t2i-0000, t2i-0001, t2i-0002, t2i-0003]   # each worker lists all their images, so name only a few drops of every part
   level: ["256", "512", "1024"]
   batch_size: 256
   workers: 8                          # micro-batches are as large as the GPUs allow
   ema: 0.9999
   face_oversampling: 3                # ours
   semantic: {pretrained: google/siglip2-so400m-patch16-naflex}
-  pixel: {steps: 500_000, adversarial_start: 20_000}     # steps are ours
+  pixel: {steps: 500_000, adversarial_start: 20_000}     # the numbers of steps are ours
   joint: {steps: 200_000, adversarial_start: 0}
   decoder: {steps: 200_000, adversarial_start: 0}
 
@@ -141,10 +142,11 @@ tokens:
 model:
   pretrained: Qwen/Qwen2.5-VL-7B-Instruct
 
-# Each `mixture` gives shares of the tokens: Table 2's documents (on the right, in millions) times their usual
-# length. Interleaved documents are those from videos. The editing column has edits and subject pairs (5.3), by
-# our choice three to one. The paper's one epoch is over a selection for each stage; an epoch here would be over
-# all that the mixture allows, so `tokens` says how long a stage is.
+# Each `mixture` gives fractions of the tokens. They are Table 2's numbers of documents (in the comments on the
+# right, in millions), multiplied by the typical length of such a document. The table's interleaved documents are
+# our `video` family. Its editing column covers edits and subject pairs (5.3), which we mix three to one.
+# The paper trains each stage for one epoch on a selection of the data. An epoch here would cover all the data
+# that the mixture allows, so `tokens` sets the length of a stage instead.
 stages:
   alignment:
     level: "256"
@@ -153,7 +155,7 @@ stages:
     tokens: 0.01e12
     learning_rate: 1e-3
     packs_per_step: 1024
-    workers: 1024                      # frozen layers keep activations too: 80 GB GPUs turn checkpointing on
+    workers: 1024                      # frozen layers also store activations, so on 80 GB GPUs `run` turns on gradient checkpointing
     packing: &packing {max_tokens: 32_768, held_out: 0.001}
   pretrain_256:
     level: "256"
@@ -173,7 +175,7 @@ stages:
     select: {text: *prose}
     tokens: 1.8e12
     learning_rate: 1e-4
-    scale_reweight: 0.9                # from this level on (eq. 2)
+    scale_reweight: 0.9                # eq. 2; used from this level on
     packs_per_step: 1024
     workers: 1024
     gradient_checkpointing: true
@@ -217,9 +219,9 @@ stages:
     gradient_checkpointing: true
     packing: *packing
   sft:
-    start_from: continued              # as in Table 2; remove this line to keep the reasoning
+    start_from: continued              # as in Table 2; remove this line to start from the stage `reasoning`
     level: "1024"
-    dialogue: true                     # with the text tokenizer's markers; only answers count in the loss
+    dialogue: true                     # uses the text tokenizer's chat markers; only answers count in the loss
     mixture: {text: 0.387, t2i: 0.512, edit: 0.076, subject: 0.026}                  # 5, 1, 0.075 + 0.025
     select:
       text: {sources: [chat]}
@@ -231,14 +233,14 @@ stages:
     gradient_checkpointing: true
     packing: *packing
 
-reinforcement:                         # 3.2.5 gives m = 8 and the weights of eq. 2; everything else is ours
+reinforcement:                         # 3.2.5 gives the number of scales (m = 8) and the weights of eq. 2; everything else is ours
   level: "1024"
   scales: 8
   scale_reweight: 0.9
-  prompts: {path: ./rl-prompts.jsonl}  # with GenEval's clauses
+  prompts: {path: ./rl-prompts.jsonl}  # prompts with GenEval's clauses, which list the objects that an image must show
   rewards:
     objects: {kind: http, url: "http://geneval:9000"}   # large reward models run on GPUs of their own
-    taste: {kind: http, url: "http://pickscore:9000", weight: 0}   # only measured
+    taste: {kind: http, url: "http://pickscore:9000", weight: 0}   # measured, but not trained on
   steps: 1000
   prompts_per_step: 48
   pictures_per_prompt: 16
@@ -253,5 +255,6 @@ evaluation:
   stages: [pretrain_256, pretrain_512, pretrain_1024, continued, reasoning, sft, rl]
   prompts: [a red panda in the snow, a street in Lisbon at dusk, a glass of lemonade on a wooden table]
 
-# The paper reports its results without the diffusion decoder of 3.3: docs/diffusion.md has that section.
-# The benchmarks of section 6 need clones of their repositories, and judges: docs/benchmarks.md has that section.
+# The paper reports its results without the diffusion decoder of 3.3. To add one, see docs/diffusion.md.
+# The benchmarks of section 6 need clones of their repositories, and judge models. To add them, see
+# docs/benchmarks.md.

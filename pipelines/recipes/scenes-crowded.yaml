@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=recipe.schema.json
 # Continues the model of scenes-edits.yaml on crowded scenes, so that it learns which shape an instruction
-# means. scenes-moves.yaml continues it.
+# refers to. scenes-moves.yaml continues the resulting model.
 #
 #     nextscale export --home ./edits -o ./scenes-edits
 #     nextscale run --recipe scenes-crowded --home ./crowded
@@ -41,13 +41,13 @@ curation:
     duplicates:
       max_distance: 2
       max_colour_difference: 4
-  understanding:        # an image, then its caption or answers about it
+  understanding:        # an image, followed by its caption or by questions and answers about it
     rewritten: 0
     knowledge: 0.1
     inverted: 0.9
     text_rich: null
   edit:
-    met: 0              # keeps all: the source has the tasks in the right proportions
+    met: 0              # keeps all edits: the source already has the tasks in the right proportions
   video:
     filters:
       max_looks_rank: 1
@@ -74,12 +74,12 @@ model:
   preset: tiny
   sizes: {kv_heads: 3}
   input_features: accumulated
-  context_mode: final   # half as many positions for an image that is read
+  context_mode: final   # an input image takes half as many positions
   extra_inputs: [position, neighbours, source]
   separate_heads: true
 
 stages:
-  find:                 # alone, because the loss of images would drown that of a few words
+  find:                 # trains on questions only, because the image loss would outweigh the loss of their short answers
     start_from: ./scenes-edits/transformer
     level: demo
     steps: 400
@@ -120,13 +120,13 @@ stages:
 
 evaluation:
   stages: [crowded]
-  prompts: 1000         # random ones, and some about the combinations that were held out
+  prompts: 1000         # random prompts, and some about the combinations that were held out
   samples_per_prompt: 1
   sampling:
     guidance: 1.3
     temperature: 0.8
     final_temperature: 0.1
-    text_temperature: 0.3   # descriptions are either right or wrong
+    text_temperature: 0.3   # low, because descriptions must be correct, not varied
 
 card:
   list_words: true

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=recipe.schema.json
-# Continues `builtin` on edits and descriptions. docs/findings.md says why it is poor at them.
+# Continues `builtin` on edits and descriptions. docs/findings.md explains why `builtin` is poor at them.
 #
 #     nextscale run --recipe scenes-edits --home ./edits
 #     nextscale export --home ./edits -o my-model
@@ -18,7 +18,7 @@ sources:
     wrong: 0
     tasks: {add: 5, recolour: 4, move: 6, remove: 3, replace: 1, background: 0.5}
   video: {kind: scene_videos, count: 200, hold_out: true, seed: 43, only: object}
-  understanding:        # what is there, where a shape is, and what an edit changes
+  understanding:        # questions about what a scene shows, where a shape is, and what an edit changes
     target: nextscale.jobs.scenes.source:dialogues
     options: {count: 24000, seed: 44}
     version: "1"
@@ -39,13 +39,13 @@ curation:
     duplicates:
       max_distance: 2
       max_colour_difference: 4
-  understanding:        # an image, then its caption or answers about it
+  understanding:        # an image, followed by its caption or by questions and answers about it
     rewritten: 0
     knowledge: 0.1
     inverted: 0.9
     text_rich: null
   edit:
-    met: 0              # keeps all: the source has the tasks in the right proportions
+    met: 0              # keeps all edits: the source already has the tasks in the right proportions
   video:
     filters:
       max_looks_rank: 1
@@ -59,7 +59,7 @@ levels:
     cell: 8
     max_frames: 3
 
-tokenizer:              # builtin's, without the semantic branch, whose codes change all over an edited image
+tokenizer:              # builtin's tokenizer without its semantic branch, whose codes change even far from an edit
   preset: scenes
   sizes: {decoder_channels: 64, decoder_blocks: 2}
   level: demo
@@ -80,12 +80,12 @@ model:
   preset: tiny
   sizes: {kv_heads: 3}
   input_features: accumulated
-  context_mode: final   # half as many positions for an image that is read
+  context_mode: final   # an input image takes half as many positions
   extra_inputs: [position, neighbours, source]
   separate_heads: true
 
 stages:
-  look:                 # words teach it to find a named shape sooner than edited images do
+  look:                 # the model learns to find a named shape sooner from questions and answers than from edits
     start_from: builtin/transformer
     level: demo
     steps: 1600
@@ -122,7 +122,7 @@ stages:
       max_tokens: 1280
       fill: 1.0
       repeats: {video: 5}
-  coarse:               # the first scales decide which shape changes, so now all scales weigh the same
+  coarse:               # the first scales decide which shape changes, so this stage gives all scales equal weight
     level: demo
     steps: 5500
     packs_per_step: 2
@@ -137,18 +137,18 @@ stages:
     scale_reweight: 1.0
     caption_dropout: 0.04
     checkpoint_every: 250
-    keep_every: 1000    # the evaluation also samples the checkpoints of these steps
+    keep_every: 1000    # keeps a checkpoint at this interval; the evaluation also samples from each
     packing: *packing
 
 evaluation:
   stages: [coarse]
-  prompts: 1000         # random ones, and some about the combinations that were held out
+  prompts: 1000         # random prompts, and some about the combinations that were held out
   samples_per_prompt: 1
   sampling:
     guidance: 1.3
     temperature: 0.8
     final_temperature: 0.1
-    text_temperature: 0.3   # descriptions are either right or wrong
+    text_temperature: 0.3   # low, because descriptions must be correct, not varied
 
 card:
   list_words: true

@@ -1,10 +1,11 @@
 # yaml-language-server: $schema=recipe.schema.json
-# One more hour for the model that comes with nextscale, on one core: new scenes, mostly edits and descriptions.
+# Trains the shipped model `builtin` for one more hour on one core, on new scenes: mostly edits and descriptions.
 #
 #     nextscale run --recipe scenes-more --home ./more
 #     nextscale export --home ./more -o my-model
 #
-# scenes-stories.yaml came after it. For scenes that it has not seen, change the seeds of the sources.
+# `builtin` has already been trained with this recipe, and then with scenes-stories.yaml. To train on scenes
+# that it has not seen, change the seeds of the sources.
 
 format: 2
 name: scenes-more
@@ -32,13 +33,13 @@ curation:
     duplicates:
       max_distance: 2
       max_colour_difference: 4
-  understanding:        # an image, then its caption or answers about it
+  understanding:        # an image, followed by its caption or by questions and answers about it
     rewritten: 0
     knowledge: 0.1
     inverted: 0.9
     text_rich: null
   edit:
-    met: 0              # keeps all: the source has the tasks in the right proportions
+    met: 0              # keeps all edits: the source already has the tasks in the right proportions
   video:
     filters:
       max_looks_rank: 1
@@ -55,8 +56,8 @@ levels:
     cell: 8
     max_frames: 2
 
-# In a recipe of your own, write `tokenizer: {pretrained: builtin}`. These trainings change nothing; they stay
-# so that homes created with this recipe keep their results.
+# In a recipe of your own, write `tokenizer: {pretrained: builtin}`. The trainings below do not change the
+# tokenizer. Removing them would make the results of existing homes stale.
 tokenizer:
   preset: scenes
   level: demo
@@ -100,7 +101,7 @@ stages:
     decay: 0.5
     scale_reweight: 0.5
     checkpoint_every: 250
-    keep_every: 1000    # the evaluation also samples the checkpoints of these steps
+    keep_every: 1000    # keeps a checkpoint at this interval; the evaluation also samples from each
     packing:
       max_tokens: 1280
       fill: 1.0
@@ -108,10 +109,10 @@ stages:
 
 evaluation:
   stages: [edits]
-  prompts: 1000         # random ones, and some about the combinations that were held out
+  prompts: 1000         # random prompts, and some about the combinations that were held out
   samples_per_prompt: 1
   sampling:
     guidance: 1.3
     temperature: 0.8
     final_temperature: 0.1
-    text_temperature: 0.3   # descriptions are either right or wrong
+    text_temperature: 0.3   # low, because descriptions must be correct, not varied

@@ -2,7 +2,7 @@
 # Continues the model of scenes-crowded.yaml on new edits, half of them moves. The result is shipped as `scenes`.
 #
 #     nextscale export --home ./crowded -o ./scenes-crowded
-#     nextscale run --recipe scenes-moves --home ./crowded     # in the same home, which has most of its data
+#     nextscale run --recipe scenes-moves --home ./crowded     # the same home already has most of the data
 #     nextscale export --home ./crowded -o my-model
 
 format: 2
@@ -41,13 +41,13 @@ curation:
     duplicates:
       max_distance: 2
       max_colour_difference: 4
-  understanding:        # an image, then its caption or answers about it
+  understanding:        # an image, followed by its caption or by questions and answers about it
     rewritten: 0
     knowledge: 0.1
     inverted: 0.9
     text_rich: null
   edit:
-    met: 0              # keeps all: the source has the tasks in the right proportions
+    met: 0              # keeps all edits: the source already has the tasks in the right proportions
   video:
     filters:
       max_looks_rank: 1
@@ -74,7 +74,7 @@ model:
   preset: tiny
   sizes: {kv_heads: 3}
   input_features: accumulated
-  context_mode: final   # half as many positions for an image that is read
+  context_mode: final   # an input image takes half as many positions
   extra_inputs: [position, neighbours, source]
   separate_heads: true
 
@@ -106,13 +106,13 @@ stages:
 
 evaluation:
   stages: [moves]
-  prompts: 1000         # random ones, and some about the combinations that were held out
+  prompts: 1000         # random prompts, and some about the combinations that were held out
   samples_per_prompt: 1
   sampling:
     guidance: 1.3
     temperature: 0.3
     final_temperature: 0.1
-    text_temperature: 0.3   # descriptions are either right or wrong
+    text_temperature: 0.3   # low, because descriptions must be correct, not varied
 
 card:
   list_words: true

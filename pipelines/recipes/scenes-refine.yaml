@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=recipe.schema.json
-# A small diffusion decoder for the codes of the model that comes with nextscale. It shows how the parts fit
+# A small diffusion decoder for the codes of the shipped model `builtin`. It shows how the parts fit
 # together, but trains too briefly to decode as well as the tokenizer: see docs/diffusion.md.
 #
 #     nextscale run --recipe scenes-refine --select group:diffusion
@@ -21,8 +21,8 @@ curation:
 levels:
   demo: {schedule: [1, 2, 3, 4, 6, 8], cell: 8}
 
-# In a recipe of your own, write `tokenizer: {pretrained: builtin}`. These trainings change nothing; they stay
-# so that homes created with this recipe keep their results.
+# In a recipe of your own, write `tokenizer: {pretrained: builtin}`. The trainings below do not change the
+# tokenizer. Removing them would make the results of existing homes stale.
 tokenizer:
   preset: scenes
   level: demo

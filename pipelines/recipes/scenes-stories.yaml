@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=recipe.schema.json
-# The last training of the model that comes with nextscale: stories, and two groups of shapes in one image.
+# The last training of the shipped model `builtin`: stories, and two groups of shapes in one image.
 #
 #     nextscale run --recipe scenes-stories --home ./stories
 #     nextscale export --home ./stories -o my-model
@@ -30,13 +30,13 @@ curation:
     duplicates:
       max_distance: 2
       max_colour_difference: 4
-  understanding:        # an image, then its caption or answers about it
+  understanding:        # an image, followed by its caption or by questions and answers about it
     rewritten: 0
     knowledge: 0.04
     inverted: 0.3
     text_rich: null
   edit:
-    met: 0              # keeps all: the source has the tasks in the right proportions
+    met: 0              # keeps all edits: the source already has the tasks in the right proportions
   video:
     filters:
       max_looks_rank: 1
@@ -53,8 +53,8 @@ levels:
     cell: 8
     max_frames: 3
 
-# In a recipe of your own, write `tokenizer: {pretrained: builtin}`. These trainings change nothing; they stay
-# so that homes created with this recipe keep their results.
+# In a recipe of your own, write `tokenizer: {pretrained: builtin}`. The trainings below do not change the
+# tokenizer. Removing them would make the results of existing homes stale.
 tokenizer:
   preset: scenes
   level: demo
@@ -98,7 +98,7 @@ stages:
     decay: 0.5
     scale_reweight: 0.5
     checkpoint_every: 200
-    keep_every: 600     # the evaluation also samples the checkpoints of these steps
+    keep_every: 600     # keeps a checkpoint at this interval; the evaluation also samples from each
     packing:
       max_tokens: 1280
       fill: 1.0
@@ -106,10 +106,10 @@ stages:
 
 evaluation:
   stages: [stories]
-  prompts: 1000         # random ones, and some about the combinations that were held out
+  prompts: 1000         # random prompts, and some about the combinations that were held out
   samples_per_prompt: 1
   sampling:
     guidance: 1.3
     temperature: 0.8
     final_temperature: 0.1
-    text_temperature: 0.3   # descriptions are either right or wrong
+    text_temperature: 0.3   # low, because descriptions must be correct, not varied

@@ -1,10 +1,11 @@
 # yaml-language-server: $schema=recipe.schema.json
-# The model that comes with nextscale: the world of the demo, for hours instead of minutes.
+# The first training of the shipped model `builtin`. It uses the demo's synthetic scenes, but trains for hours
+# instead of minutes.
 #
-#     nextscale run --recipe scenes --home ./scenes        # resumes exactly, so it can be trained in blocks
+#     nextscale run --recipe scenes --home ./scenes        # you can stop it at any time; it resumes exactly
 #
-# demo.yaml explains each section. The present model went through these stages in several runs (see its card), and
-# then through scenes-more.yaml, which shows how to continue from it.
+# demo.yaml explains each section. `builtin` went through these stages in several runs (see its model card),
+# and then through scenes-more.yaml, which shows how to continue training it.
 
 format: 2
 name: scenes
@@ -14,7 +15,7 @@ sources:
   t2i:
     kind: scenes
     count: 80000
-    hold_out: true      # a tenth of the combinations of kind, colour and place is never shown
+    hold_out: true      # a tenth of the combinations of shape, colour and position is never shown
   edit:
     kind: scene_edits
     count: 8000
@@ -38,7 +39,7 @@ curation:
     duplicates:
       max_distance: 2
       max_colour_difference: 4
-  understanding:        # an image, then its caption or answers about it
+  understanding:        # an image, followed by its caption or by questions and answers about it
     rewritten: 0
     knowledge: 0.2
     inverted: 0.4
@@ -112,7 +113,7 @@ stages:
     packing: &packing
       max_tokens: 1280
       fill: 1.0
-  pretrain_512:         # the full size, and everything else that the model can do
+  pretrain_512:         # full-size images, and the model's other tasks
     level: demo
     steps: 6000
     packs_per_step: 2
@@ -126,13 +127,13 @@ stages:
     learning_rate: 2e-3
     warmup_steps: 100
     final_learning_rate: 0.02
-    decay: 0.4          # more steps continue from before the decay
+    decay: 0.4          # if you raise `steps`, training resumes from the last checkpoint before the decay
     scale_reweight: 0.5
     checkpoint_every: 500
     packing:
       <<: *packing
-      repeats: {video: 5}   # few checkpoints are worth keeping
-  sft:                  # dialogues, of which only answers count in the loss
+      repeats: {video: 5}   # curation keeps few videos, so each may be packed up to five times
+  sft:                  # dialogues; only the answers count in the loss
     level: demo
     steps: 4000
     packs_per_step: 2
@@ -146,13 +147,13 @@ stages:
     dialogue: true
     learning_rate: 2e-3
     warmup_steps: 100
-    decay: 0            # the next stage continues at the same rate
+    decay: 0            # no decay, because the next stage continues at the same learning rate
     scale_reweight: 0.5
     checkpoint_every: 500
     packing:
       <<: *packing
-      repeats: {video: 5}   # few checkpoints are worth keeping
-  tasks:                # the same with more edits and descriptions, which take longer to learn
+      repeats: {video: 5}   # curation keeps few videos, so each may be packed up to five times
+  tasks:                # like `sft`, with more edits and descriptions, which take longer to learn
     level: demo
     steps: 2600
     packs_per_step: 2
@@ -167,20 +168,20 @@ stages:
     learning_rate: 2e-3
     warmup_steps: 50
     final_learning_rate: 0.02
-    decay: 0.6          # more steps continue from before the decay
+    decay: 0.6          # if you raise `steps`, training resumes from the last checkpoint before the decay
     scale_reweight: 0.5
     checkpoint_every: 500
-    keep_every: 1000    # the evaluation also samples the checkpoints of these steps
+    keep_every: 1000    # keeps a checkpoint at this interval; the evaluation also samples from each
     packing:
       <<: *packing
       repeats: {video: 5, edit: 2}
 
 evaluation:
   stages: [tasks]
-  prompts: 1000         # random ones, and some about the combinations that were held out
+  prompts: 1000         # random prompts, and some about the combinations that were held out
   samples_per_prompt: 1
   sampling:
     guidance: 1.3
     temperature: 0.8
     final_temperature: 0.1
-    text_temperature: 0.3   # descriptions are either right or wrong
+    text_temperature: 0.3   # low, because descriptions must be correct, not varied
