@@ -1,4 +1,4 @@
-"""How the C library treats the memory that a training frees."""
+"""Tune glibc's allocator so that it keeps the memory that a training step frees."""
 
 from __future__ import annotations
 
@@ -7,13 +7,14 @@ import os
 import platform
 
 _LIMITS = {"MALLOC_TRIM_THRESHOLD_": (-1, 2**30), "MALLOC_MMAP_THRESHOLD_": (-3, 2**25)}
-"""By the variable with which users set it: glibc's number of an option, and its value in bytes."""
+"""The `mallopt` option number and its value in bytes, keyed by the environment variable that overrides it."""
 
 
 def keep_freed_memory() -> None:
-    """From now on, keep up to 1 GiB of freed memory for the next step.
+    """Make glibc keep up to 1 GiB of freed memory in this process, for reuse in the next step.
 
-    glibc would return it after every step and fetch it again page by page: up to a tenth of a small step.
+    By default, glibc returns the memory to the kernel after every step and faults it back in page by page.
+    That costs up to a tenth of a small step's time.
     """
     if platform.libc_ver()[0] == "glibc":
         for variable, (option, value) in _LIMITS.items():

@@ -1,8 +1,9 @@
-"""A base: one of our models from outside the recipe that a training starts from, and whether it fits.
+"""Find the base model of a training, and check that it is compatible with the recipe's tokenizers.
 
-Only configurations, headers and codebooks are read.
+A base is a nextscale model from outside the recipe that a training starts from. The checks read only
+configurations, file headers and codebooks.
 
-Shapes: V codes, C width of a code's row.
+Shapes: V number of codes, C width of a codebook row.
 """
 
 from __future__ import annotations
@@ -36,48 +37,55 @@ from nextscale.model.transformer.config import TransformerConfig
 C = TypeVar("C")
 
 MIN_CODEBOOK_LIKENESS = 0.9
-"""Of two tokenizers whose codes mean the same. After 60 further steps at a rate of 2e-3, the builtin one has
-0.999 with its start, and decodes the old codes as well as its own. New ones have about 0, with any seed."""
+"""The minimum mean cosine similarity of two codebooks for their codes to count as having the same meaning.
+
+After 60 further steps at a learning rate of 2e-3, the builtin tokenizer has a similarity of 0.999 with its
+initial codebook, and decodes the old codes as well as its own. A newly initialised codebook has about 0, with
+any seed.
+"""
 
 MIN_LIKENESS = 0.3
-"""Of a transformer's code embeddings and its tokenizer's codebook, as whose copy they started. The builtin
-model has 0.84 after 20,000 steps; with another codebook, it is about 0."""
+"""The minimum mean cosine similarity between a transformer's code embeddings and its tokenizer's codebook.
+
+The embeddings are initialised as a copy of the codebook. The builtin model has a similarity of 0.84 after
+20,000 steps. With an unrelated codebook, the similarity is about 0.
+"""
 
 _FIX = "Use an earlier stage, `builtin`, or a nextscale model: a folder or a name on Hugging Face"
 
 
 @dataclass(frozen=True)
 class Base:
-    """A model that a setting names."""
+    """A nextscale model from outside the recipe, which a setting names as a training's initial weights."""
 
     setting: str
     name: str
-    """As the recipe has it."""
+    """The model's name as written in the recipe."""
     transformer: str
-    """A local folder, or the output of a finished training."""
+    """The location of the transformer's files: a local folder, or the output of a finished training."""
     export: Export | None = None
-    """The exported model that it is a part of."""
+    """The exported model that contains the transformer, or None if it is not part of an export."""
 
     @cached_property
     def config(self) -> TransformerConfig:
-        """Of its transformer.
+        """The configuration of the base model's transformer.
 
         Raises:
-            UserError: it is no transformer of ours.
+            UserError: the folder does not hold a nextscale transformer.
         """
         with blaming(self.setting, _FIX):
             return _read_config(self.transformer, TransformerConfig.load)
 
     def require_tokenizers(self, model: Model, sizes: TokenizerConfig, tokenizer: str | None) -> None:
-        """Refuse a model that was trained on other text ids or image codes than the recipe's.
+        """Check that the base model was trained with the recipe's text tokenizer and image tokenizer.
 
         Args:
-            model: the recipe's section.
-            sizes: of the recipe's image tokenizer.
-            tokenizer: its folder or finished output; None if it does not exist yet.
+            model: the recipe's `model` section.
+            sizes: the configuration of the recipe's image tokenizer.
+            tokenizer: the image tokenizer's folder or finished output, or None if it does not exist yet.
 
         Raises:
-            UserError: says which tokenizer is another, and how to get the model's.
+            UserError: a tokenizer differs. The message says which, and how to use the base model's own.
         """
         text, config = load_text(model.text_tokenizer), self.config
         if not self._has_text(text):
@@ -95,14 +103,20 @@ class Base:
         require_match(self.name, config, text, sizes.codebook_size)
 
     def has_semantic_codes_unlike(self, sizes: TokenizerConfig) -> bool:
-        """Whether a tokenizer could be the pixel branch of the model's, which can go on with that alone."""
+        """Return whether the base model's codes have a semantic half that the given tokenizer lacks.
+
+        Such a tokenizer may be the pixel branch of the base model's tokenizer. The model can continue
+        training with that branch alone.
+        """
         return not sizes.semantic_width and sizes.pixel_width < self.config.codebook_width
 
     def require_inputs(self, model: Model) -> None:
-        """Refuse `input_features` that the model cannot get. At their default, it keeps its own.
+        """Check that the recipe's `input_features` is either the base model's value or the default.
+
+        With the default, the base model keeps its own value.
 
         Raises:
-            UserError: the recipe asks for others.
+            UserError: the recipe requests other input features, which fine-tuning cannot change.
         """
         own = self.config.input_features
         if model.input_features not in (own, Model.model_fields["input_features"].default):
@@ -111,12 +125,12 @@ class Base:
 
     @property
     def tokenizer_fix(self) -> str:
-        """How to train with the model's own image tokenizer."""
+        """The advice, for error messages, on how to train with the base model's own image tokenizer."""
         return f"Set tokenizer.pretrained to {self._source}"
 
     @property
     def _source(self) -> str:
-        """What to name for its tokenizers."""
+        """The text by which error messages refer to the model that supplies the base model's tokenizers."""
         return (
             re.sub(r"/transformer/?(?=@|$)", "", self.name)
             if self.export
@@ -125,19 +139,25 @@ class Base:
 
     @cached_property
     def _manifest(self) -> Manifest | None:
-        """Of the training in a home that made it, or whose step it is."""
+        """The manifest of the training that produced the base model, or None if the model is not in a home.
+
+        For an exported checkpoint, it is the manifest of the training that the checkpoint belongs to.
+        """
         return find_manifest(self.transformer.partition("/exports/step-")[0])
 
     def _has_text(self, text: TextTokenizer) -> bool:
         recorded = self._manifest.metadata.get("text_tokenizer") if self._manifest else None
         if name := self.export.settings.text_tokenizer if self.export else recorded:
-            with suppress(UserError):  # it was on another machine
+            with suppress(UserError):  # the tokenizer may exist only on the machine that trained the model
                 return same_ids(text, load_text(name))
-        # All that a bare transformer tells: the id that ends its documents stands for no text.
+        # A bare transformer allows only one check: its end-of-document id must decode to no text.
         return self.config.end_id < text.size and not text.decode([self.config.end_id])
 
     def _has_codes(self, tokenizer: str) -> bool:
-        """Whether a tokenizer's codes are the model's, as far as the files that are here tell."""
+        """Return whether an image tokenizer's codes mean the same as those the base model was trained on.
+
+        If the files needed for the comparison are not available locally, return True.
+        """
         recorded = (
             self._manifest.metadata.get(INPUTS, {}).get("tokenizer/joint", ()) if self._manifest else ()
         )
@@ -151,29 +171,35 @@ class Base:
 
 
 def find_base(setting: str, name: str, weights: bool = True) -> Base:
-    """The model that a setting names: an export, its `transformer/`, a bare one, or a training's output.
+    """Find the base model that a recipe setting names.
+
+    The name may refer to an export, an export's `transformer/` folder, a bare transformer, or the output of a
+    training.
 
     Args:
-        weights: whether to download them. A LoRA that is here is merged with its base in any case.
+        weights: whether to download the weights. A local LoRA is merged with its base in either case.
 
     Raises:
-        UserError: there is none, or its files are incomplete.
+        UserError: the model does not exist, or its files are incomplete.
     """
     with blaming(setting, _FIX):
         found = resolve(name)
         if isinstance(found, Export) and found.part not in ("", "transformer"):
             raise ValueError(f"{name} is no transformer")
-        if weights or Path(found.folder, LORA_WEIGHTS).is_file():  # a LoRA tells nothing without its base
+        # A LoRA cannot be checked until it is merged with its base.
+        if weights or Path(found.folder, LORA_WEIGHTS).is_file():
             found = found.with_weights()
     export = found if isinstance(found, Export) else None
     return Base(setting, name.partition(PIN)[0], found.transformer, export)
 
 
 def base_of(stage_name: str, start_from: str | None, model: Model, weights: bool = True) -> Base | None:
-    """The base of a stage that continues no other; None if it starts from new weights or a language model.
+    """Return the base model of a stage that does not continue an earlier stage of the recipe.
+
+    Return None if the stage starts from random weights or from a language model.
 
     Raises:
-        UserError: as `find_base`.
+        UserError: the model does not exist, or its files are incomplete.
     """
     if start_from:
         return find_base(f"stages.{stage_name}.start_from", start_from, weights)
@@ -183,9 +209,10 @@ def base_of(stage_name: str, start_from: str | None, model: Model, weights: bool
 
 
 def _likeness(one_VC: Tensor, other_VC: Tensor) -> float:
-    """The mean cosine of rows with the same index, after their mean is subtracted.
+    """Return the mean cosine similarity of corresponding rows of two codebooks, after centring each codebook.
 
-    Of wider rows in `other_VC`, only the last columns count: the pixel half of [semantic | pixel].
+    If `other_VC` has wider rows, only its last columns are compared: the pixel half of [semantic | pixel].
+    Return 0 if the shapes still differ.
     """
     other_VC = other_VC[:, -one_VC.shape[1] :]
     if one_VC.shape != other_VC.shape:
@@ -196,7 +223,7 @@ def _likeness(one_VC: Tensor, other_VC: Tensor) -> float:
 
 @torch.no_grad()
 def _codebook(tokenizer: str) -> Tensor | None:
-    """The codebook [V, C] of a stored tokenizer; None if its weights are not here."""
+    """Return the codebook [V, C] of a stored tokenizer, or None if its weights have not been downloaded."""
     if not (tensors := _tensors(tokenizer)):
         return None
     with torch.device("meta"):
@@ -209,7 +236,7 @@ def _codebook(tokenizer: str) -> Tensor | None:
 
 
 def _read_config(place: str, load: Callable[[Path], C]) -> C:
-    """The configuration in a local folder or a finished output."""
+    """Read a model's configuration from a local folder or a finished output, using the function `load`."""
     if find_manifest(place) is not None:
         with model_folder(place, ".json") as folder:
             return load(folder)
@@ -221,9 +248,9 @@ def _read_config(place: str, load: Callable[[Path], C]) -> C:
 
 
 def _tensors(place: str) -> StoredTensors:
-    """The weights in a local folder or a finished output; none if they were not downloaded."""
+    """Open the weights in a local folder or finished output. The result is empty if none were downloaded."""
     if made := find_manifest(place):
         return StoredTensors([storage.join(place, path) for path in made.paths(".safetensors")])
     if files := sorted(Path(place).glob("model*.safetensors")):
-        local_folder(place)  # which refuses damaged files
+        local_folder(place)  # called only because it raises an error for damaged files
     return StoredTensors([str(file) for file in files])

@@ -1,4 +1,7 @@
-"""Which checkpoints a run has, and whether they are finished. Imports no torch, so that `status` is quick."""
+"""List a run's checkpoints, and find out whether they are complete.
+
+This module does not import torch, so that `nextscale status` starts quickly.
+"""
 
 from __future__ import annotations
 
@@ -11,29 +14,29 @@ from nextscale.infra import storage
 from nextscale.infra.formats import require_json_format
 
 FORMAT = 2
-"""Format 1 is that of release 0.1.0, which has `.pt` files and no receipts."""
+"""The version of the checkpoint format. Release 0.1.0 wrote format 1, with `.pt` files and no receipts."""
 
 PT_MARKER = "finished.json"
-"""Published last in a checkpoint of format 1."""
+"""The name of the file that is written last in a format 1 checkpoint, to mark it as complete."""
 
 _FILE = re.compile(r"(?P<run>.+)/checkpoints/step-(?P<step>[0-9]{8})/(?P<name>[^/]+)")
 
 
 class Receipt(BaseModel):
-    """What a process has written."""
+    """The record that a process writes after its part of a checkpoint, with the checksums of its files."""
 
     format: int = FORMAT
     history: str
-    """Of the weights; see `Checkpoints`."""
+    """A hash of everything that determined the checkpoint's weights; see `Checkpoints`."""
     processes: int
     metrics: str
-    """Checksum of the measurements, which all processes have in common."""
+    """The checksum of the metrics table, which is the same in all processes."""
     sha256: dict[str, str]
-    """By file name."""
+    """The SHA-256 checksum of each file that the process wrote, keyed by file name."""
 
 
 def find_files(uri: str) -> dict[tuple[str, int], set[str]]:
-    """The names of the files of all checkpoints below a folder, by run and step, in order."""
+    """Return the file names of every checkpoint below a folder, keyed by (run, step) in ascending order."""
     found: dict[tuple[str, int], set[str]] = {}
     for file in storage.list_files(uri):
         if match := _FILE.fullmatch(file.uri):
@@ -42,15 +45,15 @@ def find_files(uri: str) -> dict[tuple[str, int], set[str]]:
 
 
 def files_by_step(run: str) -> dict[int, set[str]]:
-    """The names of the files of a run's checkpoints, by step, in order."""
+    """Return the file names of each of a run's checkpoints, keyed by step in ascending order."""
     return {step: names for (_, step), names in find_files(storage.join(run, "checkpoints")).items()}
 
 
 def is_finished(run: str, step: int, names: Collection[str]) -> bool:
-    """Whether all processes have finished the checkpoint that has files with these names.
+    """Return whether all processes have finished writing a checkpoint, given the names of its files.
 
     Raises:
-        NewerFormatError: a newer release wrote it.
+        NewerFormatError: a newer release wrote the checkpoint.
     """
     first = read_receipt(folder_of(run, step), 0)
     has_receipts = first is not None and all(receipt_name(rank) in names for rank in range(first.processes))
@@ -58,10 +61,12 @@ def is_finished(run: str, step: int, names: Collection[str]) -> bool:
 
 
 def read_receipt(folder: str, rank: int) -> Receipt | None:
-    """What a process wrote, or None if it did not finish. A storage that fails is an error.
+    """Read one process's receipt from a checkpoint folder. Return None if it is missing or invalid.
+
+    Storage errors are raised, not treated as a missing receipt.
 
     Raises:
-        NewerFormatError: a newer release wrote it.
+        NewerFormatError: a newer release wrote the checkpoint.
     """
     uri = storage.join(folder, receipt_name(rank))
     if not storage.exists(uri):
@@ -75,10 +80,10 @@ def read_receipt(folder: str, rank: int) -> Receipt | None:
 
 
 def folder_of(run: str, step: int) -> str:
-    """The folder of a run's checkpoint after `step` steps."""
+    """Return the folder of a run's checkpoint after `step` steps."""
     return storage.join(run, "checkpoints", f"step-{step:08d}")
 
 
 def receipt_name(rank: int) -> str:
-    """The name of a process's receipt."""
+    """Return the file name of the checkpoint receipt that the process with this rank writes."""
     return f"rank-{rank:05d}.json"

@@ -1,13 +1,17 @@
-"""Checkpoints that any number of processes can resume from: one folder per step, complete or invisible.
+"""Save and load checkpoints that can be resumed with any number of processes.
 
-    step-00000200/rank-00000-000.safetensors   tensors by name; each process writes some of them, whole
-    step-00000200/metrics.parquet              the measurements of all steps so far
-    step-00000200/rank-00000.json              published last by each process: checksums of its files
+Each step has one folder, which is ignored until it is complete:
 
-They are written while training goes on. A checkpoint counts once the files of all its processes are there;
-if one is damaged, the previous checkpoint is used. It also serves other runs that trained the same up to its
-step, for example with more workers or fewer steps. States are tensors and nothing else: nothing is unpickled.
-The `.pt` checkpoints of release 0.1.0 are read as well, and never changed or removed.
+    step-00000200/rank-00000-000.safetensors   named tensors; each process writes a subset, unsharded
+    step-00000200/metrics.parquet              the metrics of all steps so far
+    step-00000200/rank-00000.json              a process's receipt, written last: checksums of its files
+
+Checkpoints are written in the background while training continues. A checkpoint is complete once the files of
+all its processes exist. If a file is damaged, the previous checkpoint is used. Other runs can also resume
+from a checkpoint if their training is identical up to its step, for example runs with more workers or fewer
+steps. The state consists only of tensors, so nothing is unpickled.
+
+The `.pt` checkpoints of release 0.1.0 can be read too, and are never changed or removed.
 """
 
 from __future__ import annotations
@@ -52,33 +56,33 @@ from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.lora import is_lora
 
 KEPT = 2
-"""Number of newest checkpoints to keep; the previous one is used if the newest is unreadable."""
+"""The number of most recent checkpoints to keep. The previous one is used if the newest is unreadable."""
 
 JUDGED_BY = "loss/held_out"
-"""The checkpoint with the least of this measurement is kept, too, if it is measured."""
+"""The metric that selects the best checkpoint. The checkpoint with its lowest value is also kept."""
 
 _FILE_BYTES = 2**30
-"""A process starts another file from this size on, since a file is held in memory while it is written."""
+"""The size in bytes at which a process starts a new checkpoint file, because files are built in memory."""
 
 _METRICS = "metrics.parquet"
 _INTERIM = "interim"
-"""An empty file in a checkpoint that was written only because the training was stopped."""
+"""The name of an empty file that marks a checkpoint as written only because the training was stopped."""
 _OWN_FILE = re.compile(r"rank-[0-9-]+\.(safetensors|json)")
 
 
 @dataclass(frozen=True)
 class Saved:
-    """What a run resumes from."""
+    """The contents of a checkpoint: the metrics of all steps so far, and the saved tensors."""
 
     metrics: pa.Table
     tensors: Mapping[str, Tensor]
-    """Each is read when it is asked for."""
+    """The saved tensors by name. Each tensor is read from storage when it is accessed."""
 
 
 class Checkpoints:
-    """The checkpoints of one run, which its processes save and load together.
+    """The checkpoint manager of one run. All processes of the run save and load together.
 
-    As a context, it waits at the end until everything is written.
+    When used as a context manager, it waits on exit until the last checkpoint has been written.
     """
 
     def __init__(
@@ -89,14 +93,16 @@ class Checkpoints:
         keeps: Callable[[int], bool] = lambda _: False,
         earlier_histories: Callable[[int], Collection[str]] = lambda _: (),
     ) -> None:
-        """Find or start the checkpoints of a run.
+        """Set up the checkpoint manager of a run.
 
         Args:
-            output: the run's output folder, beside those of the same training with other settings.
+            output: the run's output folder. Runs of the same training with other settings are its siblings.
             world: this process and its peers.
-            history: identifies everything that shapes the weights in the first steps, by their number.
-            keeps: whether the checkpoint after so many steps stays, besides the newest and the best one.
-            earlier_histories: what `history` was in those earlier versions of the code that it may continue.
+            history: maps a step count to a hash of everything that determines the weights up to that step.
+            keeps: maps a step count to whether its checkpoint is kept, in addition to the newest and the
+                best.
+            earlier_histories: maps a step count to the values of `history` in earlier code versions whose
+                checkpoints this run may resume from.
         """
         self._output, self._world, self._history = output.rstrip("/"), world, history
         self.keeps, self._earlier_histories = keeps, earlier_histories
@@ -112,15 +118,17 @@ class Checkpoints:
     def save(
         self, step: int, tensors: Iterable[tuple[str, Tensor]], metrics: pa.Table, interim: bool = False
     ) -> None:
-        """Copy the state after `step` steps, and write it while training goes on.
+        """Copy the state after `step` steps to the CPU, and write it as a checkpoint in the background.
 
-        If that fails, the failure is logged and training goes on.
+        If writing fails, the failure is logged and training continues.
 
         Args:
-            step: the number of steps done.
-            tensors: everything that training changes, the same in all processes, which iterate together.
-            metrics: measurements of the steps so far.
-            interim: whether it stays only until the next one, and takes no other's place.
+            step: the number of completed steps.
+            tensors: all named tensors that training changes. Every process must pass the same tensors, and
+                all processes iterate over them together.
+            metrics: the metrics of all steps so far.
+            interim: whether the checkpoint is temporary. It then displaces no other checkpoint, and is
+                removed when the next regular one is written.
         """
         self._wait()
         world = self._world
@@ -132,28 +140,33 @@ class Checkpoints:
         self._writing = self._writer.submit(self._write, step, mine, metrics, interim)
 
     def steps(self) -> list[int]:
-        """Steps of this run with a finished checkpoint, in order. All stay until the next one is saved."""
+        """Return the steps of this run's complete checkpoints, in ascending order.
+
+        None of these checkpoints is removed until the next one is saved.
+        """
         self._wait()
         return finished_steps(self._output)
 
     def latest_other(self) -> str | None:
-        """The folder of the run beside this one, with other settings, that wrote a checkpoint last."""
+        """Return the folder of the sibling run (with other settings) that last wrote a checkpoint."""
         found = find_files(self._output.rpartition("/")[0])
         newest = {run: storage.join(folder_of(run, step), min(names)) for (run, step), names in found.items()}
         newest.pop(self._output, None)
         return max(newest, key=lambda run: storage.modified(newest[run]), default=None)
 
     def load_newest(self, steps: int, config: TransformerConfig | None = None) -> Saved | None:
-        """The newest undamaged checkpoint with this run's history and at most `steps` steps, or None.
+        """Load the newest intact checkpoint that has this run's history and at most `steps` steps.
 
-        Incomplete and damaged ones of this run are removed, and the removal is logged.
+        Return None if there is no such checkpoint. Incomplete or damaged checkpoints of this run are removed
+        on the way, and each removal is logged.
 
         Args:
-            steps: of the whole training.
-            config: of a transformer; see `read_checkpoint`.
+            steps: the total number of steps of the training.
+            config: the transformer's configuration, if a transformer is trained; see `read_checkpoint`.
 
         Raises:
-            UserError: this run has a checkpoint of a newer release, or an unreadable one of release 0.1.0.
+            UserError: this run has a checkpoint from a newer release, or an unreadable one from release
+                0.1.0.
         """
         if error := self._world.from_first(_newer(self._output) if self._world.rank == 0 else None):
             raise error
@@ -169,16 +182,17 @@ class Checkpoints:
         return None
 
     def _candidates(self, steps: int) -> Iterator[_Place]:
-        """Checkpoints with this run's history, the newest first; its own also if they are incomplete.
+        """Yield the checkpoints of any sibling run that have this run's history, newest first.
 
-        Those of release 0.1.0 have no history, so only this run's own count.
+        This run's own checkpoints are yielded even if they are incomplete. Checkpoints of release 0.1.0
+        record no history, so they are yielded only if they belong to this run.
         """
         found = find_files(self._output.rpartition("/")[0])
         places = [(step, run == self._output, run) for run, step in found if step <= steps]
         for step, own, run in sorted(places, reverse=True):
             try:
                 first = read_receipt(folder_of(run, step), 0)
-            except NewerFormatError:  # of another run, which this one leaves alone
+            except NewerFormatError:  # the checkpoint belongs to another run, so it can be ignored
                 continue
             histories = {self._history(step), *self._earlier_histories(step)} if first else set()
             if own if first is None else first.history in histories:
@@ -188,7 +202,7 @@ class Checkpoints:
                 yield _Place(run, step, (), has_pt=True)
 
     def _write(self, step: int, tensors: list[tuple[str, Tensor]], metrics: pa.Table, interim: bool) -> None:
-        """Publish this process's part; then rank 0 removes what is no longer needed."""
+        """Write this process's part of a checkpoint. Rank 0 then removes the checkpoints no longer needed."""
         with self._training_goes_on(f"the checkpoint of step {step} could not be written"):
             self._publish(step, tensors, metrics, interim)
         if self._world.rank == 0 and not interim:
@@ -197,7 +211,7 @@ class Checkpoints:
 
     @contextmanager
     def _training_goes_on(self, what: str) -> Iterator[None]:
-        """Log whatever fails: the disk is full, the connection was closed, credentials have expired."""
+        """Log and suppress any exception, such as a full disk, a closed connection or expired credentials."""
         try:
             yield
         except Exception as error:
@@ -206,12 +220,16 @@ class Checkpoints:
     def _publish(
         self, step: int, tensors: list[tuple[str, Tensor]], metrics: pa.Table, interim: bool
     ) -> None:
-        """Publish everything or, so that a disk does not stay full, nothing; the receipt comes last."""
+        """Write this process's checkpoint files, and its receipt last.
+
+        After a failure, the files already written are removed, so that a full disk does not stay full.
+        """
         rank, folder = self._world.rank, folder_of(self._output, step)
         table = table_bytes(metrics)
         written: dict[str, str] = {}
         try:
-            storage.remove(storage.join(folder, receipt_name(rank)))  # of an earlier attempt
+            # An earlier attempt may have left a receipt.
+            storage.remove(storage.join(folder, receipt_name(rank)))
             for number, part in enumerate(_parts(tensors)):
                 name = f"rank-{rank:05d}-{number:03d}.safetensors"
                 written[name] = storage.publish_bytes(storage.join(folder, name), save(dict(part)))
@@ -233,12 +251,13 @@ class Checkpoints:
             raise
 
     def _remove_old(self, last: int, metrics: pa.Table) -> None:
-        """Remove all checkpoints but the newest, the best one, and those that the run keeps.
+        """Remove all checkpoints except the newest ones, the best one, and those that `keeps` selects.
 
-        If the last one could not be written, only one of the newest stays, so that the next finds room.
+        If the checkpoint of step `last` could not be written, only one recent checkpoint is kept, to free
+        space for the next.
         """
         found = _steps(self._output)
-        # Later ones are of a training that this one could not continue.
+        # Checkpoints after `last` were left by a training that this run could not resume from.
         steps = [step for step, finished in found.items() if finished and step <= last]
         if storage.exists(storage.join(folder_of(self._output, last), receipt_name(0))):
             steps = [
@@ -262,20 +281,23 @@ class Checkpoints:
         self._world.log(f"removed the checkpoint of step {step}: it is incomplete or damaged")
 
     def _wait(self) -> None:
-        """Wait until the last checkpoint is written."""
+        """Block until the checkpoint that is being written in the background is finished."""
         if self._writing is not None:
             self._writing.result()
 
 
 @dataclass(frozen=True)
 class _Place:
-    """A checkpoint of some run, with the receipts of all its processes; none if it is incomplete."""
+    """A reference to one checkpoint of a run, with the receipts of all its processes.
+
+    `receipts` is empty if the checkpoint is incomplete.
+    """
 
     run: str
     step: int
     receipts: tuple[Receipt, ...]
     has_pt: bool
-    """Whether its folder holds a finished checkpoint of release 0.1.0."""
+    """Whether the folder holds a complete checkpoint in the format of release 0.1.0."""
 
     @property
     def is_finished(self) -> bool:
@@ -287,10 +309,10 @@ class _Place:
 
 
 def best_step(run: str) -> int:
-    """The step with the lowest held-out loss, among those of which a run has a checkpoint.
+    """Return the step with the lowest held-out loss, among the steps for which a run has a checkpoint.
 
     Raises:
-        UserError: there is none.
+        UserError: no checkpoint has a held-out loss.
     """
     table = measurements(run)
     measured = (
@@ -305,10 +327,10 @@ def best_step(run: str) -> int:
 
 
 def finished_steps(run: str) -> list[int]:
-    """The steps of a run's finished checkpoints, in order.
+    """Return the steps of a run's complete checkpoints, in ascending order.
 
     Raises:
-        UserError: a newer release wrote one.
+        UserError: a newer release wrote one of the checkpoints.
     """
     return [step for step, finished in _steps(run).items() if finished]
 
@@ -320,21 +342,21 @@ def read_checkpoint(
     config: TransformerConfig | None = None,
     start: Mapping[str, Tensor] | None = None,
 ) -> Saved:
-    """The checkpoint that a run kept of a step; all processes of `world` read it together.
+    """Read a run's checkpoint of the given step. All processes of `world` must call this together.
 
-    A run that continued another one, which was the same so far, has that one's checkpoints, too.
+    If the run resumed from another run that was identical so far, that run's checkpoints are found too.
 
     Args:
         run: the output folder of the training.
-        step: the number of steps done.
+        step: the number of completed steps.
         world: this process and its peers.
-        config: of the transformer. Only needed for an unfinished training of release 0.1.0, whose
-            checkpoints do not name their tensors.
-        start: the weights that the run started from. Only needed for an unfinished training with LoRA,
+        config: the transformer's configuration. It is needed only for an unfinished training of release
+            0.1.0, whose checkpoints do not name their tensors.
+        start: the weights that the run started from. They are needed only for an unfinished LoRA training,
             whose factors are merged into them.
 
     Raises:
-        UserError: there is none, it is damaged, or a newer release wrote it.
+        UserError: the checkpoint is missing or damaged, or a newer release wrote it.
     """
     place = world.on_first(lambda: _find_step(run, step))
     if place is None:
@@ -348,10 +370,11 @@ def read_checkpoint(
 
 
 def factors_at(run: str, steps: Sequence[int]) -> dict[str, Tensor]:
-    """LoRA's factors in a checkpoint, with their scale; none if the run trained no LoRA.
+    """Return the LoRA factors and scale in a run's checkpoint, or an empty dict if the run trained no LoRA.
 
     Raises:
-        UserError: it did, and there are several steps: the mean of products has no such factors.
+        UserError: the run trained a LoRA and `steps` has several entries. The mean of several low-rank
+            products has no factors of that rank.
     """
     place = _find_step(run, steps[0])
     saved = _open(place, ALONE, None) if place and place.receipts else None
@@ -364,18 +387,24 @@ def factors_at(run: str, steps: Sequence[int]) -> dict[str, Tensor]:
 
 
 def _find_step(run: str, step: int) -> _Place | None:
-    """A run's finished checkpoint of a step, or one of another run with the same measurements up to there."""
+    """Find a run's complete checkpoint of a step, or else another run's with identical metrics up to it."""
     place = _place(run, step)
     return place if place.is_finished else next(_same_so_far(run, step), None)
 
 
 def continued_runs(run: str) -> set[str]:
-    """A finished run, and those whose checkpoints it continued, for example after `steps` was raised."""
+    """Return the folders of a finished run and of the runs whose checkpoints it resumed from.
+
+    A run resumes from another, for example, after `steps` was raised.
+    """
     return {run.rstrip("/"), *(place.run for place in _same_so_far(run))}
 
 
 def _same_so_far(run: str, step: int | None = None) -> Iterator[_Place]:
-    """Other runs' checkpoints, of one step or of any, with a finished run's measurements up to there."""
+    """Yield the checkpoints of sibling runs whose metrics equal those of the finished `run` up to their step.
+
+    If `step` is given, yield only checkpoints of that step.
+    """
     measured = storage.join(run, METRICS)
     if not storage.exists(measured):
         return
@@ -395,10 +424,12 @@ def read_checkpoints(
     config: TransformerConfig | None = None,
     start: Mapping[str, Tensor] | None = None,
 ) -> Saved:
-    """The checkpoint that a run kept of a step, or of several steps, their mean weights without moments.
+    """Read a run's checkpoint of one step, or average the weights of its checkpoints of several steps.
+
+    An average has no optimizer state.
 
     Raises:
-        UserError: one is missing or damaged.
+        UserError: a checkpoint is missing or damaged.
     """
     steps = [world.on_first(partial(best_step, run)) if step == BEST else step for step in steps]
     found = [read_checkpoint(run, step, world, config, start) for step in steps]
@@ -406,9 +437,10 @@ def read_checkpoints(
 
 
 def _open(place: _Place, world: World, config: TransformerConfig | None) -> Saved | None:
-    """What a checkpoint holds; None if it is incomplete or damaged.
+    """Verify and open a checkpoint. Return None if it is incomplete or damaged.
 
-    Each process checks its share of the files. Only the first reads what all have to know.
+    Each process verifies a subset of the files. Only rank 0 reads the metrics and the file headers, and
+    broadcasts them.
     """
     if not place.receipts or not world.all(_is_whole(place, world)):
         if not place.has_pt:
@@ -422,7 +454,7 @@ def _open(place: _Place, world: World, config: TransformerConfig | None) -> Save
 
 
 def _is_whole(place: _Place, world: World) -> bool:
-    """Whether this process's share of a checkpoint's files is as it was written."""
+    """Return whether the checkpoint files assigned to this process exist and match their checksums."""
     files = [file for receipt in place.receipts for file in receipt.sha256.items()]
     return all(
         storage.exists(uri := storage.join(place.folder, name)) and storage.sha256(uri) == checksum
@@ -431,16 +463,16 @@ def _is_whole(place: _Place, world: World) -> bool:
 
 
 def _mean(checkpoints: Sequence[Mapping[str, Tensor]]) -> Mapping[str, Tensor]:
-    """The mean weights of several checkpoints, in fp32 like these. Moments are left out."""
+    """Return the lazily computed mean of several checkpoints' fp32 weights, without the optimizer state."""
     return LazyMapping(
         (name for name in checkpoints[0] if "/" not in name),
-        # One after another, because each may take gigabytes.
+        # The tensors are read and added one at a time, because each may take gigabytes.
         lambda name: reduce(torch.add, (tensors[name] for tensors in checkpoints)) / len(checkpoints),
     )
 
 
 def _parts(tensors: Iterable[tuple[str, Tensor]]) -> Iterator[list[tuple[str, Tensor]]]:
-    """Split tensors into files of limited size."""
+    """Split named tensors into groups of about `_FILE_BYTES`, one group per checkpoint file."""
     part: list[tuple[str, Tensor]] = []
     for name, tensor in tensors:
         part.append((name, tensor))
@@ -452,12 +484,12 @@ def _parts(tensors: Iterable[tuple[str, Tensor]]) -> Iterator[list[tuple[str, Te
 
 
 def _steps(run: str) -> dict[int, bool]:
-    """The steps of a run's checkpoints, in order, and whether all processes have finished each."""
+    """Map each step of a run's checkpoints, in ascending order, to whether that checkpoint is complete."""
     return {step: is_finished(run, step, names) for step, names in files_by_step(run).items()}
 
 
 def _newer(run: str) -> SharedError | None:
-    """The error for all processes if a newer release wrote one of a run's checkpoints."""
+    """Return an error for all processes to raise if a newer release wrote one of a run's checkpoints."""
     try:
         _steps(run)
     except NewerFormatError as error:
@@ -466,7 +498,7 @@ def _newer(run: str) -> SharedError | None:
 
 
 def _remove(folder: str) -> bool:
-    """Remove a checkpoint, but for what release 0.1.0 wrote into its folder; return whether there was one."""
+    """Remove a checkpoint, except for files that release 0.1.0 wrote. Return whether anything was removed."""
     names = [file.uri.rpartition("/")[2] for file in storage.list_files(folder)]
     if not any(name.endswith((".pt", PT_MARKER)) for name in names):
         storage.tidy(folder)
@@ -478,13 +510,16 @@ def _remove(folder: str) -> bool:
 
 
 def _place(run: str, step: int) -> _Place:
-    """The checkpoint of a step, in whichever format; it may be incomplete or missing."""
+    """Return a reference to a run's checkpoint of a step, which may be incomplete or missing."""
     folder = folder_of(run, step)
     return _Place(run, step, _read_receipts(folder), storage.exists(storage.join(folder, PT_MARKER)))
 
 
 def _read_receipts(folder: str) -> tuple[Receipt, ...]:
-    """What all processes wrote; nothing if one of them did not finish, or belongs to another attempt."""
+    """Read the receipts of all processes that wrote a checkpoint.
+
+    Return an empty tuple if any receipt is missing or belongs to a different attempt.
+    """
     first = read_receipt(folder, 0)
     if first is None or first.sha256.get(_METRICS) != first.metrics:
         return ()

@@ -1,4 +1,4 @@
-"""A training's figures and samples in TensorBoard, and in Weights & Biases if the user is logged in."""
+"""Log a training's metrics and samples to TensorBoard, and to Weights & Biases if the user is logged in."""
 
 from __future__ import annotations
 
@@ -22,30 +22,36 @@ from tensorboardX.proto.summary_pb2 import Summary
 from nextscale.infra import storage
 
 FOLDER = "tensorboard"
-"""Below the output of a training: `tensorboard --logdir .nextscale/checkpoints` shows them all."""
+"""The subfolder of a training's output that holds its TensorBoard event files.
+
+`tensorboard --logdir .nextscale/checkpoints` shows all trainings of a home.
+"""
 
 _FLUSH_SECONDS = 5
 _UPLOAD_SECONDS = 300
-"""How often a file goes to a remote output, where it cannot grow; another one continues it."""
+"""The seconds between uploads of event files to a remote output.
+
+Remote files cannot be appended to, so a new event file is started after each upload.
+"""
 
 LAST_SECONDS = 60
-"""How long the end of a training waits for Weights & Biases."""
+"""The maximum number of seconds that a finished training waits for Weights & Biases to upload its data."""
 
 Figures = Mapping[str, float]
 Images = Mapping[str, bytes]
-"""PNG files by their prompts."""
+"""Sample images as PNG bytes, keyed by prompt."""
 _NONE: Images = {}
 
 
 class Board(Protocol):
-    """Where people look at the curves of a training."""
+    """An experiment tracker that receives a training's metrics and samples, such as TensorBoard."""
 
     def add(self, step: int, figures: Figures, images: Images = _NONE) -> None:
-        """Add figures or samples of a step."""
+        """Log the metrics or sample images of one step."""
         ...
 
     def close(self) -> None:
-        """Store what was added last."""
+        """Flush all logged data and close the tracker."""
         ...
 
 
@@ -53,10 +59,11 @@ class Board(Protocol):
 def curves(
     output: str, log: Callable[[str], None], settings: BaseModel | None = None
 ) -> Iterator[Callable[..., None]]:
-    """A function like `Board.add`, for all boards of the training that publishes to `output`.
+    """Open the experiment trackers of a training, and yield a function that logs to all of them.
 
-    A training that resumes continues its curves. If a board fails, this is logged, and training goes on
-    without it.
+    The function has the signature of `Board.add`. `output` is the training's output folder. A resumed
+    training continues its earlier curves. If a tracker fails, the failure is logged and training continues
+    without that tracker.
     """
     boards: list[Board] = []
 
@@ -89,11 +96,11 @@ def curves(
 
 
 class TensorBoard:
-    """Event files in the output's folder."""
+    """A tracker that writes TensorBoard event files into a training's output folder."""
 
     @staticmethod
     def is_used() -> bool:
-        """Always: writing them needs no TensorBoard."""
+        """Return True: event files are always written, because that works without TensorBoard installed."""
         return True
 
     def __init__(self, output: str, _settings: BaseModel | None = None) -> None:
@@ -104,12 +111,12 @@ class TensorBoard:
         self._flushed = self._uploaded = 0.0
 
     def add(self, step: int, figures: Figures, images: Images = _NONE) -> None:
-        """Write an event."""
+        """Write a step's metrics and sample images as a TensorBoard event."""
         now = time.time()
         if self._writer is None:
             self._folder.mkdir(parents=True, exist_ok=True)
             self._writer, self._uploaded = EventsWriter(str(self._folder / "events"), f".{step}"), now
-            # TensorBoard drops what an earlier attempt wrote from this step on.
+            # A START event makes TensorBoard discard what an earlier attempt logged from this step on.
             start = SessionLog(status=SessionLog.START)
             self._writer.write_event(Event(wall_time=now, step=step, session_log=start))
         values = [Summary.Value(tag=name, simple_value=value) for name, value in figures.items()]
@@ -125,7 +132,7 @@ class TensorBoard:
             self.close()
 
     def close(self) -> None:
-        """Finish the file, and upload it if the output is remote."""
+        """Close the current event file, and upload it if the output is remote."""
         if self._writer is None:
             return
         self._writer.close()
@@ -137,14 +144,14 @@ class TensorBoard:
 
 
 class WeightsAndBiases:
-    """A run in the project `nextscale`, or the one that WANDB_PROJECT names."""
+    """A tracker that logs to a Weights & Biases run, in the project WANDB_PROJECT (default: `nextscale`)."""
 
     @staticmethod
     def is_used() -> bool:
-        """Whether the package is installed, and there is a login or WANDB_MODE=offline."""
+        """Return whether `wandb` is installed and either the user is logged in or WANDB_MODE is `offline`."""
         if importlib.util.find_spec("wandb") is None:
             return False
-        # By default it waits for hours if the network is down; what it could not send stays on the disk.
+        # By default, wandb waits for hours if the network is down. Unsent data stays on the disk.
         os.environ.setdefault("WANDB_FINISH_TIMEOUT", str(LAST_SECONDS))
         import wandb
 
@@ -165,7 +172,10 @@ class WeightsAndBiases:
         )
 
     def add(self, step: int, figures: Figures, images: Images = _NONE) -> None:
-        """Log them, unless they are of an earlier training: its steps start at 0."""
+        """Log a step's metrics and sample images to Weights & Biases.
+
+        Steps up to 0 are skipped. They belong to an earlier training, and W&B has no negative steps.
+        """
         import wandb
 
         samples = [wandb.Image(Image.open(io.BytesIO(png)), caption=prompt) for prompt, png in images.items()]
@@ -173,14 +183,15 @@ class WeightsAndBiases:
             self._run.log({**figures, **({"samples": samples} if samples else {})}, step=step)
 
     def close(self) -> None:
-        """End the run."""
+        """Finish the Weights & Biases run."""
         self._run.finish()
 
 
 def _run_id(output: str) -> str:
-    """The id of a training's run, which is kept beside it.
+    """Return the Weights & Biases run id of a training, which is created once and stored in its output.
 
-    The same training begun anew, here or by someone else, is another run: one run takes each step once.
+    The id is random, because a W&B run accepts each step only once. A training that is started again from
+    scratch, here or by someone else, therefore needs a new run.
     """
     place = storage.join(output, "wandb-run-id")
     if not storage.exists(place):
@@ -189,4 +200,4 @@ def _run_id(output: str) -> str:
 
 
 def _is_offline() -> bool:
-    return os.environ.get("WANDB_MODE") in ("offline", "dryrun")  # the latter is its old name
+    return os.environ.get("WANDB_MODE") in ("offline", "dryrun")  # "dryrun" is the old name of "offline"

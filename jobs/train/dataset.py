@@ -1,4 +1,4 @@
-"""Packs as a torch dataset, for a training loop of one's own."""
+"""Expose a stage's packs as a PyTorch dataset, for users who write their own training loop."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from nextscale.model.transformer.layout import PackedBatch
 
 @dataclass(frozen=True)
 class Pack:
-    """A packed sequence: documents that together take about as much compute as any other pack."""
+    """A packed sequence of documents. All packs of a stage take about the same amount of compute."""
 
     batch: PackedBatch
-    """The documents as one sequence of tensors; a transformer called with it returns the loss."""
+    """The documents laid out as one sequence of tensors. Calling a transformer with it returns the loss."""
     documents: list[DocumentTokens]
-    """The stored documents: sample id, family, and segments with text ids or image codes."""
+    """The documents as stored, each with its sample id, family, and segments of text ids or image codes."""
 
 
 class PackDataset(Dataset[Pack]):
-    """A map-style PyTorch dataset of the packs in `packs/<stage>`. `Project.packs` returns one.
+    """A map-style PyTorch dataset of the packs in `packs/<stage>`, as returned by `Project.packs`.
 
-    It holds no open file, so a `DataLoader` may fork or spawn workers. Packs differ in length: with a
-    `batch_size`, a loader yields lists of them.
+    The dataset holds no open file, so a `DataLoader` may fork or spawn workers. Packs differ in length, so a
+    `DataLoader` with a `batch_size` yields lists of packs instead of stacked tensors.
     """
 
     def __init__(
@@ -49,7 +49,10 @@ class PackDataset(Dataset[Pack]):
         self.config = config
         """The configuration of the transformer that the batches are laid out for."""
         self.epoch = 0
-        """Seeds the caption dropout; set it before each epoch. Workers read it when they start."""
+        """The epoch number, which seeds caption dropout.
+
+        Set it before each epoch. `DataLoader` workers read it when they start.
+        """
         self._reader = PackReader(folders, held_out)
         self._loader = PackLoader(self._reader, seed, config, caption_dropout, scale_reweight, None)
 
@@ -66,4 +69,4 @@ def _as_list(packs: Sequence[Pack], **_: Any) -> list[Pack]:
     return list(packs)
 
 
-default_collate_fn_map[Pack] = _as_list  # as the documentation of `default_collate` says
+default_collate_fn_map[Pack] = _as_list  # the extension point that `default_collate` documents

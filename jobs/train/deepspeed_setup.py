@@ -13,25 +13,33 @@ import torch
 from torch import nn
 
 MOST_IN_BUCKET = 500_000_000
-"""Gradients that are reduced together, unless one tensor has more: DeepSpeed's default."""
+"""The maximum number of gradient elements in one reduction bucket, unless a single tensor is larger.
+
+This is DeepSpeed's default.
+"""
 _BUCKETS = 8
-"""At least so many, if no tensor is too large: the last ones are reduced after the backward pass."""
+"""The minimum number of reduction buckets, unless a tensor is too large for that.
+
+The last buckets are reduced after the backward pass, without overlap, so they should be small.
+"""
 
 
 def overlapped_bucket(sizes: Collection[int]) -> int:
-    """Elements of a bucket for tensors of these sizes, if it is reduced while the next one is filled.
+    """Return the bucket size, in elements, for reducing gradients while the backward pass is running.
 
-    Every tensor fits. DeepSpeed reduces a larger one where it is, on a second stream, and frees it without
-    telling the allocator: the backward pass could overwrite it before it has been read.
+    `sizes` holds the number of elements of each parameter. The bucket is large enough for every one of them.
+    DeepSpeed reduces a tensor that exceeds the bucket in place on a second stream, and frees it without
+    informing the allocator. The backward pass could then overwrite the tensor before it has been read.
     """
     return max(*sizes, min(sum(sizes) // _BUCKETS, MOST_IN_BUCKET))
 
 
 def initialize(model: nn.Module, optimizer: torch.optim.Optimizer, config: dict[str, Any]) -> Any:
-    """DeepSpeed's engine, after `import_deepspeed`.
+    """Create and return the DeepSpeed engine. Call `import_deepspeed` first.
 
-    For ZeRO 1 in bf16 with sums in fp32, DeepSpeed takes its `BF16_Optimizer`, which ignores `overlap_comm`.
-    Its ZeRO optimizer does both, and is what it takes for the same settings with offloading.
+    For ZeRO 1 in bf16 with fp32 gradient accumulation, DeepSpeed would choose its `BF16_Optimizer`, which
+    ignores `overlap_comm`. This function makes it choose its ZeRO optimizer, which supports both. DeepSpeed
+    makes the same choice itself for these settings when offloading is on.
     """
     import deepspeed
     from deepspeed.runtime.engine import ZERO_OPTIMIZATION
@@ -48,10 +56,11 @@ def initialize(model: nn.Module, optimizer: torch.optim.Optimizer, config: dict[
 
 
 def import_deepspeed(device: torch.device) -> Any:
-    """Import DeepSpeed for a device, without the compilation it starts on CPUs."""
+    """Import and return DeepSpeed, set up for a device and without the compilation that it starts on CPUs."""
     if device.type == "cpu":
-        os.environ["DS_ACCELERATOR"] = "cpu"  # or it would move the weights to any GPU it finds
-    os.environ.setdefault("LOCAL_RANK", "0")  # Ray Train sets it; a run without workers is its own rank 0
+        os.environ["DS_ACCELERATOR"] = "cpu"  # otherwise DeepSpeed moves the weights to any GPU it finds
+    # Ray Train sets LOCAL_RANK. A run without Ray workers is rank 0.
+    os.environ.setdefault("LOCAL_RANK", "0")
     logging.getLogger("DeepSpeed").setLevel(logging.ERROR)
     warnings.filterwarnings("ignore", category=FutureWarning, module="torch.distributed.c10d_logger")
     import deepspeed

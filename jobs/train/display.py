@@ -1,4 +1,4 @@
-"""Everywhere that a running training shows: its reporter, its progress file, TensorBoard and W&B."""
+"""Send a running training's progress to its reporter, its progress file, TensorBoard and W&B."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from nextscale.jobs.train.world import Past, Samples
 
 @dataclass
 class Display:
-    """Receives what a `World` tells and shows."""
+    """The receiver of a training's progress, metrics and samples, which forwards them to every display."""
 
     _output: str
     _report: Reporter
     _draw: Callable[..., None]
     _note: Callable[..., None]
     reached: int = 0
-    """Steps done; 0 until this attempt has taken one."""
+    """The number of completed steps, or 0 until the current attempt has completed a step."""
 
     def tell(self, done: int, steps: int, figures: dict[str, float]) -> None:
-        """Show a step."""
+        """Report a completed step and its metrics to the reporter, the progress file and the trackers."""
         self.reached = done
         self._report.progress(done, steps, "steps")
         self._note(done, steps, figures)
@@ -35,11 +35,12 @@ class Display:
         self._draw(done, figures)
 
     def show(self, news: Past | Samples) -> None:
-        """Show samples, or the steps before the first one of this attempt."""
+        """Log generated samples, or the metrics of the steps that precede the current attempt."""
         if isinstance(news, Samples):
             self._draw(news.step, {}, news.images)
             return
-        is_drawn = bool(news.rows and files_by_step(self._output))  # by an earlier attempt of this very run
+        # If this run has checkpoints, an earlier attempt has already logged these steps to the trackers.
+        is_drawn = bool(news.rows and files_by_step(self._output))
         for row in news.rows:
             step, figures = int(row["step"]), {name: row[name] for name in row if name != "step"}
             if step > 0:
@@ -50,6 +51,6 @@ class Display:
 
 @contextmanager
 def displayed(output: str, report: Reporter, settings: BaseModel | None) -> Iterator[Display]:
-    """Show that the training which publishes to `output` runs, until the end of the block."""
+    """Yield a `Display` for the training in `output`, and mark it as running until the block ends."""
     with curves(output, report.log, settings) as draw, shown_progress(output) as note:
         yield Display(output, report, draw, note)

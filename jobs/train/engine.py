@@ -1,8 +1,8 @@
-"""The transformer with its optimizer: by itself in a single process, or sharded over several by DeepSpeed.
+"""Update the transformer's weights, with plain PyTorch or with the optimizer sharded by DeepSpeed.
 
-Ranks hold different numbers of tokens, so the loss is normalised by the total weight over all ranks: the
-gradients equal those of a single process with all the data. The optimizer works on fp32 weights; GPUs compute
-in bf16.
+Ranks hold different numbers of tokens, so the loss is normalised by the total token weight over all ranks.
+The gradients then equal those of a single process with all the data. The optimizer works on fp32 weights, and
+GPUs compute in bf16.
 """
 
 from __future__ import annotations
@@ -37,42 +37,51 @@ GRADIENT_CLIP = 1.0
 
 
 Loss = Callable[[NextScaleTransformer, Any], Any]
-"""What is minimised, given the model and a batch: the result's `loss_sum`."""
+"""A function from the model and a batch to a result whose `loss_sum` attribute is minimised."""
 
 
 class Engine(Protocol):
-    """A transformer in training. Batches are packs, unless it has a loss of its own."""
+    """A transformer with its optimizer, which runs training steps and saves and restores their state.
+
+    Batches are packs, unless the engine was started with a custom loss.
+    """
 
     def update(
         self, batches: Sequence[Any], total_weight: float, rate: float, most_norm: float = math.inf
     ) -> tuple[list[Any], float]:
-        """Update the weights once, unless the gradient norm is above `most_norm` or not finite.
+        """Run one optimizer step, unless the gradient norm is above `most_norm` or not finite.
 
         Args:
-            batches: this process's share of the step.
-            total_weight: of all tokens of the step, over all processes.
+            batches: this process's micro-batches for the step.
+            total_weight: the sum of the loss weights of all tokens in the step, over all processes.
             rate: the learning rate.
-            most_norm: limit of the gradient norm before clipping.
+            most_norm: the maximum gradient norm, before clipping.
 
         Returns:
-            What is measured of each batch, and the gradient norm before clipping, over all processes.
+            The loss report of each batch, and the global gradient norm before clipping.
         """
         ...
 
     def measure(self, batches: Sequence[Any]) -> list[Any]:
-        """The losses of batches, as many in each process, without learning from them."""
+        """Return the loss report of each batch, without updating the weights.
+
+        Every process must pass the same number of batches.
+        """
         ...
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
-        """Everything that training changes: fp32 weights by name, and moments as `<name>/exp_avg`."""
+        """Yield the trainable fp32 weights by name, and their optimizer state as `<name>/<state key>`."""
         ...
 
     def restore(self, tensors: Mapping[str, Tensor], steps: int) -> None:
-        """Resume from what `tensors` returned after a number of steps, with any number of processes."""
+        """Restore the weights and optimizer state that `tensors()` yielded after `steps` updates.
+
+        The number of processes may differ from the number that saved the state.
+        """
         ...
 
     def save_model(self, folder: str) -> None:
-        """Gather the fp32 weights and let rank 0 write them, merged with any LoRA, for the next stage."""
+        """Gather the fp32 weights, merge any LoRA into them, and write the model to `folder` on rank 0."""
         ...
 
 
@@ -91,24 +100,26 @@ def start_engine(
     muon: bool = False,
     weights: Mapping[str, Tensor] | None = None,
 ) -> Engine:
-    """Prepare a transformer for training.
+    """Create the `Engine` that trains a transformer.
 
     Args:
-        model: is moved to the device and `dtype`. All processes start from rank 0's weights, so theirs may be
-            on the meta device.
+        model: the transformer, which is moved to the device and to `dtype`. All processes start from rank 0's
+            weights, so the other ranks may pass a model on the meta device.
         world: this process and its peers.
-        zero_stage: what DeepSpeed shards: moments (1), gradients (2), weights (3). None does without it: a
-            single process on a CPU is faster by itself.
-        weight_decay: for matrices.
-        batches: how many batches each process has in every step.
-        dtype: what DeepSpeed computes in: fp32 or bf16.
-        new_rate: learning rate of the weights added for images, relative to that of the others.
-        offload: whether DeepSpeed keeps fp32 weights and moments in the CPU's memory, and updates them there.
-        loss: what to minimise, given the model and a batch; None: the loss of packs.
+        zero_stage: the ZeRO stage, which shards the optimizer state (1), also the gradients (2), or also the
+            weights (3). None trains without DeepSpeed, which is faster for a single process on a CPU.
+        weight_decay: the weight decay of matrices.
+        batches: the number of micro-batches per process and step.
+        dtype: the dtype that DeepSpeed computes in, fp32 or bf16.
+        new_rate: the learning rate of the weights added for images, relative to that of the other weights.
+        offload: whether DeepSpeed keeps and updates the fp32 weights and optimizer state in CPU memory.
+        loss: the function to minimise, given the model and a batch. None uses the standard loss on packs.
         decay_embeddings: whether `weight_decay` also applies to embeddings.
-        embedding_rate: learning rate of the text embeddings, relative to that of the other weights.
-        muon: whether Muon updates the decoder's matrices. It needs them whole, so `zero_stage` must be None.
-        weights: in rank 0, the model's weights in fp32, if it has rounded them already.
+        embedding_rate: the learning rate of the text embeddings, relative to that of the other weights.
+        muon: whether Muon updates the decoder's matrices. Muon needs them unsharded, so `zero_stage` must be
+            None.
+        weights: on rank 0, the original fp32 weights, if the model has already been cast to a lower
+            precision.
     """
     assert zero_stage is None or not muon
     if weights is None:
@@ -123,7 +134,10 @@ def start_engine(
 
 
 class _LocalEngine:
-    """Trains the whole model in every process, in fp32: nothing is sharded, and alone it has no overhead."""
+    """An engine without DeepSpeed, in which every process trains the whole model in fp32.
+
+    Nothing is sharded, so a single process has no overhead.
+    """
 
     def __init__(
         self, model: NextScaleTransformer, groups: list[dict[str, Any]], world: World, loss: Loss | None
@@ -145,7 +159,7 @@ class _LocalEngine:
             for p in trained:
                 p.grad = torch.zeros_like(p) if p.grad is None else p.grad
                 torch.distributed.all_reduce(p.grad)
-        # Sums of so many squares are too inexact in fp32; those of one row are not.
+        # A sum of this many squares is too inexact in fp32, so only the norms of single rows use fp32.
         rows = [torch.linalg.vector_norm(p.grad, dim=-1).flatten() for p in trained if p.grad is not None]
         norm = torch.linalg.vector_norm(torch.cat(rows), dtype=torch.float64)
         if norm > GRADIENT_CLIP:
@@ -185,11 +199,12 @@ def zero_config(
     offload: bool = False,
     overlapped: int | None = None,
 ) -> dict[str, Any]:
-    """DeepSpeed's configuration to train `learning` weights; `start_engine` has the other arguments, too.
+    """Build the DeepSpeed configuration for a model with `learning` trainable parameters.
 
-    With `overlapped`, buckets of so many gradients are reduced during the backward pass.
+    If `overlapped` is given, gradients are reduced during the backward pass in buckets of that many elements.
+    The other arguments are described in `start_engine`.
     """
-    # A buffer of this size is allocated: 2 GB by default, also for a small model on a small GPU.
+    # DeepSpeed allocates a buffer of the bucket size. The default takes 2 GB, even for a small model.
     zero: dict[str, Any] = {"stage": zero_stage, "reduce_bucket_size": min(learning, MOST_IN_BUCKET)}
     if overlapped:
         zero |= {"overlap_comm": True, "reduce_bucket_size": overlapped}
@@ -199,7 +214,7 @@ def zero_config(
         "gradient_accumulation_steps": batches,
         "gradient_clipping": GRADIENT_CLIP,
         "zero_optimization": zero | offloaded,
-        # torch's AdamW on purpose: DeepSpeed's own is compiled at first use, which takes a minute.
+        # Use torch's AdamW, because DeepSpeed's own takes a minute to compile at first use.
         "zero_allow_untested_optimizer": True,
         "zero_force_ds_cpu_optimizer": False,
         # In `BF16_Optimizer`, each bf16 gradient is freed once it is added to the fp32 ones.
@@ -207,24 +222,27 @@ def zero_config(
         # Sums over many ranks and batches lose too much in bf16.
         "data_types": {"grad_accum_dtype": "fp32"},
         "communication_data_type": "fp32",
-        # For a mean, ZeRO 2 would divide in bf16. ZeRO 3 has no sum, and divides in fp32.
+        # For a mean, ZeRO 2 would divide in bf16. ZeRO 3 does not support a sum, and divides in fp32.
         "gradient_allreduce_op": "sum" if overlapped and zero_stage < 3 else "mean",
         "steps_per_print": 2**31,
     }
 
 
 class _GuardedAdamW(torch.optim.AdamW):
-    """Updates nothing if a gradient is too large, which DeepSpeed knows only once it calls this."""
+    """An AdamW that skips its update if the gradient norm is too large.
+
+    The check must happen here, because DeepSpeed knows the norm only just before it calls `step`.
+    """
 
     is_sound: Callable[[], bool]
 
     def step(self, closure: Any = None) -> Any:
-        """Update the weights, or do nothing."""
+        """Update the weights, unless `is_sound` rejects the current gradient."""
         return super().step(closure) if self.is_sound() else None
 
 
 class _ZeroEngine:
-    """Trains with DeepSpeed, which shards the optimizer over the processes."""
+    """An engine that trains with DeepSpeed ZeRO, which shards the optimizer state over the processes."""
 
     def __init__(
         self,
@@ -242,30 +260,31 @@ class _ZeroEngine:
         self._loss = loss
         self._model, self._world, self._zero_stage, self._offload = model, world, zero_stage, offload
         if model.model.pieces and zero_stage == 3:
-            # The hooks that gather parameters cannot be compiled: they gather a whole layer, from outside.
+            # The hooks that gather parameters cannot be compiled, so they run outside a layer and gather all
+            # of it.
             deepspeed.utils.set_z3_leaf_modules(model, [DecoderLayer])
         elif model.config.experts and zero_stage == 3:
-            # The router and all experts are gathered together, whichever of them a process uses.
+            # The router and all experts are gathered together, whichever experts a process happens to use.
             deepspeed.utils.set_z3_leaf_modules(model, [Experts])
         shapes = {name: parameter.shape for name, parameter in _trainable(model).items()}
         self._frozen = {name: weight for name, weight in weights.items() if name not in shapes}
         sizes = [shape.numel() for shape in shapes.values()]
-        # A process alone has nothing to wait for, and CPUs, which compute in fp32, have no second stream.
+        # A single process has no communication to overlap. CPUs, which use fp32, have no second stream.
         overlapped = overlapped_bucket(sizes) if world.size > 1 and dtype != torch.float32 else None
         self._most_norm = math.inf
         guarded = _GuardedAdamW(groups, betas=BETAS, fused=offload or world.device.type == "cuda")
         guarded.is_sound = lambda: bool(self._engine.optimizer._global_grad_norm <= self._most_norm)
         config = zero_config(zero_stage, batches, dtype, sum(sizes), offload, overlapped)
-        self._engine = initialize(model, guarded, config)  # which copies rank 0's model to the others
+        self._engine = initialize(model, guarded, config)  # also broadcasts rank 0's model to the other ranks
         optimizer = self._engine.optimizer
         for shard in _shards(optimizer):
             moments = {moment: torch.zeros_like(shard) for moment in MOMENTS}
             optimizer.optimizer.state[shard] = {"step": torch.tensor(0.0, device=shard.device), **moments}
         if zero_stage < 3:
-            # Parameters find their moments. DeepSpeed does this after updating the first group, too early for
-            # the second.
+            # Link each parameter to its optimizer state now. DeepSpeed would do so after updating the first
+            # parameter group, when the second group has no state yet.
             optimizer._lazy_init_hp_params_optimizer_state()
-        if dtype != torch.float32:  # DeepSpeed's fp32 weights are copies of the rounded ones
+        if dtype != torch.float32:  # DeepSpeed made its fp32 weights from the rounded ones
             self._assign(world.read_on_first(weights, shapes))
 
     def update(
@@ -274,18 +293,20 @@ class _ZeroEngine:
         self._most_norm = most_norm
         set_rates(self._engine.optimizer, rate)
         reports = []
-        divided_by = self._world.size if self._engine.gradient_average else 1  # the loss is a sum
+        # DeepSpeed may average the gradients over ranks, but the loss is defined as a sum.
+        divided_by = self._world.size if self._engine.gradient_average else 1
         for number, batch in enumerate(batches, 1):
-            # DeepSpeed tells its optimizer before the backward pass only if the model returns bare tensors.
+            # DeepSpeed passes the boundary to its optimizer before the backward pass only if the model
+            # returns bare tensors, so set it explicitly.
             self._engine.set_gradient_accumulation_boundary(number == len(batches))
             report = self._engine(batch.to(self._world.device), self._loss)
             loss = report.loss_sum * (divided_by / total_weight)
             self._engine.backward(loss, scale_wrt_gas=False)
-            self._engine.step()  # updates after the last batch
+            self._engine.step()  # updates the weights only after the last batch
             reports.append(report)
         norm = float(self._engine.get_global_grad_norm())
         if self._offload and not math.isfinite(norm):
-            # DeepSpeed updates nothing then, but would add the next gradients to these.
+            # DeepSpeed skips the update in this case, but would add the next step's gradients to these.
             gradients = self._engine.optimizer.averaged_gradients
             gradients.update(dict.fromkeys(gradients))
         return reports, norm
@@ -310,21 +331,22 @@ class _ZeroEngine:
         for shard in _shards(optimizer):
             optimizer.optimizer.state[shard]["step"].fill_(steps)
         shapes = {
-            name: getattr(parameter, "ds_shape", parameter.shape)  # ZeRO 3 leaves an empty one
+            name: getattr(parameter, "ds_shape", parameter.shape)  # ZeRO 3 leaves parameters empty
             for key, parameter in _trainable(self._model).items()
             for name in (key, *(f"{key}/{moment}" for moment in MOMENTS))
         }
         self._assign(self._world.read_once(tensors, shapes))
 
     def _assign(self, tensors: Iterable[tuple[str, Tensor]]) -> None:
-        """Overwrite fp32 weights and moments, then the weights to compute with."""
+        """Overwrite the fp32 weights and optimizer state, then refresh the forward pass's weights."""
         trainable = _trainable(self._model)
         for name, value in tensors:
             parameter, _, moment = name.partition("/")
             self._set(trainable[parameter], value, moment)
         optimizer = self._engine.optimizer
         if self._zero_stage == 3:
-            # Every process keeps small parameters whole, and gathers them again only if they were dropped.
+            # Every process keeps a full copy of small parameters, and gathers them again only if that copy
+            # was released.
             optimizer.checkpoint_event_prologue()
             for low, shard in zip(optimizer.fp16_partitioned_groups_flat, _shards(optimizer), strict=True):
                 low.data.copy_(shard.data)
@@ -333,11 +355,11 @@ class _ZeroEngine:
             optimizer.update_lp_params()
 
     def _set(self, parameter: Any, value: Tensor, moment: str) -> None:
-        """Set this process's part of a moment, or without one, of the parameter's fp32 weight."""
+        """Set this process's shard of a parameter's optimizer state, or its weight if `moment` is empty."""
         from deepspeed import utils
 
         if self._zero_stage == 3:
-            size = parameter.ds_tensor.numel()  # the last process's part is padded
+            size = parameter.ds_tensor.numel()  # the last rank's shard is padded
             padded = functional.pad(value.flatten(), (0, size * self._world.size - value.numel()))
             part = padded[size * self._world.rank :][:size]
             if moment:
@@ -354,7 +376,7 @@ class _ZeroEngine:
 
         weights = dict(self._frozen)
         for name, parameter in _trainable(self._model).items():
-            weight = safe_get_full_fp32_param(parameter)  # in which all processes take part
+            weight = safe_get_full_fp32_param(parameter)  # a collective call, so every rank must make it
             if self._world.rank == 0:
                 weights[name] = weight.cpu()
         if self._world.rank == 0:
@@ -363,10 +385,10 @@ class _ZeroEngine:
 
 @contextmanager
 def original_linear() -> Iterator[None]:
-    """Restore torch's own linear layer afterwards.
+    """Restore torch's own `functional.linear` when the block ends.
 
-    ZeRO 3 replaces it for the life of the process. The replacement rounds differently, so later results in
-    the process would depend on what it trained before.
+    ZeRO 3 replaces that function for the life of the process. The replacement rounds differently, so later
+    results in the process would depend on what it had trained before.
     """
     linear = functional.linear
     try:
@@ -380,7 +402,7 @@ def _trainable(model: nn.Module) -> dict[str, nn.Parameter]:
 
 
 def _shards(optimizer: Any) -> list[Tensor]:
-    """The fp32 weights that this process updates, as DeepSpeed flattens them."""
+    """Return this process's flattened shards of the fp32 weights in a DeepSpeed optimizer."""
     if hasattr(optimizer, "fp32_partitioned_groups_flat"):  # ZeRO 3
         return list(optimizer.fp32_partitioned_groups_flat)
     return [shard for group in optimizer.optimizer.param_groups for shard in group["params"]]

@@ -1,8 +1,8 @@
-"""Run a training loop on the workers of Ray Train, or in this process.
+"""Run a training loop on Ray Train workers, or in the calling process.
 
-Ray Train starts the workers and connects them. When one fails or all stand still, as many as there is room
-for start again, and the loop resumes from its own checkpoints. Its progress and logs reach the calling
-process through a queue.
+Ray Train starts the workers and connects them. If a worker fails or all workers hang, as many workers as the
+cluster has resources for are started again, and the loop resumes from its own checkpoints. The loop's
+progress and logs reach the calling process through a queue.
 """
 
 from __future__ import annotations
@@ -40,41 +40,53 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Loop = Callable[[World, T], Ending]
-"""A training loop; after any exception but memory that ran out, it is restarted on new workers."""
+"""A training loop function. It is restarted on new workers after any exception other than out-of-memory."""
 
 RESTARTS = 3
-"""Worker failures, such as a lost node, that a run survives without getting any further in between."""
+"""The number of consecutive worker failures, such as lost nodes, that a run survives without progressing."""
 
 SILENCE_SECONDS = 1800
-"""Workers that report nothing for this long stand still: steps, loading and compiling kernels take less."""
+"""The number of seconds without any report after which the workers count as hung.
+
+A step, loading a model and compiling kernels all take less time than this.
+"""
 
 ROOM_SECONDS = 30
-"""How long fewer workers than possible wait for the others' room: lost ones free it, and nodes come back."""
+"""The number of seconds to wait for more resources before starting with fewer workers than the cluster fits.
+
+Lost workers take a while to release their resources, and lost nodes may come back.
+"""
 
 _ENDED_BY_RAY = "running low on memory"
-"""In the cause of death of an actor that Ray's memory monitor ended."""
+"""The text in an actor's cause of death which shows that Ray's memory monitor killed the actor."""
 
 _POLL_SECONDS = 0.2
 _RECENT_POLLS = 600
-"""For so long, a kill for memory explains a worker's death; an earlier one was of another process."""
+"""The number of polls during which a kernel OOM kill is taken as the cause of a worker's death.
+
+An older kill is assumed to have hit an unrelated process.
+"""
 _ASK_AGAIN = 25
-"""Polls between requests for nodes: other parts of Ray replace a request by their own every 20 seconds."""
+"""The number of polls between resource requests to Ray's autoscaler.
+
+The request must be repeated, because other parts of Ray overwrite it with their own every 20 seconds.
+"""
 
 
 @dataclass(frozen=True)
 class Team:
-    """The workers that a training asks for."""
+    """The workers that a training requests: their minimum and maximum number, and the GPUs of each."""
 
     least: int
     most: int
     gpus: float
-    """Of each."""
+    """The number of GPUs per worker."""
 
     def scaling(self, cores: float) -> ScalingConfig:
-        """What Ray Train is asked for, in a cluster with some cores."""
+        """Build Ray Train's `ScalingConfig` for the most workers, in a cluster with `cores` CPUs."""
         from ray.train import ScalingConfig
 
-        # A core for each, or a share of one if there are fewer, so that a run can start.
+        # Request one core per worker, or a fraction of one if cores are scarce, so that the run can start.
         share = {"CPU": min(1.0, cores / self.least)} | ({"GPU": self.gpus} if self.gpus else {})
         return ScalingConfig(num_workers=self.most, use_gpu=bool(self.gpus), resources_per_worker=share)
 
@@ -90,20 +102,22 @@ def run_loop(
     spare_gpus: int = 0,
     less_memory: Advice = more_memory,
 ) -> None:
-    """Run a loop to its end; a single worker on a CPU runs in this process, without Ray.
+    """Run a training loop to completion, and restart its workers after failures.
+
+    A single worker on a CPU runs in this process, without Ray.
 
     Args:
-        loop: a module-level function.
-        task: its argument; must be picklable.
-        workers: how many processes share each step. This affects the result, so the recipe sets it.
-        output: folder in which Ray Train may store its own files.
-        min_workers: how many are enough as long as there is no room for all.
-        spare_gpus: how many to leave to the loop's own actors, if there are any.
-        less_memory: says what to change if memory runs out.
+        loop: the training loop, which must be a module-level function.
+        task: the argument to pass to `loop`, which must be picklable.
+        workers: the number of data-parallel processes. It affects the result, so the recipe sets it.
+        output: the training's output folder, in which Ray Train may also store its own files.
+        min_workers: the minimum number of workers to train with while there are no resources for all.
+        spare_gpus: the number of GPUs to leave free for actors that the loop starts, if there are GPUs.
+        less_memory: a function that returns the advice to show if memory runs out.
 
     Raises:
-        UserError: there are too few GPUs, or memory ran out, or the loop returned one, or raised one more
-            often than it is restarted.
+        UserError: there are too few GPUs, memory ran out, the loop returned a `UserError`, or the loop kept
+            failing after all restarts.
         StoppedError: the training was stopped by `ask_to_stop`.
         KeyboardInterrupt: the training was stopped by a signal.
     """
@@ -113,7 +127,8 @@ def run_loop(
         raise UserError(what, "rollout_actors", "Use fewer, or 0 to let the workers sample the rollouts")
     team = place_workers(workers, min_workers or workers, resources.gpus, max(0, found - spare_gpus))
     needed = (team.least + spare_gpus) * team.gpus
-    if needed > found and "RAY_ADDRESS" not in os.environ:  # Ray would wait for more
+    # Without this check, Ray would wait forever for more GPUs.
+    if needed > found and "RAY_ADDRESS" not in os.environ:
         what = f"{team.least + spare_gpus} workers need {needed:g} GPUs, this machine has {found}"
         raise UserError(what, "device: cuda", "Set `device: auto`, or fewer workers")
     if team.most < workers:
@@ -124,7 +139,7 @@ def run_loop(
     ):
 
         def tell(done: int, steps: int, figures: dict[str, float]) -> None:
-            install_handlers()  # any library that the loop has started may have replaced them
+            install_handlers()  # a library that the loop started may have replaced the signal handlers
             display.tell(done, steps, figures)
 
         here = World(0, 1, torch.device("cpu"), tell, report.log, None, display.show, StopRequest(output))
@@ -132,7 +147,7 @@ def run_loop(
             is_alone = team.most == 1 and not team.gpus
             ending = loop(here, task) if is_alone else _run_on_ray(loop, task, team, output, here)
         except Exception as error:
-            # A judge has its own advice.
+            # An OutOfMemoryError, such as one from a reward model, already carries its own advice.
             if isinstance(error, OutOfMemoryError) or not is_out_of_memory(error):
                 raise
             raise explained(error, bool(team.gpus), team.most, display.reached, less_memory) from error
@@ -143,14 +158,14 @@ def run_loop(
 
 
 def place_workers(workers: int, min_workers: int, gpus: float | None, found: int) -> Team:
-    """The workers to ask for.
+    """Decide how many workers to request, and how many GPUs each worker gets.
 
     Args:
-        workers: what the recipe says.
-        min_workers: how many are enough.
-        gpus: for each worker; None takes one if there are any. Then fewer workers may share the steps, by a
-            number that divides the recipe's, so that they also divide its batches.
-        found: number of GPUs.
+        workers: the number of workers in the recipe.
+        min_workers: the minimum number of workers to train with.
+        gpus: the number of GPUs per worker. None means one GPU each if there are any. With too few GPUs, the
+            number of workers is then reduced to a divisor of `workers`, so that it also divides the batch.
+        found: the number of available GPUs.
     """
     if gpus is not None or not found:
         return Team(min_workers, workers, gpus or 0.0)
@@ -161,9 +176,9 @@ def place_workers(workers: int, min_workers: int, gpus: float | None, found: int
 
 
 def _count_gpus() -> int:
-    """Those that this machine can use, or those of the cluster that `RAY_ADDRESS` names."""
+    """Count the usable GPUs of this machine, or the GPUs of the cluster if `RAY_ADDRESS` is set."""
     if "RAY_ADDRESS" not in os.environ:
-        # Others are counted, too: their driver may be too old, or not be in this container.
+        # `device_count` also counts unusable GPUs, whose driver is too old or missing from this container.
         return torch.cuda.device_count() if torch.cuda.is_available() else 0
     ensure_ray()
     import ray
@@ -172,13 +187,14 @@ def _count_gpus() -> int:
 
 
 def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) -> Ending:
-    """What the workers report goes to `here`."""
+    """Run a training loop on Ray Train workers, with restarts, and forward their reports to `here`."""
     # Ray Train is configured through environment variables.
     # Output paths may be relative to the user's working directory.
     os.environ.setdefault("RAY_CHDIR_TO_TRIAL_DIR", "0")
     if "RAY_ADDRESS" not in os.environ:
         os.environ.setdefault("RAY_TRAIN_HEALTH_CHECK_INTERVAL_S", "0.5")
-        # It watches for nodes about to be preempted; a single machine never is, and the actor costs seconds.
+        # The watcher looks for nodes that are about to be preempted. That never happens to a single machine,
+        # and its actor takes seconds to start.
         os.environ.setdefault("RAY_TRAIN_ENABLE_PREEMPTION_WATCHER", "0")
     ensure_ray()
     import ray
@@ -190,9 +206,10 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
 
     from nextscale.jobs.train.loopback import LoopbackConfig
 
-    # The queue stays on this node, for another may be lost.
+    # Pin the queue to this node, because any other node may be lost.
     this_node = NodeAffinitySchedulingStrategy(ray.get_runtime_context().get_node_id(), soft=False)
-    restarted = {"max_restarts": -1, "max_task_retries": -1}  # no restart of the workers would replace it
+    # Let Ray restart the queue's actor, because restarting the workers would not replace it.
+    restarted = {"max_restarts": -1, "max_task_retries": -1}
     queue = Queue(actor_options={"num_cpus": 0, "scheduling_strategy": this_node, **restarted})
     # Ray Train's files go next to our checkpoints; it stores no checkpoints of its own.
     filesystem, place = fsspec.core.url_to_fs(storage.join(output, "checkpoints"))
@@ -200,7 +217,7 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
         name="ray-train",
         storage_path=place,
         storage_filesystem=PyFileSystem(FSSpecHandler(filesystem)),
-        # It would restart as many workers as before, and wait for them as long as a node is lost.
+        # Ray Train would restart the same number of workers, and wait for them as long as a node is lost.
         failure_config=FailureConfig(max_failures=0, max_preemption_failures=0, controller_failure_limit=0),
     )
     relay, failures, log = _Relay(queue, here), 0, here.log
@@ -224,7 +241,7 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
                 if StopRequest(output)():
                     raise StoppedError("stopped on request, without a new checkpoint", "training") from error
                 if shortage := _shortage(error, was_killed=relay.saw_oom_kill and not relay.standstill):
-                    raise shortage from shortage.__cause__  # a restart would only get as far
+                    raise shortage from shortage.__cause__  # a restart would run out of memory again
                 failures = failures + 1 if relay.reached == before else 1
                 reason = relay.standstill or _reason(error)
                 if failures > RESTARTS:
@@ -241,9 +258,10 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
 
 
 def find_room(team: Team, log: Log, is_asked_to_stop: Callable[[], bool] = lambda: False) -> ScalingConfig:
-    """Wait until there is room for enough workers, and a while longer for all that the cluster could run.
+    """Wait until the cluster has free resources for enough workers, and return their `ScalingConfig`.
 
-    Meanwhile, clusters that start nodes on demand are asked for room for all.
+    If the cluster could run more workers than fit right now, wait up to `ROOM_SECONDS` for those too. During
+    the wait, an autoscaling cluster is asked for resources for the maximum number of workers.
 
     Raises:
         StoppedError: a stop was requested during the wait.
@@ -271,33 +289,36 @@ def find_room(team: Team, log: Log, is_asked_to_stop: Callable[[], bool] = lambd
             time.sleep(_POLL_SECONDS)
     finally:
         if polls:
-            request_resources(bundles=[])  # or the cluster would keep the nodes, also if nobody uses them
+            request_resources(bundles=[])  # otherwise the autoscaler keeps the nodes even when they are idle
 
 
 def _count_room(there: Mapping[str, float], needs: Mapping[str, float]) -> int:
-    """How many workers with some needs find room in resources."""
+    """Return the number of workers that fit into the resources `there`, if each worker requires `needs`."""
     return min(int(there.get(name, 0.0) / need + 1e-3) for name, need in needs.items())
 
 
 class _Relay:
-    """Passes on what the workers tell, and ends them if they stand still."""
+    """A forwarder of the workers' reports to the calling process, which also kills workers that hang."""
 
     def __init__(self, queue: Queue, here: World) -> None:
         self._queue, self._here = queue, here
         self._workers: list[ActorHandle] = []
         self.reached = 0
-        """Steps done."""
+        """The highest step that the workers have completed."""
         self.standstill = ""
-        """Why the last workers were ended, if they were."""
+        """The reason why the latest workers were killed as hung, or "" if they were not."""
         self._oom_kills: deque[int] = deque(maxlen=_RECENT_POLLS)
 
     @property
     def saw_oom_kill(self) -> bool:
-        """Whether this machine's kernel has just killed a process, of whichever program, for memory."""
+        """Whether this machine's kernel has recently OOM-killed a process, of any program."""
         return bool(self._oom_kills) and oom_kills() > self._oom_kills[0]
 
     def follow(self, fit: Callable[[], Any]) -> Any:
-        """Call `fit` in a thread, while this thread, which owns the reporter, listens to the workers."""
+        """Call `fit` in a background thread and return its result, forwarding the workers' reports meanwhile.
+
+        The reports are handled in the calling thread, because that thread owns the reporter.
+        """
         future: Future[Any] = Future()
 
         def work() -> None:
@@ -306,7 +327,7 @@ class _Relay:
             except BaseException as error:
                 future.set_exception(error)
 
-        # A daemon, so that an interrupted process can exit.
+        # The thread is a daemon so that an interrupted process can exit.
         threading.Thread(target=work, name="ray-train", daemon=True).start()
         self._workers, self.standstill, polls = [], "", 0
         self._oom_kills.clear()
@@ -315,7 +336,7 @@ class _Relay:
             messages = self._listen()
             for message in messages:
                 self._take(*message)
-            # Not by the clock, which runs on while a busy or paused machine does nothing.
+            # Count polls instead of time, because the clock keeps running while a machine is busy or paused.
             polls = 0 if messages else polls + 1
             if polls * _POLL_SECONDS > SILENCE_SECONDS:
                 self._end()
@@ -323,12 +344,12 @@ class _Relay:
         return future.result()
 
     def close(self) -> None:
-        """End the queue's actor, unless it has ended together with Ray."""
+        """Shut down the queue's actor, unless the local Ray instance has already ended."""
         if not has_lost_own_ray():
             self._queue.shutdown(force=True)
 
     def _listen(self) -> list[Any]:
-        """What the workers told, after waiting for it a little."""
+        """Wait briefly for messages from the workers, and return all messages in the queue."""
         from ray.util.queue import Empty
 
         try:
@@ -338,10 +359,10 @@ class _Relay:
         return [first, *self._call_queue("get_nowait_batch", self._call_queue("qsize"))]
 
     def _call_queue(self, method: str, *arguments: Any) -> Any:
-        """Call a method of the queue's actor. The queue's own methods would block if Ray has ended.
+        """Call a method of the queue's actor directly, because the `Queue` wrapper blocks if Ray has ended.
 
         Raises:
-            UserError: the local Ray has ended, for example because every process received SIGTERM.
+            UserError: the local Ray instance has ended, for example because every process received SIGTERM.
         """
         import ray
         from ray.exceptions import GetTimeoutError
@@ -354,7 +375,7 @@ class _Relay:
         raise UserError("Ray's processes were stopped", "training", fix)
 
     def _take(self, first: ActorHandle | str | int | Past | Samples, *progress: Any) -> None:
-        """A worker that has started, a line of the log, the progress, or something to show."""
+        """Handle one worker message: a new worker's handle, a log line, progress, past metrics or samples."""
         if isinstance(first, int):
             self.reached = max(self.reached, first)
             self._here.tell(first, *progress)
@@ -366,7 +387,7 @@ class _Relay:
             self._workers.append(first)
 
     def _end(self) -> None:
-        """End the workers, so that `fit` fails. Ray Train itself may be waiting for one of them."""
+        """Kill the hung workers so that `fit` fails. Ray Train itself may be blocked on one of them."""
         import ray
 
         minutes = f"{SILENCE_SECONDS / 60:g} minutes"
@@ -380,7 +401,7 @@ class _Relay:
 
 
 def _enter(config: dict[str, Any]) -> Ending:
-    """What each worker runs."""
+    """Build this worker's `World` and run the training loop. This is the entry point of each Ray worker."""
     import ray
     import ray.train
     from ray.train.torch import get_device
@@ -409,7 +430,11 @@ def _enter(config: dict[str, Any]) -> Ending:
 
 
 def _shortage(error: Exception, was_killed: bool) -> BaseException | None:
-    """The error of a worker that ran out of memory, or that Ray or this machine's kernel ended for it."""
+    """Return the out-of-memory error behind a failed training, or None if the failure had another cause.
+
+    A worker may have raised the error itself, or Ray or this machine's kernel may have killed the worker.
+    `was_killed` says whether the kernel has recently OOM-killed a process.
+    """
     for failure in getattr(error, "worker_failures", {}).values():
         died = getattr(failure, "health_check_failure", None)
         if died and (was_killed or is_out_of_memory(died) or _ENDED_BY_RAY in str(died)):
@@ -420,10 +445,10 @@ def _shortage(error: Exception, was_killed: bool) -> BaseException | None:
 
 
 def _reason(error: Exception) -> str:
-    """Why the workers ended, in one line."""
+    """Return a one-line description of why the workers failed."""
     failures: dict[int, Exception] = getattr(error, "worker_failures", {})
     for rank, failure in failures.items():
-        if hasattr(failure, "health_check_failure"):  # the others then fail for want of it
+        if hasattr(failure, "health_check_failure"):  # the other workers fail only as a result
             return f"worker {rank} died"
     for rank, failure in failures.items():
         return f"worker {rank} failed, {_in_one_line(failure)}"
@@ -435,7 +460,7 @@ def _in_one_line(error: Exception) -> str:
 
 
 def _user_error(error: Exception) -> UserError | None:
-    """The UserError behind the failure of a worker, if there is one."""
+    """Return the `UserError` that caused a worker's failure, or None if there is none."""
     for failure in getattr(error, "worker_failures", {}).values():
         cause: BaseException | None = failure
         while cause is not None:

@@ -1,7 +1,8 @@
-"""Packs as the transformer reads them: batches of one sequence, with some captions left out at random.
+"""Choose the packs of each training step, and turn each pack into a batch of one sequence.
 
-Every choice is a function of the seed, the step and the sample: a resumed run reads the same, and a loader's
-state is one integer.
+Some captions are dropped at random, to train classifier-free guidance. Every random choice is a function of
+the seed, the step and the sample. A resumed run therefore reads the same data, and the step number is the
+loader's only state.
 """
 
 from __future__ import annotations
@@ -23,7 +24,10 @@ from nextscale.model.transformer.layout import PackedBatch, Part, pack, position
 
 @dataclass(frozen=True)
 class Slot:
-    """A pack to train on, and the epoch it is read in. A spare one is read, but counts nothing."""
+    """The index of a pack to train on, and the epoch in which it is read.
+
+    A spare slot only fills up a rank's step: its pack is processed, but has a loss weight of zero.
+    """
 
     epoch: int
     pack: int
@@ -32,10 +36,10 @@ class Slot:
 
 @dataclass(frozen=True)
 class PackOrder:
-    """The order of `packs` packs over all epochs, which are shuffles of all packs, one after another.
+    """The deterministic order in which a training reads its packs, with a new shuffle for each epoch.
 
-    Step s takes the next `packs_per_step` packs, whatever the number of processes. An added pack is inserted
-    somewhere, and leaves the others in their order.
+    Each step takes the next `packs_per_step` packs, regardless of the number of processes (`world`). Adding a
+    pack inserts it at a random position, and leaves the other packs in their order.
 
     Raises:
         ValueError: there are no packs.
@@ -46,7 +50,7 @@ class PackOrder:
     world: int
     seed: int
     permuted: bool = False
-    """Shuffle as release 0.1.0 did, so that a training that it began reads the rest of its epoch."""
+    """Whether to shuffle as release 0.1.0 did, so that a training it began can finish its epoch."""
 
     def __post_init__(self) -> None:
         if self.packs < 1:
@@ -54,13 +58,14 @@ class PackOrder:
 
     @property
     def share(self) -> int:
-        """Number of packs that each process reads in a step."""
+        """The number of packs that each process reads in a step, including spare packs."""
         return -(-self.packs_per_step // self.world)
 
     def slots(self, step: int, rank: int) -> list[Slot]:
-        """The `share` packs that process `rank` reads at `step`, counted from 0.
+        """Return the `share` packs that process `rank` reads at `step`, which is counted from 0.
 
-        Where the processes do not divide the packs, some read spare ones, as all take part in every exchange.
+        If the packs of a step do not divide evenly, some processes get a spare slot, because every process
+        must take part in every collective operation.
         """
         first = step * self.packs_per_step
         positions = range(first + rank, first + self.packs_per_step, self.world)
@@ -80,17 +85,20 @@ def _shuffle(packs: int, seed: int, epoch: int, permuted: bool) -> npt.NDArray[n
 
 @dataclass(frozen=True)
 class Batch:
-    """A pack as one sequence, and the family of each document in it."""
+    """A pack laid out as one sequence, with the family of each of its documents."""
 
     packed: PackedBatch
     families: tuple[str, ...]
     flops: float
-    """Of a forward pass."""
+    """The number of FLOPs of one forward pass over the batch."""
 
 
 @dataclass(frozen=True)
 class PackLoader:
-    """Packs as batches, with one view of each image and some captions left out: decided by pack and epoch."""
+    """A loader that turns packs into batches, choosing an augmented view of each image and dropping captions.
+
+    Both choices are determined by the sample and the epoch.
+    """
 
     reader: PackReader
     seed: int
@@ -98,10 +106,10 @@ class PackLoader:
     caption_dropout: float
     scale_reweight: float
     multiple: int | None
-    """Pad batches to a multiple of this, so that kernels are compiled for few lengths; None pads nothing."""
+    """The multiple that batch lengths are padded to, to limit kernel compilation. None: no padding."""
 
     def batches(self, slots: list[Slot]) -> list[Batch]:
-        """One sequence for each pack."""
+        """Build one batch, a single packed sequence, for each slot."""
         return [self._batch(slot) for slot in slots]
 
     def _batch(self, slot: Slot) -> Batch:
@@ -120,7 +128,7 @@ class PackLoader:
         return Batch(packed, tuple(families), flops)
 
     def _length(self, documents: list[list[Part]]) -> int | None:
-        """The padded length of a batch."""
+        """Return the padded length of a batch with these documents, or None if batches are not padded."""
         if self.multiple is None:
             return None
         used = sum(position_count(parts, self.config.context_mode) for parts in documents)
@@ -128,6 +136,9 @@ class PackLoader:
 
 
 def drop_chance(seed: int, epoch: int, sample_id: int, repeat: int = 0) -> float:
-    """A number in [0, 1) for a sample in an epoch; below the dropout rate its caption is left out."""
+    """Return a deterministic pseudo-random number in [0, 1) for a sample in an epoch.
+
+    The sample's caption is dropped if the number is below the caption dropout rate.
+    """
     key = b"".join(value.to_bytes(8, "little", signed=False) for value in (seed, epoch, sample_id, repeat))
     return int.from_bytes(hashlib.blake2b(key, digest_size=8).digest(), "little") / 2**64

@@ -1,4 +1,8 @@
-"""The loop that all trainings share: step by step, with checkpoints, up to the published weights."""
+"""The training loop that all trainings share.
+
+`train_to_end` resumes from a checkpoint, runs the steps, skips gradient spikes, detects divergence, saves
+checkpoints and publishes the weights. Each kind of training supplies its own `Trainer`.
+"""
 
 from __future__ import annotations
 
@@ -31,50 +35,57 @@ S = TypeVar("S", bound=BaseModel)
 D = TypeVar("D")
 
 USUAL_STEPS = 100
-"""A gradient is compared with those of this many steps before it."""
+"""The number of preceding steps whose gradient norms define the typical norm."""
 SPIKE = 10.0
-"""How many times the usual norm makes a gradient one to leave out."""
+"""The multiple of the typical gradient norm above which an update is skipped as a spike."""
 NEW_LEVEL = 3
-"""So many gradients that are mostly large are no spike: from then on they are compared with each other."""
+"""The number of latest steps whose median gradient norm can raise the spike limit.
+
+If most of these norms are large, they count as the new typical level instead of as a spike.
+"""
 MOST_SKIPPED = 10
-"""Among the last USUAL_STEPS; if more steps are left out, training has diverged."""
+"""The maximum number of skipped updates in the last `USUAL_STEPS` steps. More than that is divergence."""
 MOST_NOT_FINITE = 3
-"""In a row; a damaged weight stays damaged."""
+"""The number of consecutive non-finite gradients that counts as divergence. NaN weights never recover."""
 
 
 @dataclass(frozen=True)
 class Task(Generic[S]):
-    """What the processes of a training need of its job's spec; a plain class, so that it can be pickled."""
+    """The part of a `JobSpec` that the training workers need, as a plain dataclass that can be pickled."""
 
     output: str
     seed: int
     inputs: dict[str, list[str]]
     settings: S
     origin: str
-    """Identifies everything that shapes the weights, whatever the number of steps."""
+    """A hash of the settings, inputs and code version that determine the weights.
+
+    In a task from `sharing_task`, it excludes the number of steps and the learning rates.
+    """
     earlier_origins: tuple[str, ...] = ()
-    """The same for each earlier version of the code whose checkpoints it may continue."""
+    """The values of `origin` in earlier code versions whose checkpoints this training may resume from."""
     inference: Inference = Inference()  # noqa: RUF009  (frozen)
-    """For networks that it only runs, such as judges."""
+    """The inference settings for networks that are run but not trained, such as reward models."""
     sampler: Callable[[Any], dict[str, bytes]] | None = None
-    """Given the model, returns its samples as PNG files by their prompts."""
+    """A function that generates sample images with the model, and returns PNG bytes keyed by prompt."""
 
 
 def task_of(spec: JobSpec[S], origin: str | None = None) -> Task[S]:
-    """The task that a job's spec describes.
+    """Build the `Task` for the training workers from a job's spec.
 
-    Without an `origin`, no other run shares its checkpoints: outputs are named by all that determines them.
+    Without an `origin`, the name of the output folder is used. That name is the fingerprint of all settings
+    and inputs, so no other run shares the checkpoints.
     """
     name = spec.output.rstrip("/").rpartition("/")[2]
     return Task(spec.output, spec.seed, spec.inputs, spec.settings, origin or name, inference=spec.inference)
 
 
 def sharing_task(spec: JobSpec[S], settings: dict[str, Any]) -> Task[S]:
-    """The task of a training that shares its checkpoints with other runs that are the same so far.
+    """Build a `Task` whose checkpoints can be shared with other runs that are identical up to some step.
 
     Args:
-        spec: of the job.
-        settings: those that shape the weights, without the learning rates.
+        spec: the job's spec.
+        settings: the settings that determine the weights, without the learning rate schedule.
     """
     shaping = {"seed": spec.seed, "settings": settings, "inputs": input_hashes(spec.inputs)}
     origin, *earlier = (digest(shaping | {"version": v}) for v in (spec.version, *spec.earlier_versions))
@@ -84,7 +95,11 @@ def sharing_task(spec: JobSpec[S], settings: dict[str, Any]) -> Task[S]:
 def shared_checkpoints(
     task: Task[Any], world: World, rate: Callable[[int], float], keeps: Callable[[int], bool]
 ) -> Checkpoints:
-    """The checkpoints of a `sharing_task`; `rate` gives the learning rate of a step, counted from 0."""
+    """Create the checkpoint manager for a task from `sharing_task`.
+
+    `rate` returns the learning rate of a step, counted from 0. Two runs share a checkpoint if they have the
+    same origin and the same learning rates up to its step.
+    """
 
     def history(origin: str, steps: int) -> str:
         return digest([origin, [rate(step) for step in range(steps)]])
@@ -96,40 +111,40 @@ def shared_checkpoints(
 
 
 class Trainer(Protocol[D]):
-    """One process's part of a training."""
+    """The model-specific part of a training, which `train_to_end` drives. Each process has an instance."""
 
     checkpoints: Checkpoints
 
     def resume(self) -> list[Row]:
-        """Restore the newest checkpoint, or start from scratch; return the measurements so far."""
+        """Restore the newest checkpoint, or start from scratch. Return the metrics of the completed steps."""
         ...
 
     def load(self, steps: range) -> Generator[D, None, None]:
-        """This process's data for each step."""
+        """Yield this process's training data for each of the given steps."""
         ...
 
     def step(self, step: int, data: D, most_norm: float) -> Row:
-        """Run one update, unless its gradient norm is above `most_norm` or not finite.
+        """Run one training step, skipping the update if its gradient norm is above `most_norm` or not finite.
 
         Returns:
-            The measurements over all processes, with `loss` and `gradient_norm`.
+            The step's metrics over all processes, including `loss` and `gradient_norm`.
         """
         ...
 
     def speed(self, row: Row, seconds: float) -> dict[str, float]:
-        """How fast a step was, such as `{"tokens_per_second": 4096}`."""
+        """Return the throughput of a step that took `seconds`, such as `{"tokens_per_second": 4096}`."""
         ...
 
     def diverged(self, step: int, what: str) -> UserError:
-        """The error for a training that no longer learns."""
+        """Build the error that reports divergence at `step`. `what` describes the symptom."""
         ...
 
     def tensors(self) -> Iterable[tuple[str, Tensor]]:
-        """Everything that training changes, by name, the same in every process."""
+        """Return all named tensors to save in a checkpoint. Every process must return the same tensors."""
         ...
 
     def publish(self, rows: list[Row]) -> None:
-        """Publish the weights and the measurements; the receipt comes last."""
+        """Write the final weights and the metrics, and then the receipt that marks them as complete."""
         ...
 
 
@@ -141,20 +156,22 @@ def train_to_end(
     ceiling: Ceiling | None = None,
     other_way: str = "",
 ) -> Ending:
-    """Train from the newest checkpoint to the last step, then publish.
+    """Train from the newest checkpoint to the last step, and then publish the model.
 
-    Steps with an unusually large gradient, or one that is not finite, change nothing. While the loss
-    is above the `ceiling`, no checkpoint takes the place of a good one. `other_way` tells how to continue
-    an earlier training, `{model}`, if this one has to start over.
+    A step whose gradient is unusually large or not finite does not update the weights. While the loss is
+    above the `ceiling`, periodic checkpoints are not saved, so that they do not displace good ones.
+    `other_way` is the advice to log if the training starts from scratch although a run with other settings
+    exists. In that text, `{model}` stands for the other run's name.
 
     Returns:
-        An error if either lasts or the training was stopped; a pause if more processes could join.
+        None if the training finished, a `Pause` if more workers could join, or an error if the training
+        diverged or was stopped.
     """
     keep_freed_memory()
     with trainer.checkpoints as checkpoints:
         try:
             rows = trainer.resume()
-        except SharedError as error:  # a checkpoint that no restart makes readable
+        except SharedError as error:  # the checkpoint is unreadable, and a restart would not help
             return error
         world.show(Past(rows.copy()))
         if not rows and world.rank == 0:
@@ -179,7 +196,7 @@ def train_to_end(
                 stops = step + 1 < steps and world.should_stop()
                 if is_due or stops:
                     checkpoints.save(step + 1, trainer.tensors(), to_table(rows), interim=not is_due)
-                # Either returns once everything is written.
+                # Both returns leave the `with` block, which waits until the checkpoint is written.
                 if stops:
                     fix = "Launch it again to continue from there"
                     return StoppedError(f"stopped at step {step + 1:,}, on request", "training", fix)
@@ -190,21 +207,24 @@ def train_to_end(
 
 
 def _say_if_starting_over(world: World, checkpoints: Checkpoints, other_way: str) -> None:
-    with suppress(OSError, UserError):  # the other one may be removing its checkpoints
+    with suppress(OSError, UserError):  # the other run may be removing its checkpoints
         if other := checkpoints.latest_other():
             line = "starting over at step 1, since {model} had other settings or data, or another schedule. "
             world.log((line + other_way).replace("{model}", name_of(other)).rstrip(". "))
 
 
 def is_saved(step: int, steps: int, checkpoint_every: int, checkpoints: Checkpoints) -> bool:
-    """Whether a checkpoint follows a step, counted from 0."""
+    """Return whether a checkpoint is due after `step`, which is counted from 0."""
     done = step + 1
     return done % checkpoint_every == 0 or done == steps or checkpoints.keeps(done)
 
 
 def largest_norm(rows: Sequence[Row]) -> float:
-    """The largest gradient norm to learn from, after these steps; there is no limit in the first ones."""
-    # Reinforcement has steps with nothing to learn, whose gradient is 0.
+    """Return the gradient norm above which the next update is skipped, given the metrics of earlier steps.
+
+    The limit is infinite until there are enough earlier steps to compare with.
+    """
+    # Reinforcement learning has steps with nothing to learn. Their gradient is 0, and they are ignored.
     latest = islice((row for row in reversed(rows) if row.get("gradient_norm") != 0), USUAL_STEPS)
     norms = [row["gradient_norm"] for row in latest if "gradient_norm" in row]
     if len(norms) < USUAL_STEPS - MOST_SKIPPED:
@@ -213,12 +233,15 @@ def largest_norm(rows: Sequence[Row]) -> float:
 
 
 def is_sound(norm: float, most_norm: float) -> bool:
-    """Whether to learn from a gradient with this norm."""
+    """Return whether a gradient norm is finite and at most `most_norm`, so that the update may be applied."""
     return math.isfinite(norm) and norm <= most_norm
 
 
 def _checked(world: World, row: Row, most_norm: float) -> Row:
-    """A step's finite measurements; those of one that changed nothing say so."""
+    """Return a step's metrics, marked as `skipped` and without non-finite values if its update was skipped.
+
+    A skipped step is also logged.
+    """
     norm = row["gradient_norm"]
     if is_sound(norm, most_norm):
         return row
@@ -229,8 +252,10 @@ def _checked(world: World, row: Row, most_norm: float) -> Row:
 
 
 def _divergence(rows: Sequence[Row], steps: int) -> str | None:
-    """What shows that a training has diverged."""
-    lost = MOST_NOT_FINITE if len(rows) < steps else 1  # no later step can show that the weights are sound
+    """Describe the symptom if the recent gradients show that training has diverged, or else return None."""
+    # At the last step one non-finite gradient is enough, because no later step can show that the weights are
+    # sound.
+    lost = MOST_NOT_FINITE if len(rows) < steps else 1
     if len(rows) >= lost and all("gradient_norm" not in row for row in rows[-lost:]):
         return "the gradient is not finite"
     skipped = sum("skipped" in row for row in rows[-USUAL_STEPS:])
@@ -240,22 +265,23 @@ def _divergence(rows: Sequence[Row], steps: int) -> str | None:
 
 
 def _losses_first(row: Row) -> Row:
-    """The measurements to show for a step."""
+    """Return a step's metrics for display, with the losses first and without the step number."""
     return {name: row[name] for name in [*loss_names(row), *row] if name != "step"}
 
 
 def learning_rate(
     step: int, steps: int, peak: float, warmup: int, final_share: float, decay: float = 1.0
 ) -> float:
-    """Linear warm-up to `peak`, then a cosine down to `final_share * peak` at the last step.
+    """Return a step's learning rate: linear warm-up to `peak`, then cosine decay to `final_share * peak`.
 
     Args:
-        step: from 0 to `steps` - 1.
-        steps: of the whole training.
-        peak: the highest rate.
-        warmup: steps of the warm-up; a shorter run never leaves it.
-        final_share: rate at the last step, as a share of the peak.
-        decay: share of all steps over which the rate falls; before that, it stays at the peak.
+        step: the step, from 0 to `steps` - 1.
+        steps: the total number of steps.
+        peak: the highest learning rate.
+        warmup: the number of warm-up steps. A shorter run ends during the warm-up.
+        final_share: the learning rate at the last step, as a fraction of the peak.
+        decay: the fraction of all steps, at the end, in which the rate decays. Until then it stays at the
+            peak.
     """
     if step < warmup:
         return peak * (step + 1) / warmup

@@ -1,7 +1,7 @@
-"""Workers that all run on this machine meet on its loopback interface.
+"""Bind torch's rendezvous store to the loopback interface when all workers run on this machine.
 
-torch's `TCPStore`, through which they find each other, listens on every interface, whatever its host name
-says, and asks for no password. Only a socket that is handed to it can be bound otherwise.
+The workers find each other through torch's `TCPStore`. It listens on every interface regardless of its host
+name, and has no authentication. The only way to restrict it is to pass it a socket that is already bound.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from ray.train.torch import TorchConfig
 
 
 class LoopbackConfig(TorchConfig):  # type: ignore[misc]
-    """Ray Train's setup of torch, with the store on loopback if that is where the workers look for it."""
+    """A Ray Train `TorchConfig` whose rendezvous store listens only on loopback if all workers are local."""
 
     @property
     def backend_cls(self) -> type:
-        """What Ray Train calls when the workers have started."""
+        """The backend class that Ray Train uses to set up the process group once the workers have started."""
         return _Backend
 
 

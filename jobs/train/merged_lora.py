@@ -1,4 +1,4 @@
-"""The checkpoint of a training with LoRA as if it held whole weights, which is all that its readers know."""
+"""Present the checkpoint of a LoRA training as full merged weights, as checkpoint readers expect."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ from nextscale.jobs.train.publish import UNIT
 from nextscale.model.transformer.lora import SCALE, adapted_weights, is_lora, plus, update_of
 
 FACTORS = "data/lora.safetensors"
-"""In the output of a training with LoRA: its last factors, which are already part of its model."""
+"""The path of the final LoRA factors in a training's output, whose model already has them merged in."""
 
 
 def as_merged(
     checkpoint: Mapping[str, Tensor], run: str, start: Mapping[str, Tensor] | None
 ) -> Mapping[str, Tensor]:
-    """A checkpoint's tensors, with merged weights in place of LoRA's factors and their moments.
+    """Return a checkpoint's tensors with merged weights in place of the LoRA factors and their state.
 
     Args:
-        checkpoint: of any training; one without LoRA is returned as it is.
+        checkpoint: the tensors of any training's checkpoint. Without a LoRA, they are returned unchanged.
         run: the training's output folder.
-        start: the weights that it started from; only needed while it is not finished.
+        start: the weights that the training started from. They are needed only if it has not finished.
 
     Raises:
-        UserError: they are needed, and not given.
+        UserError: the training has not finished, and `start` is None.
     """
     if SCALE not in checkpoint:
         return checkpoint
@@ -43,7 +43,10 @@ def as_merged(
 
 
 def _merged(checkpoint: Mapping[str, Tensor], weights: Mapping[str, Tensor]) -> Mapping[str, Tensor]:
-    """Merges a weight when it is asked for. Factors beside `weights` are already part of them."""
+    """Return a lazy mapping that merges the checkpoint's LoRA into each of `weights` when it is accessed.
+
+    If `weights` includes LoRA factors, those are already merged into it, so their update is subtracted.
+    """
 
     def read(name: str) -> Tensor:
         if name in checkpoint:

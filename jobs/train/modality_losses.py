@@ -1,4 +1,4 @@
-"""The loss of image tokens and that of text tokens, which the paper's Figures 8 and 9 show."""
+"""Split a step's loss into the image loss and the text loss, as shown in the paper's Figures 8 and 9."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ from collections.abc import Mapping
 
 
 def by_modality(row: Mapping[str, float | None]) -> dict[str, float]:
-    """Nats per token of `image` and of `text` in a step's measurements, without one that has no tokens."""
+    """Return the mean `image` loss and `text` loss, in nats per token, from a step's metrics.
+
+    A modality without tokens in the step is omitted.
+    """
     known = {name: value for name, value in row.items() if value is not None}
     scales = [name.removeprefix("loss/") for name in known if name.startswith("loss/scale_")]
     found = {}

@@ -1,4 +1,4 @@
-"""What torch's optimizers remember of each parameter, by the parameter's name, for checkpoints."""
+"""Save and restore the state of a torch optimizer as tensors that are keyed by parameter name."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from torch.optim import Optimizer
 
 
 def moments(module: nn.Module, optimizer: Optimizer) -> Iterator[tuple[str, Tensor]]:
-    """The optimizer's tensors as `<parameter>/<moment>`, in the order of the parameters."""
+    """Yield the optimizer's state tensors under the names `<parameter>/<state key>`, in parameter order."""
     for name, parameter in module.named_parameters():
         for moment, value in optimizer.state.get(parameter, {}).items():
             yield f"{name}/{moment}", value
 
 
 def restore_moments(module: nn.Module, optimizer: Optimizer, tensors: Mapping[str, Tensor]) -> None:
-    """Restore what `moments` returned, from among other tensors."""
+    """Load the optimizer state that `moments` yielded. Other entries in `tensors` are ignored."""
     names = {parameter: name for name, parameter in module.named_parameters()}
     numbers = {
         names[p]: n for n, p in enumerate(p for group in optimizer.param_groups for p in group["params"])

@@ -1,6 +1,8 @@
-"""torch's Muon, computed in fp32: most CPUs are 15 times slower in bf16, in which torch computes it.
+"""Reimplement the step of torch's Muon optimizer in fp32.
 
-Shapes: I, O inputs and outputs of a linear layer.
+torch orthogonalises the updates in bf16, which is 15 times slower on most CPUs.
+
+Shapes: I inputs and O outputs of a linear layer.
 """
 
 from __future__ import annotations
@@ -15,11 +17,11 @@ _ITERATIONS = 5
 
 
 class Muon(torch.optim.Muon):
-    """Momentum with orthogonal updates, as large as AdamW's, for matrices."""
+    """The Muon optimizer for matrices: momentum with orthogonalised updates, scaled to AdamW's size."""
 
     @torch.no_grad()
     def step(self, closure: Callable[[], float] | None = None) -> None:  # type: ignore[override]
-        """Run one update."""
+        """Apply one Muon update to every matrix that has a gradient."""
         assert closure is None
         for group in self.param_groups:
             rate, momentum = group["lr"], group["momentum"]
@@ -36,7 +38,7 @@ class Muon(torch.optim.Muon):
 
 
 def orthogonal(matrix_OI: Tensor) -> Tensor:
-    """The nearest matrix with equal singular values, roughly (Newton-Schulz iteration)."""
+    """Approximately orthogonalise a matrix by Newton-Schulz iteration, equalising its singular values."""
     x = matrix_OI / matrix_OI.norm().clamp(min=1e-7)
     is_tall = x.shape[0] > x.shape[1]
     x = x.T if is_tall else x
@@ -50,7 +52,7 @@ def orthogonal(matrix_OI: Tensor) -> Tensor:
 
 
 def _factor(gram: Tensor) -> Tensor:
-    """What one iteration multiplies a matrix by, given its Gram matrix."""
+    """Return the factor by which one Newton-Schulz iteration multiplies a matrix, given its Gram matrix."""
     a, b, c = _COEFFICIENTS
     factor = torch.addmm(gram, gram, gram, beta=b, alpha=c)
     factor.diagonal().add_(a)
@@ -58,7 +60,10 @@ def _factor(gram: Tensor) -> Tensor:
 
 
 def _all_factors(gram: Tensor) -> Tensor:
-    """The product of all iterations' factors, from square products alone: cheaper for an oblong matrix."""
+    """Return the product of the factors of all Newton-Schulz iterations, given a matrix's Gram matrix.
+
+    Only square matrices are multiplied, which is cheaper than iterating on a very wide matrix.
+    """
     product = factor = _factor(gram)
     for _ in range(_ITERATIONS - 1):
         gram = factor @ gram @ factor.T

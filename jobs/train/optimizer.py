@@ -1,4 +1,4 @@
-"""Which weights of the transformer learn at which rate, and by which rule: AdamW or Muon."""
+"""Assign each transformer weight a learning rate, a weight decay and an optimizer: AdamW or Muon."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from nextscale.model.transformer.model import NextScaleTransformer
 BETAS = (0.9, 0.95)
 
 MOMENTS = ("exp_avg", "exp_avg_sq")
-"""AdamW's names, which checkpoints use."""
+"""The names of AdamW's two state tensors, which are also their names in checkpoints."""
 
 _RELATIVE_RATE, _BY_MUON = "relative_rate", "by_muon"
-"""Keys of a parameter group: its learning rate relative to that of the step, and whether Muon updates it."""
+"""The keys in a parameter group for its learning rate multiplier, and for whether Muon updates the group."""
 
 
 def parameter_groups(
@@ -28,7 +28,10 @@ def parameter_groups(
     decay_embeddings: bool,
     muon: bool,
 ) -> list[dict[str, Any]]:
-    """Trainable parameters by weight decay, relative learning rate and rule; see `start_engine`."""
+    """Group the trainable parameters by weight decay, learning rate multiplier and optimizer.
+
+    The arguments are described in `start_engine`.
+    """
     embeddings = {module.weight for module in model.modules() if isinstance(module, nn.Embedding)}
     rates: dict[Tensor, float] = dict.fromkeys(model.new_parameters().values(), new_rate)
     rates[model.model.embed_tokens.weight] = embedding_rate
@@ -46,13 +49,16 @@ def parameter_groups(
 
 
 def set_rates(optimizer: Any, rate: float) -> None:
-    """Give each of the `parameter_groups` its multiple of a step's learning rate."""
+    """Set the learning rate of each group from `parameter_groups` to `rate` times the group's multiplier."""
     for group in optimizer.param_groups:
         group["lr"] = rate * group[_RELATIVE_RATE]
 
 
 class AdamWAndMuon:
-    """Updates each of the `parameter_groups` by its rule. Both keep their state as AdamW's moments."""
+    """An optimizer that updates each group from `parameter_groups` with either AdamW or Muon.
+
+    The state of both is saved and restored in the form of AdamW's two moments.
+    """
 
     def __init__(self, groups: list[dict[str, Any]]) -> None:
         self._optimizers: list[torch.optim.Optimizer] = []
@@ -71,7 +77,7 @@ class AdamWAndMuon:
             optimizer.step()
 
     def moments(self, parameter: nn.Parameter) -> dict[str, Tensor]:
-        """A weight's `MOMENTS`; zeros if the loss does not use it."""
+        """Return a parameter's optimizer state as AdamW's two moments: zeros if it was never updated."""
         state = self._owners[parameter].state[parameter]
         if (mean := state.get("momentum_buffer")) is not None:
             # With a second moment of zero, AdamW's first step from this checkpoint could be of any size.
@@ -79,7 +85,7 @@ class AdamWAndMuon:
         return {moment: state.get(moment, torch.zeros_like(parameter)) for moment in MOMENTS}
 
     def restore(self, parameter: nn.Parameter, moments: Mapping[str, Tensor], steps: int) -> None:
-        """Continue from a weight's `moments` after so many steps, whichever rule made them."""
+        """Restore a parameter's optimizer state after `steps` updates, whether AdamW or Muon saved it."""
         owner = self._owners[parameter]
         if isinstance(owner, Muon):
             owner.state[parameter] = {"momentum_buffer": moments[MOMENTS[0]]}

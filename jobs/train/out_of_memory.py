@@ -1,4 +1,4 @@
-"""What to tell a user whose training ran out of memory: the next setting that makes it need less."""
+"""Build the error for a training that ran out of memory, with advice on which setting to change next."""
 
 from __future__ import annotations
 
@@ -16,20 +16,27 @@ _RESUMES = "and run again: it continues from the last checkpoint"
 
 @dataclass(frozen=True)
 class Shortage:
-    """Which memory ran out: a GPU's, that of workers that compute on CPUs, or that of a host with GPUs."""
+    """A description of an out-of-memory failure: the kind of memory that ran out, and the number of workers.
+
+    `of` is `gpu` for GPU memory, `cpu` for the RAM of workers that compute on CPUs, and `host` for the RAM of
+    a machine that computes on GPUs.
+    """
 
     of: Literal["gpu", "cpu", "host"]
     workers: int
 
 
 Advice = Callable[[Shortage], str]
-"""Gives the `fix` of an error."""
+"""A function that returns the advice (the `fix` of the error) for an out-of-memory failure."""
 
 
 def explained(
     error: BaseException, has_gpus: bool, workers: int, done: int, advice: Advice
 ) -> OutOfMemoryError:
-    """One line for memory that ran out after `done` steps, or before any if that is 0."""
+    """Convert an out-of-memory exception into a one-line `OutOfMemoryError` with advice.
+
+    `done` is the number of completed steps, which the message mentions unless it is 0.
+    """
     cause: BaseException | None = error
     while cause is not None and not _OF_A_GPU.search(str(cause)):
         cause = cause.__cause__
@@ -39,12 +46,12 @@ def explained(
 
 
 def more_memory(shortage: Shortage) -> str:
-    """The advice if no setting is left."""
+    """Return the advice to use hardware with more memory, for when no setting can reduce memory use."""
     return f"Use {'GPUs' if shortage.of == 'gpu' else 'machines'} with more memory, {_RESUMES}"
 
 
 def for_stage(name: str, stage: Stage, shortage: Shortage) -> str:
-    """For the transformer; the cheapest change first."""
+    """Return the out-of-memory advice for a transformer stage: the cheapest setting not yet changed."""
     section, is_sharded = f"stages.{name}", stage.optimizer != "muon"
     if shortage.of == "host":
         return (
@@ -52,7 +59,7 @@ def for_stage(name: str, stage: Stage, shortage: Shortage) -> str:
         )
     if not stage.gradient_checkpointing:
         return _set(section, "gradient_checkpointing", "true")
-    if shortage.of == "cpu" and shortage.workers > 1:  # which may all be on one machine
+    if shortage.of == "cpu" and shortage.workers > 1:  # the workers may all share one machine's RAM
         return _set(section, "workers", shortage.workers // 2)
     if shortage.of == "gpu" and is_sharded and shortage.workers > 1 and stage.zero_stage < 3:
         return _set(section, "zero_stage", 3)
@@ -62,7 +69,11 @@ def for_stage(name: str, stage: Stage, shortage: Shortage) -> str:
 
 
 def for_batches(section: str, key: str, at_once: int, checkpointing: bool, shortage: Shortage) -> str:
-    """For a training whose section has `gradient_checkpointing`, and a `key` for images computed at once."""
+    """Return the out-of-memory advice for a training that splits its batch into micro-batches.
+
+    The advice is to halve the setting `key` of `section`, whose value is `at_once`. If that is already 1, the
+    advice is to turn on the section's `gradient_checkpointing`.
+    """
     if shortage.of == "host":
         return more_memory(shortage)
     if at_once > 1:
@@ -71,7 +82,7 @@ def for_batches(section: str, key: str, at_once: int, checkpointing: bool, short
 
 
 def for_whole_batch(setting: str, shortage: Shortage) -> str:
-    """For a training that needs its whole batch at once."""
+    """Return the out-of-memory advice for a training that cannot split its batch, whose size is `setting`."""
     return more_memory(shortage) if shortage.of == "host" else _anew(setting, shortage)
 
 

@@ -1,8 +1,8 @@
-"""How far a training is: a small file beside its checkpoints, for everyone who can read its home.
+"""Record a training's progress in a small file in its output, for anyone who can read the home.
 
-The process that reports the training rewrites it every few seconds. If the output is local, it also holds a
-lock on the folder, which the kernel releases when the process ends, however it ends. Seen from another
-machine, or in a bucket, a process counts as dead when the file has grown old.
+The process that reports the training rewrites the file every few seconds. If the output is local, the process
+also holds a lock on the folder, which the kernel releases however the process ends. A reader on another
+machine, or a reader of a bucket, considers the process dead once the file has not been updated for a while.
 """
 
 from __future__ import annotations
@@ -27,62 +27,63 @@ from nextscale.infra.formats import require_json_format
 from nextscale.jobs.train.checkpoint_files import files_by_step, is_finished
 
 FILE = "progress.json"
-"""Below the output of a training."""
+"""The name of the progress file in a training's output folder."""
 
 _FORMAT = 1
 
 WRITE_SECONDS = 5
-"""Interval between two versions of the file."""
+"""The number of seconds between writes of the progress file."""
 
 RECENT_STEPS = 50
-"""Steps whose mean time tells how long the others will take."""
+"""The number of recent steps whose mean duration is used to estimate the remaining time."""
 
 
 CURVES, _POINTS = ("loss", "loss/held_out"), 200
-"""The measurements that the file has a curve of, and how many points that has at most."""
+"""The metrics whose curves the progress file stores, and the maximum number of points per curve."""
 
 
 class Progress(BaseModel):
-    """The content of the file."""
+    """The contents of a training's progress file."""
 
     format: int = _FORMAT
     machine: str
     time: float
-    """When it was written; 0 when the training has ended in order."""
+    """The Unix time at which the file was written, or 0 once the training process has shut down cleanly."""
     step: int = 0
-    """Steps done."""
+    """The number of completed steps."""
     steps: int | None = None
-    """Of the whole training; null before the first one."""
+    """The total number of steps of the training, or None before the first step."""
     seconds: float | None = None
-    """Mean time of the latest steps."""
+    """The mean duration of the recent steps, in seconds."""
     spent: float = 0
-    """Seconds of all its runs so far."""
+    """The total running time of the training in seconds, summed over all attempts."""
     commit: str | None = None
-    """Of the code of its latest run."""
+    """The git commit of the code that ran the latest attempt."""
     curves: dict[str, dict[int, float]] = {}
-    """Some values of each of `CURVES` by step, always with the latest."""
+    """A subsampled curve (step to value) for each metric in `CURVES`. The latest value is always included."""
 
 
 @dataclass(frozen=True)
 class Standing:
-    """Where a training that has not finished stands."""
+    """The status of an unfinished training: whether it is running, and how far it has got."""
 
     running: bool
     step: int
-    """Steps done; if it does not run, those of its last checkpoint, from which it continues."""
+    """The number of completed steps. For a training that is not running, the step of its last checkpoint."""
     steps: int | None
-    """Of the whole training, if known."""
+    """The total number of steps of the training, if known."""
     seconds_left: float | None
-    """As the latest steps suggest, if it runs."""
+    """The remaining time in seconds, estimated from the recent steps. None if the training is not running."""
 
 
 @contextmanager
 def shown_progress(output: str) -> Iterator[Callable[..., None]]:
-    """Show that a training runs, until the end of the block.
+    """Keep a training's progress file up to date, and mark the training as running, until the block ends.
 
-    Yields a function for the steps done, all steps, and the last one's measurements. Without the second, it
-    only adds to the curves.
-    A training goes on if the file cannot be written, for example because the disk is full.
+    Yields a function that takes the number of completed steps, the total number of steps, and the latest
+    metrics. If the total is None, the function only adds the metrics to the curves.
+
+    Training continues even if the file cannot be written, for example because the disk is full.
     """
     uri, machine = storage.join(output, FILE), machine_id()
     recent: deque[tuple[float, int]] = deque(maxlen=RECENT_STEPS + 1)
@@ -127,7 +128,7 @@ def shown_progress(output: str) -> Iterator[Callable[..., None]]:
 
 
 def _with_point(curve: Mapping[int, float], step: int, value: float) -> dict[int, float]:
-    """A curve that ends with a point; of those before it, some that are evenly spread stay."""
+    """Return the curve with a new last point, and with its earlier points thinned out to an even spacing."""
     kept: dict[int, float] = {}
     last = -math.inf
     for at, one in curve.items():
@@ -137,14 +138,14 @@ def _with_point(curve: Mapping[int, float], step: int, value: float) -> dict[int
 
 
 def running_trainings(home: str) -> list[str]:
-    """The output folders of all that run in a home, whoever started them with whichever recipe."""
+    """Return the output folders of all trainings that are running in a home, from any user and recipe."""
     files = storage.list_files(storage.join(home, "checkpoints"))
     begun = (file.uri.removesuffix(f"/{FILE}") for file in files if file.uri.endswith(f"/{FILE}"))
     return [output for output in begun if (progress := read_progress(output)) and _lives(output, progress)]
 
 
 def read_standing(output: str) -> Standing | None:
-    """Where an unfinished training stands; None if it never began."""
+    """Return the status of an unfinished training, or None if it never started."""
     progress = read_progress(output)
     if progress and _lives(output, progress):
         left = progress.seconds and progress.seconds * ((progress.steps or 0) - progress.step)
@@ -154,10 +155,10 @@ def read_standing(output: str) -> Standing | None:
 
 
 def read_progress(output: str) -> Progress | None:
-    """What a training last wrote about itself; None if there is nothing readable.
+    """Read a training's progress file. Return None if the file is missing or invalid.
 
     Raises:
-        UserError: a newer release wrote it.
+        UserError: a newer release wrote the file.
     """
     uri = storage.join(output, FILE)
     data = storage.find_bytes(uri) or b""
@@ -169,7 +170,7 @@ def read_progress(output: str) -> Progress | None:
 
 
 def _commit() -> str | None:
-    """The commit of this code, marked if files differ from it; None unless it runs from a clone."""
+    """Return the git commit of this code, with `-dirty` if files have changed, or None outside a clone."""
     root = Path(__file__).resolve().parents[2]
     command = ["git", "--git-dir=.git", "describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
     try:
@@ -180,7 +181,7 @@ def _commit() -> str | None:
 
 @contextmanager
 def _locked(output: str) -> Iterator[None]:
-    """Hold a lock on a local folder, if its file system has locks."""
+    """Hold a shared lock on the output folder, if the folder is local and its file system supports locks."""
     with ExitStack() as held:
         if not storage.is_remote(output):
             with suppress(OSError):
@@ -192,7 +193,7 @@ def _locked(output: str) -> Iterator[None]:
 
 
 def _lives(output: str, progress: Progress) -> bool:
-    """Whether the process that wrote the file still runs."""
+    """Return whether the process that wrote a training's progress file is still running."""
     if progress.machine == machine_id() and not storage.is_remote(output):
         descriptor = os.open(output, os.O_RDONLY)
         try:
@@ -200,7 +201,7 @@ def _lives(output: str, progress: Progress) -> bool:
         except BlockingIOError:
             return True
         except OSError:
-            pass  # a file system without locks
+            pass  # the file system does not support locks
         else:
             return False
         finally:
@@ -209,6 +210,6 @@ def _lives(output: str, progress: Progress) -> bool:
 
 
 def _last_checkpoint(output: str) -> int:
-    """The step of the newest checkpoint that all processes have finished; 0 if there is none."""
+    """Return the step of a run's newest complete checkpoint, or 0 if there is none."""
     newest_first = reversed(files_by_step(output).items())
     return next((step for step, names in newest_first if is_finished(output, step, names)), 0)

@@ -1,6 +1,6 @@
-"""The measurements of a training's steps, and what it publishes in the end: its model, curves and manifest.
+"""Store a training's per-step metrics, and publish its final model, loss charts and manifest.
 
-Measurements depend on the run's content, never on its speed.
+The stored metrics depend only on what was trained, never on the speed of the run.
 """
 
 from __future__ import annotations
@@ -21,41 +21,41 @@ from nextscale.jobs.charts.bars import loss_curves
 from nextscale.jobs.train.so_far import METRICS as METRICS
 
 Row = dict[str, float]
-"""The measurements of a step."""
+"""The metrics of one training step, keyed by name."""
 
 UNIT = "training"
-"""Name of a training's only receipt."""
+"""The name of a training's only work unit, and thus of its receipt."""
 
 OF_FAMILY = "loss/family/"
-"""Before a family's name: the loss of its documents."""
+"""The prefix of the metrics that hold the loss on one family's documents. The family's name follows it."""
 
 REWARD = "reward/"
-"""Before a reward's name: its mean over the pictures of a step."""
+"""The prefix of the metrics that hold a reward's mean over a step's images. The reward's name follows it."""
 
 WINDOW = 20
-"""Steps to average for the start or the end of a run."""
+"""The number of steps that are averaged to report a metric at the start and at the end of a run."""
 
 
 def to_table(rows: Sequence[Row]) -> pa.Table:
-    """Rows as a table: `step` is an integer, everything else fp64; missing values are null."""
+    """Convert per-step metrics to a table with an integer `step`, fp64 metrics, and nulls for gaps."""
     names = sorted({name for row in rows for name in row} - {"step"})
     fields = [pa.field("step", pa.int64()), *(pa.field(name, pa.float64()) for name in names)]
     return pa.Table.from_pylist(list(rows), schema=pa.schema(fields))
 
 
 def to_rows(table: pa.Table) -> list[Row]:
-    """The inverse of `to_table`."""
+    """Convert a metrics table to one dictionary per step, omitting nulls: the inverse of `to_table`."""
     return [{k: v for k, v in row.items() if v is not None} for row in table.to_pylist()]
 
 
 def loss_names(names: Iterable[str]) -> list[str]:
-    """The losses among the names of measurements: overall, text, scale by scale, then families."""
+    """Return the metric names that are losses, ordered as: overall, text, each scale, then each family."""
     losses = [name for name in names if name.startswith("loss")]
     return sorted(losses, key=lambda name: (name.count("/"), "scale" in name, len(name), name))
 
 
 def publish_folder(output: Output, folder: str) -> list[FileEntry]:
-    """Publish the files of a local folder under `model/`, in alphabetical order."""
+    """Copy the files of a local folder to `model/` in the output, and return their entries sorted by name."""
     return [
         output.publish(f"model/{path.name}", path.read_bytes()) for path in sorted(Path(folder).iterdir())
     ]
@@ -69,24 +69,25 @@ def finish_training(
     figures: dict[str, Any],
     others: Sequence[FileEntry] = (),
 ) -> None:
-    """Publish the model in a local folder and the measurements, then the receipt that marks them complete.
+    """Publish the model in a local folder and the metrics, and then the receipt that marks them complete.
 
-    The receipt also lists `others`, which are published already.
+    The receipt also lists the files in `others`, which must have been published already.
     """
     files = (*publish_folder(output, folder), output.publish_table(METRICS, to_table(rows)), *others)
     output.finish_unit(Receipt(unit=UNIT, files=files, counts=counts, metadata=figures))
 
 
 def is_trained(output: Output) -> bool:
-    """Whether the loop has finished and all its published files are intact."""
+    """Return whether the training in `output` has finished and all its published files are intact."""
     receipt = output.receipts().get(UNIT)
     return receipt is not None and not output.changed(receipt.files)
 
 
 def commit_training(spec: JobSpec[Any], report: Reporter, title: str, unit: str, **figures: Any) -> Manifest:
-    """Publish the manifest of a training that has its receipt, and a chart of its losses, in `unit`.
+    """Chart the losses of a finished training, and write its manifest.
 
-    The manifest holds `figures`, those of the receipt, the number of steps, and each loss at start and end.
+    `title` and `unit` label the charts. The manifest's metadata holds `figures`, the receipt's metadata, the
+    number of steps, and the mean of each loss at the start and at the end.
     """
     output = Output(spec.output)
     receipt = output.receipts()[UNIT]
@@ -97,10 +98,10 @@ def commit_training(spec: JobSpec[Any], report: Reporter, title: str, unit: str,
     if len(families) > 1:
         charts["loss_by_family"] = families
     if rewards := [name for name in metrics.column_names if name.startswith(REWARD)]:
-        charts = {"rewards": rewards}  # the loss of a policy is about 0 whatever it learns
+        charts = {"rewards": rewards}  # the policy loss stays near 0, however well the model learns
     steps = metrics["step"].to_pylist()
     for picture, names in charts.items():
-        # A step without some loss repeats the last known one.
+        # Where a step lacks a loss, the chart repeats the last known value.
         curves = {n: pc.fill_null_backward(pc.fill_null_forward(metrics[n])).to_pylist() for n in names}
         output.picture(picture, loss_curves(steps, curves, title=title, unit=unit))
     for name, uri in output.pictures().items():
@@ -113,6 +114,6 @@ def commit_training(spec: JobSpec[Any], report: Reporter, title: str, unit: str,
 
 
 def _means(metrics: pa.Table, names: Sequence[str]) -> dict[str, float]:
-    """The mean of each measurement over the steps that have it."""
+    """Return the mean of each named metric, over the steps in which it was measured."""
     known = {name: metrics[name].drop_null().to_pylist() for name in names}
     return {name: sum(values) / len(values) for name, values in known.items() if values}

@@ -1,4 +1,8 @@
-"""The training of one stage of the transformer: from packs to a model, its measurements and their curves."""
+"""The job that trains one stage of the transformer.
+
+It reads the stage's packs, and writes the trained model, the per-step metrics and the loss charts. `run` is
+the job's entry point, and `train` runs in each worker.
+"""
 
 from __future__ import annotations
 
@@ -69,16 +73,19 @@ from nextscale.model.transformer.loss import LossReport
 from nextscale.model.transformer.model import NextScaleTransformer
 
 MOST_HELD_OUT = 256
-"""Packs of held-out documents to measure the loss on."""
+"""The maximum number of held-out packs on which the validation loss is measured."""
 
 MOST_NAMED = 5
-"""Packs of a step that an error names; there can be thousands."""
+"""The maximum number of packs that a divergence error lists, since a step can have thousands."""
 
 PEAK_TFLOPS = {"A100": 312, "H100": 989, "H200": 989, "B200": 2250}
-"""Of dense bf16 products, by a part of the GPU's name."""
+"""The peak dense bf16 TFLOPS of known GPUs, keyed by a substring of the GPU's name."""
 
 PADDED_TO = 1024
-"""On GPUs, positions of a batch are padded to a multiple of this: 2.5% more for few compiled lengths."""
+"""The multiple that sequence lengths are padded to on GPUs.
+
+Padding adds 2.5% more positions, and in return kernels are compiled for only a few lengths.
+"""
 
 
 def run(
@@ -86,12 +93,13 @@ def run(
     report: Reporter,
     sampler: Callable[[NextScaleTransformer], dict[str, bytes]] | None = None,
 ) -> Manifest:
-    """Train a stage. A killed run resumes from its last checkpoint and ends with the same weights.
+    """Train one stage of the transformer, and return the manifest of the output.
 
-    `sampler` is given the model before each checkpoint, and returns PNG files by their prompts.
+    A killed run resumes from its last checkpoint, and ends with the same weights. Before each checkpoint,
+    `sampler` is called with the model, and returns sample images as PNG bytes keyed by prompt.
 
     Raises:
-        UserError: packs or a compiler are missing, memory runs out, or the training diverges.
+        UserError: there are no packs, a compiler is missing, memory runs out, or the training diverges.
     """
     name, model = spec.settings.stage_name, spec.settings.model
     if not is_trained(Output(spec.output)):
@@ -134,10 +142,13 @@ def run(
 
 
 def train(world: World, task: Task[TrainSettings]) -> Ending:
-    """Train a stage from its newest checkpoint to its end; rank 0 publishes the model and a receipt.
+    """Train a stage in one worker, from the newest checkpoint to the last step.
+
+    At the end, rank 0 publishes the model and a receipt.
 
     Returns:
-        An error on every rank if the model to start from does not fit, or the training diverges.
+        The same `Ending` on every rank. It is an error if the initial model is incompatible with the recipe,
+        or if the training diverges.
     """
     stage = task.settings.stage
     with original_linear(), computing_on(stage.threads):
@@ -153,12 +164,12 @@ def train(world: World, task: Task[TrainSettings]) -> Ending:
 
 
 def how_to_compute(device: torch.device) -> tuple[torch.dtype, int | None]:
-    """The type to compute in, and the multiple that batches are padded to; None pads nothing."""
+    """Return the compute dtype for a device, and the multiple to pad batch lengths to (None: no padding)."""
     return (torch.bfloat16, PADDED_TO) if device.type == "cuda" else (torch.float32, None)
 
 
 class _Trainer:
-    """One process's part of a stage."""
+    """The `Trainer` of a transformer stage, which holds one process's model, engine and data loaders."""
 
     def __init__(self, world: World, task: Task[TrainSettings]) -> None:
         stage = task.settings.stage
@@ -167,7 +178,8 @@ class _Trainer:
         self.model = start_model(task, first, world, everywhere=False)
         parameters = sum(p.numel() for p in self.model.parameters())
         if lora := stage.lora:
-            # With the same factors at their start, successive stages would learn in the same subspace.
+            # Each stage gets its own seed. With the same initial factors, successive stages would learn in
+            # the same subspace.
             seed = zlib.crc32(f"{task.seed}/{task.settings.stage_name}".encode())
             self.model.add_lora(lora.rank, lora.alpha or lora.rank, lora.targets, seed)
         self.model.model.set_compilation(stage.compile or world.device.type == "cuda")
@@ -220,33 +232,39 @@ class _Trainer:
         )
 
     def resume(self) -> list[Row]:
-        """Restore the newest checkpoint; return the measurements so far, none for a fresh start.
+        """Restore the newest checkpoint, and return the metrics so far (empty for a fresh start).
 
-        A stage that starts at another's checkpoint takes over its moments, if it has those of all weights.
+        A stage that starts from another stage's checkpoint also takes over its optimizer state, provided that
+        the checkpoint has state for all trainable weights.
         """
         saved = self.checkpoints.load_newest(self._stage.steps, self.model.config)
         before, rows = (to_rows(one.metrics) if one else [] for one in (self._first, saved))
         if found := saved or self._first:
-            updates = sum("skipped" not in row for row in before + rows)  # that the moments have seen
+            # The optimizer's step count excludes skipped steps.
+            updates = sum("skipped" not in row for row in before + rows)
             self._engine.restore(found.tensors, updates)
         if self._world.rank == 0 and (earlier := before or _rows_of(self._stage.start_from)):
             self._world.show(Past([row | {"step": row["step"] - len(earlier)} for row in earlier]))
-        self._rows = rows  # to which the loop adds
+        self._rows = rows  # the loop appends to this list
         return rows
 
     def load(self, steps: range) -> Generator[list[Batch], None, None]:
-        """The batches of each step. Only GPUs are so fast that other processes should prepare them."""
+        """Yield this process's batches for each step.
+
+        Batches are prepared in background processes only on GPUs, where loading could be the bottleneck.
+        """
         workers = spare_cores() if self._world.device.type == "cuda" else 0
         slots = (self._order.slots(step, self._world.rank) for step in steps)
         return load_ahead(self._loader.batches, slots, workers)
 
     def step(self, step: int, data: list[Batch], most_norm: float) -> Row:
-        """Run one update; if a checkpoint follows, measure the held-out loss and generate samples."""
+        """Run one training step. Before a checkpoint, also compute the held-out loss and generate samples."""
         stage, rate = self._stage, learning_rate_of(self._stage, step)
         packed = [batch.packed for batch in data]
         weights = torch.stack([batch.weights_T.sum(dtype=torch.float64) for batch in packed]).sum()
         total_weight = float(self._world.sum(weights))
-        # No gradient is small enough at a rate of 0: even that update would turn -0 into 0.
+        # At a learning rate of 0, a negative limit skips every update. Even a zero update would turn -0 into
+        # 0.
         limit = most_norm if stage.learning_rate else -1.0
         reports, norm = self._engine.update(packed, total_weight, rate, limit)
         row = {"step": step + 1, "weight": total_weight, "learning_rate": rate, "gradient_norm": norm}
@@ -262,7 +280,7 @@ class _Trainer:
         return row
 
     def _sample(self, step: int) -> None:
-        """Publish and show samples. After a failure, such as for lack of memory, there are no more."""
+        """Generate, store and log sample images. Any failure, such as out-of-memory, turns sampling off."""
         if self._sampler is None:
             return
         try:
@@ -277,11 +295,12 @@ class _Trainer:
             self.model.train()
 
     def _losses(self, batches: Sequence[Batch], reports: Sequence[LossReport]) -> Row:
-        """Mean losses over all processes, in nats per token: overall, of text, each scale and each family.
+        """Return the mean losses over all processes: overall, for text, per scale and per family.
 
-        Spare batches, which have no weight, count nothing. Groups without tokens are left out.
+        Losses are in nats per token. Spare batches have no weight and are ignored. Groups without tokens are
+        omitted.
         """
-        groups = self.model.config.max_scales + 1  # 0 is text
+        groups = self.model.config.max_scales + 1  # group 0 is text
         sums_NFS = torch.zeros(2, len(FAMILIES), groups, dtype=torch.float64)  # losses, then tokens
         total = torch.zeros(4, dtype=torch.float64)  # weighted loss, weight, positions, FLOPs
         for batch, report in zip(batches, reports, strict=True):
@@ -299,12 +318,12 @@ class _Trainer:
         return _means(self._world.sum(sums_NFS), self._world.sum(total))
 
     def _loads(self, reports: Sequence[LossReport]) -> Row:
-        """How evenly all processes used the experts, if there are any. Spare batches do not count."""
+        """Return the experts' load-balance metrics over all processes, if any, ignoring spare batches."""
         loads = [one.loads_LX * (one.weight_sum > 0) for one in reports if one.loads_LX is not None]
         return load_figures(self._world.sum(torch.stack(loads).sum(0))) if loads else {}
 
     def speed(self, row: Row, seconds: float) -> Row:
-        """Tokens per second, and on known GPUs the share of their peak that the model's FLOPs take (MFU)."""
+        """Return a step's tokens per second and, on known GPUs, its model FLOPs utilisation (MFU)."""
         found = {"tokens_per_second": row["tokens"] / seconds}
         if self._world.device.type == "cuda":
             name = torch.cuda.get_device_name(self._world.device)
@@ -314,18 +333,19 @@ class _Trainer:
         return found
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
-        """The weights that learn and their moments, and the scale of a LoRA."""
+        """Yield the tensors to checkpoint: trainable weights, their optimizer state, and any LoRA scale."""
         yield from self._engine.tensors()
         if self._stage.lora:
             yield SCALE, torch.tensor(self.model.lora_scale)
 
     def diverged(self, step: int, what: str) -> UserError:
-        """The error for a training that no longer learns; it names the packs of the step."""
+        """Build the divergence error, which lists the step's packs and suggests a lower learning rate."""
         ranks = range(self._world.size)
         packs = sorted({slot.pack for rank in ranks for slot in self._order.slots(step, rank)})
         named = ", ".join(map(str, packs[:MOST_NAMED]))
         others = f" and {len(packs) - MOST_NAMED} others" if len(packs) > MOST_NAMED else ""
-        # Training continues from a checkpoint up to the change. The newest one may have been damaged already.
+        # Training will resume from the last checkpoint before the suggested change. Prefer the older
+        # checkpoint, because the newest may already have diverged.
         kept = self._world.from_first(self.checkpoints.steps()[-KEPT:] if self._world.rank == 0 else [])
         kept = [one for one in kept if one < len(self._rows) and not self.ceiling.is_above(self._rows, one)]
         good = f". The last good checkpoint is {name_of(self._task.output)}@{kept[0]}" if kept else ""
@@ -337,7 +357,7 @@ class _Trainer:
         )
 
     def publish(self, rows: list[Row]) -> None:
-        """Write the model and the measurements, then the receipt that marks them as complete."""
+        """Write the model and the metrics, and then the receipt that marks them as complete."""
         packs = self._order.packs
         seen = min(packs, self._stage.steps * self._stage.packs_per_step)
         rejected = {"not_reached": packs - seen} if seen < packs else {}
@@ -353,20 +373,20 @@ class _Trainer:
 
 
 def peak_of(stage: Stage, step: int) -> float:
-    """The learning rate that the recipe gives for a step, counted from 0, before warm-up and decay."""
+    """Return the peak learning rate in effect at a step (counted from 0), before warm-up and decay."""
     begun = [number for number in stage.changes if number <= step]
     return stage.changes[max(begun)].learning_rate if begun else stage.learning_rate
 
 
 def learning_rate_of(stage: Stage, step: int) -> float:
-    """The learning rate of a step, counted from 0."""
+    """Return a stage's learning rate at a step (counted from 0), including warm-up, decay and restarts."""
     peak, final, cycle = peak_of(stage, step), stage.final_learning_rate, stage.cycle(step)
     warmup = min(stage.warmup_steps, len(cycle) // 2) if cycle.start else stage.warmup_steps
     return learning_rate(step - cycle.start, len(cycle), peak, warmup, final, stage.decay)
 
 
 def _rows_of(start_from: str | None) -> list[Row]:
-    """The measurements that led to some weights, if these are of a training in a home."""
+    """Return the per-step metrics of the training that produced `start_from`, if it is in a home."""
     run, steps = training_of(start_from)
     table = measurements(run) if run else None
     return to_rows(table)[: max(steps, default=None)] if table else []
@@ -374,7 +394,8 @@ def _rows_of(start_from: str | None) -> list[Row]:
 
 def _means(sums_NFS: Tensor, total: Tensor) -> Row:
     loss, weight, positions, flops = total.tolist()
-    row = {"loss": loss / weight, "tokens": positions, "flops": 3 * flops}  # backward takes twice as many
+    # The backward pass takes twice the FLOPs of the forward pass.
+    row = {"loss": loss / weight, "tokens": positions, "flops": 3 * flops}
     for scale, (loss, count) in enumerate(sums_NFS.sum(1).T.tolist()):
         name = f"scale_{scale}" if scale else "text"
         if count:

@@ -1,4 +1,4 @@
-"""A training stage's section of the recipe, and the settings of the job."""
+"""Define the recipe section of a training stage, and the settings of the job that trains a stage."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from nextscale.jobs.tokenizer.settings import Level
 
 
 class Change(Section):
-    """What changes from some step of a stage on."""
+    """A change of a stage's settings that applies from a given step on."""
 
     learning_rate: float = Field(gt=0)
     """The new peak learning rate."""
@@ -29,107 +29,158 @@ class Lora(Section):
     """Low-rank adaptation (LoRA, arXiv 2106.09685) of the decoder's layers, whose own weights are frozen."""
 
     rank: int = Field(default=16, ge=1, le=1024)
-    """Rank of the update of each projection."""
+    """The rank of the update to each projection."""
     alpha: float | None = Field(default=None, gt=0)
-    """The update is scaled by alpha / rank. Null: the rank."""
+    """The LoRA scaling factor: the update is multiplied by alpha / rank. Null: equal to the rank."""
     targets: list[Literal["attention", "feed_forward"]] = Field(
         default=["attention", "feed_forward"], min_length=1
     )
-    """The layers whose projections are adapted. Experts never are."""
+    """The layers whose projections are adapted. Experts are never adapted."""
 
 
 class Stage(Section):
-    """One training stage of the transformer (the paper's Table 2). With a nextscale model as
-    `model.pretrained`, `level`, `dialogue`, `learning_rate` and `packing.max_tokens` default to what suits
-    that model."""
+    """One training stage of the transformer (the paper's Table 2).
 
-    model_config = ConfigDict(use_attribute_docstrings=True)  # the launchpad shows them
+    If `model.pretrained` is a nextscale model, `level`, `dialogue`, `learning_rate` and `packing.max_tokens`
+    default to values that suit that model.
+    """
+
+    model_config = ConfigDict(use_attribute_docstrings=True)  # Dagster's launchpad shows the docstrings
 
     level: str
     """The resolution level to train at: a name in `levels`."""
     mixture: dict[str, Annotated[float, Field(ge=0)]] = Field(default={"t2i": 1.0})
-    """Data mixture: the relative share of tokens of each family, or of each name in `select`."""
+    """The data mixture: the relative share of tokens for each family, or each subset named in `select`."""
     select: dict[str, Portion] = Field(default={})
-    """Named subsets with their own weight in `mixture`, such as `{best: {family: t2i, min_aesthetic: 6}}`.
-    Documents that match none stay in their family's share."""
+    """Named subsets of documents, each with its own weight in `mixture`.
+
+    An example is `{best: {family: t2i, min_aesthetic: 6}}`. Documents that match no subset count towards
+    their family's weight.
+    """
     dialogue: bool = False
-    """Apply the chat template and compute the loss on answers only, as in supervised fine-tuning (SFT)."""
+    """Whether to apply the chat template and compute the loss on answers only, as in SFT."""
     drops: list[str] | None = Field(default=None, min_length=1)
-    """Drops to train on, such as `t2i-0000`. Null: all, so a new drop restarts the training. A family of
-    which no drop is named is read whole."""
+    """The drops (data partitions) to train on, such as `t2i-0000`.
+
+    Null: all drops, so adding a drop restarts the training. If the list names no drop of a family, all drops
+    of that family are used.
+    """
     start_from: Annotated[str | None, Weights()] = None
-    """Initial weights, instead of the previous stage's: an earlier stage, `pretrain_256`; one of its
-    checkpoints with the optimizer state, `pretrain_256@5000` or `pretrain_256@best`; the average of several
-    without it, `pretrain_256@4000+4500+5000`; or a nextscale model, as a folder or Hugging Face name."""
+    """The initial weights, instead of those of the previous stage.
+
+    Name an earlier stage (`pretrain_256`), one of its checkpoints with the optimizer state
+    (`pretrain_256@5000` or `pretrain_256@best`), the average of several checkpoints without the optimizer
+    state (`pretrain_256@4000+4500+5000`), or a nextscale model as a folder or Hugging Face name.
+    """
     trainable: Literal["new", "all", "connector", "head"] = "all"
-    """Which weights are trained; the others are frozen. `new`: those added for images (the alignment stage).
-    For alignment in two steps (3.2.2), `connector`: their input side, with the image embeddings; `head`:
-    their output rows."""
+    """The weights to train; all others are frozen.
+
+    `new` trains the weights added for images (the alignment stage). For alignment in two steps (paper 3.2.2),
+    `connector` trains only their input side, including the image embeddings, and `head` trains only their
+    output rows.
+    """
     lora: Lora | None = Field(default=None, exclude_if=is_none)
-    """Train a LoRA, such as `{rank: 16}`, instead of all weights. Those added for images are trained too if
-    `trainable` names them, or if they were never trained. The stage's output is the merged model."""
+    """The settings of a LoRA to train instead of all weights, such as `{rank: 16}`.
+
+    The weights added for images are trained too, if `trainable` names them or if they have never been
+    trained. The stage's output is the merged model.
+    """
     steps: int = Field(default=0, ge=0)
-    """Optimizer steps. Set exactly one of `steps`, `tokens` and `epochs`."""
+    """The number of optimizer steps. Set exactly one of `steps`, `tokens` and `epochs`."""
     tokens: float | None = Field(default=None, gt=0)
-    """Token budget, such as `3.4e12`."""
+    """The length of the stage as a token budget, such as `3.4e12`."""
     epochs: float | None = Field(default=None, gt=0)
-    """Passes over all packs."""
+    """The length of the stage as a number of passes over all packs."""
     packs_per_step: int = Field(default=2, ge=1)
-    """Global batch size, in packs (packed sequences). A worker with several accumulates their gradients."""
+    """The global batch size, in packs (packed sequences).
+
+    A worker with several packs accumulates their gradients.
+    """
     workers: int = Field(default=2, ge=1)
-    """Data-parallel workers, each with a GPU if there are any."""
+    """The number of data-parallel workers. Each worker gets one GPU if there are GPUs."""
     min_workers: int | None = Field(default=None, ge=1)
-    """Elastic training: after a failure, continue with at least this many workers, and with all from the
-    first checkpoint after they return. Null: always wait for all."""
+    """The minimum number of workers with which training continues after a failure (elastic training).
+
+    Missing workers rejoin at the first checkpoint after their resources return. Null: always wait for all
+    workers.
+    """
     threads: int = Field(default=1, ge=1)
-    """CPU threads per worker. Rounding depends on it, so it is never taken from the machine."""
+    """The number of CPU threads per worker. It affects rounding, so it is never derived from the machine."""
     zero_stage: int = Field(default=1, ge=1, le=3)
-    """DeepSpeed ZeRO stage. 1 shards the optimizer state, 2 also the gradients, 3 also the weights. If
-    omitted, the lowest that fits the GPUs."""
+    """The DeepSpeed ZeRO stage: 1 shards the optimizer state, 2 also the gradients, and 3 also the weights.
+
+    If omitted, it is the lowest stage that fits into the GPUs' memory.
+    """
     offload_optimizer: bool = False
-    """Offload fp32 weights and optimizer state to the CPU and update them there, with `threads`: 12 bytes per
-    parameter less on the GPUs, over all workers, but slower steps."""
+    """Whether to keep the fp32 weights and optimizer state in CPU memory, and update them there.
+
+    This saves 12 bytes of GPU memory per parameter, summed over all workers, but slows the steps. The update
+    uses `threads` threads.
+    """
     learning_rate: float = Field(ge=0)
-    """Peak learning rate. With 0, the stage measures its losses and changes no weight."""
+    """The peak learning rate. With 0, the stage only measures its losses and changes no weights."""
     new_learning_rate: float | None = Field(default=None, ge=0)
-    """Peak learning rate of the weights added for images, on the same schedule; null: `learning_rate`."""
+    """The peak learning rate of the weights added for images, on the same schedule. Null: `learning_rate`."""
     embedding_learning_rate: float | None = Field(default=None, ge=0, exclude_if=is_none)
-    """Peak learning rate of the text embeddings, on the same schedule, such as ten times `learning_rate`
-    where most words are rare."""
+    """The peak learning rate of the text embeddings, on the same schedule. Null: `learning_rate`.
+
+    If most words are rare, try ten times `learning_rate`.
+    """
     optimizer: Literal["adamw", "muon"] = Field(default="adamw", exclude_if=lambda name: name == "adamw")
-    """`muon` updates the decoder's matrices with Muon, and the rest with AdamW. It is for small models: every
-    worker holds all weights and computes in fp32, whatever `zero_stage` and `offload_optimizer` say."""
+    """The optimizer. `muon` updates the decoder's matrices with Muon, and all other weights with AdamW.
+
+    Muon is meant for small models: every worker holds all weights and computes in fp32, regardless of
+    `zero_stage` and `offload_optimizer`.
+    """
     warmup_steps: int = Field(default=20, ge=0)
-    """Steps of linear learning rate warm-up."""
+    """The number of steps of linear learning rate warm-up."""
     final_learning_rate: float = Field(default=0.1, ge=0, le=1)
-    """Learning rate at the last step, as a share of `learning_rate`."""
+    """The learning rate at the last step, as a fraction of `learning_rate`."""
     decay: float = Field(default=1.0, ge=0, le=1)
-    """Share of the steps, at the end, with cosine decay: 1 is a cosine schedule, 0.2 warmup-stable-decay.
-    With 0 the rate stays at its peak, and a stage with more `steps` resumes where the shorter one ended."""
+    """The fraction of the steps, at the end of the stage, in which the learning rate follows a cosine decay.
+
+    1 gives a cosine schedule, and 0.2 gives warmup-stable-decay. With 0 the rate stays at its peak, so
+    raising `steps` later resumes where the shorter training ended.
+    """
     restarts: list[Annotated[int, Field(ge=1)]] = Field(default=[], exclude_if=not_)
-    """Steps at which the learning rate schedule ends, and starts again with a new warm-up (warm restarts).
-    `nextscale continue` adds the end of the training that it extends."""
+    """The steps at which the learning rate schedule ends and begins again with a new warm-up (warm restarts).
+
+    `nextscale continue` adds the last step of the training that it extends.
+    """
     changes: dict[Annotated[int, Field(ge=1)], Change] = Field(default={})
-    """Changes by step, such as `{5000: {learning_rate: 5e-5}}` after a loss spike. Training resumes from the
-    last checkpoint up to that step."""
+    """Changes of settings keyed by step, such as `{5000: {learning_rate: 5e-5}}` after a loss spike.
+
+    Training resumes from the last checkpoint at or before that step.
+    """
     weight_decay: float = Field(default=0.05, ge=0)
-    """Weight decay of matrices; norms and biases have none."""
+    """The weight decay of matrices. Norms and biases are not decayed."""
     decay_embeddings: bool = False
     """Whether `weight_decay` also applies to embeddings."""
     caption_dropout: float = Field(default=0.1, ge=0, le=1)
-    """Probability of dropping a caption, which trains classifier-free guidance (CFG)."""
+    """The probability of dropping a caption, which trains the model for classifier-free guidance (CFG)."""
     scale_reweight: float = Field(default=0.0, ge=0)
-    """Loss reweighting towards coarse scales: alpha of eq. 2. The paper uses 0.9 from 512 pixels on."""
+    """The exponent that reweights the loss towards coarse scales: alpha in the paper's equation 2.
+
+    The paper uses 0.9 at 512 pixels and above.
+    """
     gradient_checkpointing: bool = False
-    """Recompute activations in the backward pass: far less memory for a third more compute. If omitted, it is
-    on if the GPUs need it."""
+    """Whether to recompute activations in the backward pass, for far less memory and a third more compute.
+
+    If omitted, it is turned on when the GPUs need it.
+    """
     compile: bool = Field(default=False, exclude_if=not_)
-    """Compile the layers on CPUs too, as always on GPUs. It needs a C++ compiler, and saves a few per cent
-    of a long training. Rounding depends on it, so it is never chosen for you."""
+    """Whether to compile the layers on CPUs too. On GPUs they are always compiled.
+
+    Compiling needs a C++ compiler, and saves a few per cent of a long training's time. It affects rounding,
+    so it is never turned on automatically.
+    """
     checkpoint_every: int = Field(default=200, ge=1)
-    """Steps between checkpoints. The two newest are kept, and the one with the lowest validation loss."""
+    """The number of steps between checkpoints.
+
+    The two newest checkpoints are kept, and also the checkpoint with the lowest validation loss.
+    """
     keep_every: int | None = Field(default=None, ge=1)
-    """Also keep a checkpoint every this many steps."""
+    """The interval, in steps, of additional checkpoints that are kept permanently."""
     packing: Packing
 
     @model_validator(mode="after")
@@ -162,23 +213,27 @@ class Stage(Section):
         return self
 
     def on(self, packs: int, tokens: int) -> Self:
-        """The stage with the number of steps that it takes on so many packs with so many tokens."""
+        """Return the stage with its `tokens` or `epochs` converted to `steps`, given the size of its dataset.
+
+        `packs` and `tokens` are the total numbers of packs and tokens in the dataset.
+        """
         if self.steps:
             return self
         epochs = self.epochs or (self.tokens or 0) / tokens
-        steps = round(epochs * packs / self.packs_per_step, 6)  # 1.12 * 100 / 8 is a little more than 14
+        # Round first, because in floating point 1.12 * 100 / 8 is slightly more than 14.
+        steps = round(epochs * packs / self.packs_per_step, 6)
         return self.model_copy(update={"steps": max(1, math.ceil(steps)), "tokens": None, "epochs": None})
 
     def cycle(self, step: int) -> range:
-        """The steps between two `restarts` that a step is among, all counted from 0."""
+        """Return the range of steps between two `restarts` that contains `step`. Steps are counted from 0."""
         restarts = [one for one in self.restarts if one < self.steps]
         start = max((one for one in restarts if one <= step), default=0)
         return range(start, min((one for one in restarts if one > step), default=self.steps))
 
     def starts_from(self, stages: Collection[str]) -> tuple[str, tuple[int, ...]] | None:
-        """The stage to start from, if `start_from` names one of `stages`, and the steps of its checkpoints.
+        """Parse `start_from` into a stage name and checkpoint steps, if it names one of `stages`.
 
-        Without steps, it is the end of that stage.
+        An empty tuple of steps stands for the end of that stage.
         """
         name, mark, steps = (self.start_from or "").partition("@")
         found = steps_in(steps)
@@ -188,7 +243,7 @@ class Stage(Section):
 
     @property
     def portions(self) -> dict[str, Portion]:
-        """What the mixture consists of, by name, each with its family and level."""
+        """The parts of the mixture with a positive weight, by name, each with its family and level set."""
         found = {}
         for name, weight in self.mixture.items():
             if weight > 0:
@@ -199,16 +254,19 @@ class Stage(Section):
 
     @property
     def levels(self) -> tuple[str, ...]:
-        """The levels it trains on, in order."""
+        """The distinct resolution levels that the stage trains at, in the order of the mixture."""
         return tuple(dict.fromkeys(str(one.level) for one in self.portions.values()))
 
     def levels_of(self, family: Family) -> tuple[str, ...]:
-        """The levels at which it trains on a family, in order."""
+        """Return the distinct resolution levels at which the stage trains on a family, in mixture order."""
         return tuple(dict.fromkeys(str(one.level) for one in self.portions.values() if one.family == family))
 
 
 def with_one_length(recipe: dict[str, Any], overridden: Collection[str]) -> dict[str, Any]:
-    """A recipe's values, in which the last `--set` of `steps`, `tokens` or `epochs` replaces the others."""
+    """Return the recipe with only one of `steps`, `tokens` and `epochs` in each stage that `--set` overrides.
+
+    The key that was overridden last replaces the other two.
+    """
     if not isinstance(recipe.get("stages"), dict):
         return recipe
     stages, lengths = dict(recipe["stages"]), {"steps", "tokens", "epochs"}
@@ -220,11 +278,11 @@ def with_one_length(recipe: dict[str, Any], overridden: Collection[str]) -> dict
 
 
 BEST = -1
-"""In place of a step: that of the checkpoint with the lowest held-out loss."""
+"""The placeholder step number that stands for the checkpoint with the lowest held-out loss."""
 
 
 def steps_in(text: str) -> tuple[int, ...]:
-    """The steps of checkpoints in `5000`, `4000+4500+5000` or `best`; none if a text is anything else."""
+    """Parse the checkpoint steps in `5000`, `4000+4500+5000` or `best`. Return () for any other text."""
     if text == "best":
         return (BEST,)
     steps = text.split("+")
@@ -232,7 +290,11 @@ def steps_in(text: str) -> tuple[int, ...]:
 
 
 _LOSSY_FROM, _ALL_PACKS = 500_000_000, "learnt_from_all_packs"
-"""With more weights that learn, release 0.1.1 could lose packs; later ones put this key into the manifest."""
+"""A parameter count and a manifest key, which together identify trainings hit by a bug in release 0.1.1.
+
+Above this number of trainable parameters, that release could skip some packs of a step. Later releases add
+the key to the manifest of such a training, to show that it is not affected.
+"""
 
 HOW_IT_RUNS = frozenset(
     {
@@ -247,43 +309,46 @@ HOW_IT_RUNS = frozenset(
         "keep_every",
     }
 )
-"""Settings of a stage that change the speed and the rounding, but not what is trained."""
+"""The stage settings that affect speed and rounding, but not what the model is trained on or how."""
 
 IN_PACKS = frozenset({"level", "mixture", "select", "drops", "dialogue", "packing"})
-"""Settings of a stage that only its packs depend on, which are an input of the training."""
+"""The stage settings that affect the training only through its input, the packs."""
 
 SCHEDULE = frozenset(
     {"steps", "tokens", "epochs"}
     | {"learning_rate", "warmup_steps", "final_learning_rate", "decay", "restarts", "changes"}
 )
-"""Settings of a stage that determine the number of steps and the learning rate of each."""
+"""The stage settings that determine the number of steps and the learning rate of each step."""
 
 
 class Previews(Section):
-    """What a stage samples while it trains."""
+    """The settings for the sample images that a stage generates during training."""
 
     evaluation: Evaluation
     level: Level
     seed: int
     captioned: list[str]
-    """Folders of `t2i/captioned`, if the prompts are captions."""
+    """The output folders of `t2i/captioned`, if the sample prompts are taken from training captions."""
 
 
 class TrainSettings(Section):
-    """training/<stage>, inputs packs/<stage>, tokenizer/joint and the previous stage, if any."""
+    """The settings of the job that builds `training/<stage>`.
+
+    The job's inputs are `packs/<stage>`, `tokenizer/joint` and the previous stage, if there is one.
+    """
 
     stage_name: str
     stage: Stage
     model: Model
     needed: tuple[int, ...] = ()
-    """Steps that later stages start from."""
+    """The steps whose checkpoints must be kept, because later stages start from them."""
     previews: Previews | None = Field(default=None, exclude_if=is_none)
-    """Added at launch, as they are no part of the result."""
+    """The settings for sample images. They are added at launch, because they do not affect the result."""
 
     def keeps(self, step: int) -> bool:
-        """Whether the checkpoint after so many steps stays, however many follow."""
+        """Return whether the checkpoint after `step` steps is kept, however many newer ones follow."""
         stage, every = self.stage, self.stage.keep_every
-        # A longer training is the same up to the decay.
+        # Keep the last checkpoint before the decay begins, because a longer training can resume from it.
         stable = stage.steps - round(stage.decay * stage.steps)
         is_last_stable = stage.decay > 0 and step == stable - stable % stage.checkpoint_every
         return step in self.needed or is_last_stable or (every is not None and step % every == 0)

@@ -1,4 +1,7 @@
-"""What a training has measured and sampled, whether it has finished or not. Imports no torch."""
+"""Access the metrics and sample images of a finished or running training, and name its checkpoints.
+
+This module does not import torch.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from nextscale.infra.manifest import read_table
 from nextscale.jobs.train.checkpoint_files import files_by_step, folder_of, is_finished
 
 METRICS = "data/metrics.parquet"
-"""The measurements of each step."""
+"""The path, within a finished training's output, of the table with the metrics of each step."""
 
 _SAMPLES = "samples"
 _PROMPTS = re.compile(r".*/step-([0-9]{8})/prompts\.json")
@@ -23,13 +26,16 @@ _PART = re.compile(r"(?P<run>.*/[0-9a-f]{16})(?:/model|/exports/step-(?P<steps>[
 
 
 def name_of(run: str) -> str:
-    """What commands call the training in a folder: `pretrain/4f0c2a19`."""
+    """Return the short name that commands use for the training in a folder, such as `pretrain/4f0c2a19`."""
     stage, fingerprint = run.rstrip("/").split("/")[-2:]
     return f"{stage}/{fingerprint[:8]}"
 
 
 def measurements(run: str) -> pa.Table | None:
-    """Of all steps of a finished training, else of those up to its newest checkpoint; None without one."""
+    """Read the table of a training's per-step metrics.
+
+    For an unfinished training, the table ends at the newest checkpoint. Return None if it has no checkpoint.
+    """
     if storage.exists(storage.join(run, METRICS)):
         return read_table(storage.join(run, METRICS))
     for step, names in reversed(files_by_step(run).items()):
@@ -40,25 +46,31 @@ def measurements(run: str) -> pa.Table | None:
 
 
 def export_folder(run: str, steps: Sequence[int]) -> str:
-    """Where the model of a checkpoint is published, or that of the mean of several."""
+    """Return the folder for the model exported from a run's checkpoint, or from the mean of several."""
     return storage.join(run, f"exports/step-{'-'.join(f'{step:08d}' for step in steps)}")
 
 
 def training_of(weights: str | None) -> tuple[str | None, tuple[int, ...]]:
-    """For the path of weights in a home: the training's folder, and the steps, or none for its end."""
+    """Parse a path of weights in a home into the training's folder and the checkpoint steps.
+
+    The steps are empty for the final model. The folder is None if the path does not belong to a training.
+    """
     found = _PART.fullmatch(weights or "")
     steps = found["steps"].split("-") if found and found["steps"] else ()
     return found["run"] if found else None, tuple(map(int, steps))
 
 
 def weights_name(weights: str) -> str:
-    """`pretrain/4f0c2a19@500` for the path of weights in a home; any other text as it is."""
+    """Return a short name such as `pretrain/4f0c2a19@500` for a path of weights in a home.
+
+    Any other string is returned unchanged.
+    """
     run, steps = training_of(weights)
     return f"{name_of(run)}@{'+'.join(map(str, steps))}".rstrip("@") if run else weights
 
 
 def publish_samples(run: str, step: int, samples: Mapping[str, bytes]) -> None:
-    """Store PNG files by their prompts; the list of prompts comes last."""
+    """Store a step's sample images, given as PNG bytes keyed by prompt. The prompt list is written last."""
     folder = storage.join(run, _SAMPLES, f"step-{step:08d}")
     for number, png in enumerate(samples.values()):
         storage.publish_bytes(storage.join(folder, f"{number}.png"), png)
@@ -66,13 +78,13 @@ def publish_samples(run: str, step: int, samples: Mapping[str, bytes]) -> None:
 
 
 def sampled_steps(run: str) -> list[int]:
-    """The steps that have samples, in order."""
+    """Return the steps at which a run stored sample images, in ascending order."""
     files = storage.list_files(storage.join(run, _SAMPLES))
     return sorted(int(found[1]) for file in files if (found := _PROMPTS.fullmatch(file.uri)))
 
 
 def samples_at(run: str, step: int) -> dict[str, str]:
-    """The URIs of a step's samples by their prompts."""
+    """Return the URIs of the sample images that a run stored at a step, keyed by prompt."""
     folder = storage.join(run, _SAMPLES, f"step-{step:08d}")
     prompts = json.loads(storage.read_bytes(storage.join(folder, "prompts.json")))
     return {prompt: storage.join(folder, f"{number}.png") for number, prompt in enumerate(prompts)}

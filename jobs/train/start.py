@@ -1,4 +1,4 @@
-"""The weights that a stage starts from, and the model that a checkpoint of it gives."""
+"""Build the initial model of a training stage, and export a stage's checkpoint as a complete model."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ from nextscale.model.transformer.model import NextScaleTransformer
 
 
 def first_checkpoint(task: Task[TrainSettings], world: World = ALONE) -> Saved | None:
-    """What the recipe says to start from, if it is a checkpoint of an earlier stage, or the mean of several.
+    """Read the checkpoint of an earlier stage, or the mean of several, that `start_from` names.
 
-    All processes of `world` read it together.
+    Return None if `start_from` names no checkpoint. All processes of `world` must call this together.
 
     Raises:
-        UserError: there is no such checkpoint.
+        UserError: the named checkpoint does not exist.
     """
     for name, folders in task.inputs.items():
         found = task.settings.stage.starts_from([name.removeprefix("training/")])
@@ -63,19 +63,19 @@ def first_checkpoint(task: Task[TrainSettings], world: World = ALONE) -> Saved |
 def start_model(
     task: Task[TrainSettings], first: Saved | None, world: World = ALONE, everywhere: bool = True
 ) -> NextScaleTransformer:
-    """The model that the recipe says to start from: of the stage before, or another, or a new one.
+    """Build a stage's initial model: the previous stage's model, a base model, or a newly initialised one.
 
-    Weights that the stage does not train are frozen. It has no LoRA yet.
+    Weights that the stage does not train are frozen. A LoRA is not added yet.
 
     Args:
-        task: the stage.
-        first: its `first_checkpoint`, which all processes of `world` read together.
+        task: the stage's task.
+        first: the result of `first_checkpoint`, whose weights all processes of `world` read together.
         world: this process and its peers.
-        everywhere: whether each process gets the weights, in fp32 on its CPU. Otherwise only rank 0 does, and
-            the others' are on the meta device, which is all that `start_engine` needs.
+        everywhere: whether every process gets the weights, in fp32 on its CPU. Otherwise only rank 0 does.
+            The other ranks then get a model on the meta device, which is all that `start_engine` needs.
 
     Raises:
-        UserError: there is no such model, or it does not match the tokenizers or the experts.
+        UserError: the model does not exist, or does not match the recipe's tokenizers or experts.
     """
     name, stage, own = task.settings.stage_name, task.settings.stage, task.settings.model
     previous = next((folders[0] for key, folders in task.inputs.items() if key.startswith("training/")), None)
@@ -100,7 +100,7 @@ def start_model(
     config = model.config
     inputs = ("extra_inputs", "codebook_width", "passes")
     has_new_inputs = any(getattr(had, name) != getattr(config, name) for name in inputs)
-    # Packs were filled by the recipe's layout, whatever the model to start from was trained on.
+    # The packs were filled for the recipe's layout, even if the initial model was trained on another.
     if (had.context_mode, had.read_again) != (config.context_mode, config.read_again) and world.rank == 0:
         was = f"context_mode: {had.context_mode}, read_again: {str(had.read_again).lower()}"
         world.log(f"the model to start from has `{was}`; it must learn the recipe's way of reading images")
@@ -112,14 +112,15 @@ def start_model(
         if stage.trainable != "all" or source is None or has_new_inputs:
             model.visual.requires_grad_(stage.trainable != "head")
             model.visual_head.requires_grad_(stage.trainable != "connector")
-    if model.config.extra_inputs:  # they compare sums of codes, which lose their meaning as the rows drift
+    # Extra inputs compare sums of code embeddings, which would lose their meaning if the rows drifted.
+    if model.config.extra_inputs:
         model.visual.codebook.requires_grad_(False)
     model.model.set_checkpointing(stage.gradient_checkpointing)
     return model.train()
 
 
 def _built_by_first(world: World, build: Callable[[], NextScaleTransformer]) -> NextScaleTransformer:
-    """The model that rank 0 builds; in the other processes, its like on the meta device."""
+    """Call `build` on rank 0 only. Other ranks get a model of the same configuration on the meta device."""
     if world.size == 1:
         return build()
     models: list[NextScaleTransformer] = []
@@ -140,7 +141,7 @@ def _without_weights(config: TransformerConfig) -> NextScaleTransformer:
 def _as_the_recipe_says(
     model: NextScaleTransformer, base: Base | None, task: Task[TrainSettings]
 ) -> NextScaleTransformer:
-    """The model to start from, with the recipe's codes and configuration."""
+    """Adapt the initial model to the recipe's image codebook and model configuration."""
     if base:
         tokenizer = task.inputs["tokenizer/joint"][0]
         if base.has_semantic_codes_unlike(tokenizer_config(tokenizer)):
@@ -149,7 +150,7 @@ def _as_the_recipe_says(
 
 
 def _fitting_base(task: Task[TrainSettings], world: World) -> Base | None:
-    """The model from outside the recipe that a stage starts from, if any. One process checks it for all."""
+    """Return the base model that a stage starts from, if any, after rank 0 has checked its compatibility."""
     settings, tokenizer = task.settings, task.inputs["tokenizer/joint"][0]
     find = partial(base_of, settings.stage_name, settings.stage.start_from, settings.model)
 
@@ -159,11 +160,11 @@ def _fitting_base(task: Task[TrainSettings], world: World) -> Base | None:
             base.require_inputs(settings.model)
 
     world.on_first(check)
-    return find()  # each machine has its own cache
+    return find()  # every process resolves the model, because each machine has its own cache
 
 
 def _new_model(task: Task[TrainSettings]) -> NextScaleTransformer:
-    """Random weights, or those of a language model, with new weights for images."""
+    """Create a transformer with random weights, or from a language model plus new weights for images."""
     tokenizer = load_tokenizer(task.inputs["tokenizer/joint"][0])
     text = keep_earlier_vocabulary(load_text(task.settings.model.text_tokenizer), task)
     with torch.random.fork_rng(devices=[]):
@@ -172,7 +173,10 @@ def _new_model(task: Task[TrainSettings]) -> NextScaleTransformer:
 
 
 def _require_trainable(name: str, stage: Stage, model: Model, start: TransformerConfig | None) -> None:
-    """Refuse what experts do not go with; `start` is of the model to start from, if that is known."""
+    """Reject settings that are incompatible with a mixture of experts.
+
+    `start` is the configuration of the initial model, if it is known.
+    """
     has_experts = bool(start and start.experts)
     if stage.lora and "attention" not in stage.lora.targets and (model.experts or has_experts):
         raise UserError("LoRA does not apply to experts", f"stages.{name}.lora.targets", "Add attention")
@@ -182,7 +186,10 @@ def _require_trainable(name: str, stage: Stage, model: Model, start: Transformer
 
 
 def _dialogue_warning(name: str, stage: Stage, had_dialogue: bool) -> str | None:
-    """What to say if a stage makes a model forget its dialogue format only because that is the default."""
+    """Return a warning if a stage would train a dialogue model without its chat format, or else None.
+
+    There is no warning if the recipe sets `dialogue: false` explicitly.
+    """
     if not had_dialogue or stage.dialogue or "dialogue" in stage.model_fields_set or not stage.learning_rate:
         return None
     what = "the model to start from was trained on dialogues, but will get its prompts without chat markers"
@@ -191,12 +198,12 @@ def _dialogue_warning(name: str, stage: Stage, had_dialogue: bool) -> str | None
 
 @torch.no_grad()
 def _read_together(output: str, world: World, keeps: bool) -> NextScaleTransformer:
-    """The model of a finished training. Each process reads a share of it, and gets the rest from the others.
+    """Load the model of a finished training, with each process reading a part and broadcasting it.
 
-    Unless this process `keeps` the weights, its model is on the meta device.
+    If `keeps` is false, this process discards the weights and gets a model on the meta device.
 
     Raises:
-        UserError: its files are damaged, or of another version.
+        UserError: the model's files are damaged, or were written by another version.
     """
     found = world.from_first(_look(output) if world.rank == 0 else None)
     assert found is not None
@@ -218,7 +225,7 @@ def _read_together(output: str, world: World, keeps: bool) -> NextScaleTransform
 
 
 def _look(output: str) -> tuple[list[FileEntry], TransformerConfig, StoredTensors]:
-    """What all processes have to know of a model: the files with its weights, configuration, tensors."""
+    """Return the weight files, the configuration and the lazy tensors of a finished training's model."""
     with model_folder(output, ".json") as folder:
         config = TransformerConfig.load(folder)
     files = [f for f in read_manifest(output).files if f.path.endswith(".safetensors") and f.path != FACTORS]
@@ -227,14 +234,14 @@ def _look(output: str) -> tuple[list[FileEntry], TransformerConfig, StoredTensor
 
 @torch.no_grad()
 def overwrite(model: nn.Module, saved: Saved, world: World = ALONE) -> None:
-    """Load the weights of a checkpoint, which has only those that its stage trained."""
+    """Copy a checkpoint's weights into the model. Weights that the checkpoint's stage froze are unchanged."""
     trained = {name: p for name, p in model.named_parameters() if name in saved.tensors}
     for name, weight in world.read_once(saved.tensors, {name: p.shape for name, p in trained.items()}):
         trained[name].copy_(weight)
 
 
 def start_stage(spec: JobSpec[TrainSettings]) -> NextScaleTransformer:
-    """The model that a stage starts from."""
+    """Build a stage's initial model from its job spec, in a single process."""
     task = task_of(spec)
     return start_model(task, first_checkpoint(task))
 
@@ -242,21 +249,22 @@ def start_stage(spec: JobSpec[TrainSettings]) -> NextScaleTransformer:
 def export(
     spec: JobSpec[Any], steps: Sequence[int], start: Callable[[Any], NextScaleTransformer] = start_stage
 ) -> str:
-    """Publish the model of a checkpoint like that of a finished training, also while training goes on.
+    """Export a checkpoint in the format of a finished training's model, even while the training is running.
 
-    With several steps, it is the mean of their checkpoints.
+    With several steps, the exported weights are the mean of their checkpoints.
 
     Args:
-        spec: of the training.
-        steps: of the checkpoints.
-        start: makes the model that the training starts from; checkpoints lack what it does not train.
+        spec: the training's job spec.
+        steps: the steps of the checkpoints.
+        start: a function that builds the training's initial model, which supplies the frozen weights that
+            checkpoints lack.
 
     Returns:
-        Its folder, below that of the training. If that cannot be written, a temporary one, which is removed
-        when the process ends.
+        The exported model's folder, inside the training's output. If the output cannot be written, the folder
+        is a temporary one that is removed when the process ends.
 
     Raises:
-        UserError: there is no such checkpoint.
+        UserError: a checkpoint does not exist.
     """
     folder = export_folder(spec.output, steps)
     if find_manifest(folder) is not None:

@@ -1,7 +1,7 @@
-"""Stop a training after its current step, with a checkpoint.
+"""Stop a training gracefully: after its current step, and with a checkpoint.
 
-The request is a file in the training's output, so anyone who can write to the home can make it, from any
-machine. Imports no torch.
+A stop request is a file in the training's output, so anyone who can write to the home can make one, from any
+machine. This module does not import torch.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ from nextscale.infra.errors import one_line
 _FILE = "stop"
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _REMOTE_SECONDS = 5
-"""Between two looks into a bucket."""
+"""The minimum number of seconds between checks for a stop request in remote storage."""
 
 
 def ask_to_stop(output: str) -> None:
-    """Make the training that publishes to `output` write a checkpoint and end."""
+    """Ask the training in the folder `output` to write a checkpoint after its current step, and end."""
     storage.publish_bytes(storage.join(output, _FILE), b"")
 
 
 class StopRequest:
-    """Tells whether a training was asked to stop; cheap enough for every step."""
+    """A callable that checks whether a training was asked to stop. It is cheap enough for every step."""
 
     def __init__(self, output: str) -> None:
         self._uri, self._next = storage.join(output, _FILE), 0.0
 
     def __call__(self) -> bool:
-        """A storage that fails has no request."""
+        """Return whether the stop file exists. A storage error counts as no request."""
         if time.monotonic() >= self._next:
             self._next = time.monotonic() + _REMOTE_SECONDS * storage.is_remote(self._uri)
             with suppress(Exception):
@@ -45,11 +45,11 @@ class StopRequest:
 def stoppable(
     output: str, has_begun: Callable[[], bool], log: Callable[[str], None]
 ) -> Iterator[Callable[[], None]]:
-    """Turn Ctrl-C, SIGTERM or SIGHUP into a stop request. No request outlives the block.
+    """Turn Ctrl-C, SIGTERM and SIGHUP into a stop request, which is removed when the block ends.
 
     A signal before the first step interrupts at once, and so does Ctrl-C after an earlier signal. A repeated
-    SIGTERM or SIGHUP does not: shells, `timeout` and batch scripts often deliver these twice. Signals that
-    the process ignores, as under `nohup`, stay ignored.
+    SIGTERM or SIGHUP does not, because shells, `timeout` and batch scripts often deliver these twice. Signals
+    that the process ignores, as under `nohup`, stay ignored.
 
     Yields a function that installs the handlers again, in case a library has replaced them.
 
@@ -58,7 +58,8 @@ def stoppable(
     """
     asking = threading.Thread(target=_ask_or_interrupt, args=(output, log), daemon=True)
     handlers = _SignalHandlers(asking, has_begun)
-    storage.tidy(storage.join(output, _FILE))  # of a run that was killed before it could stop
+    # a run that was killed before it could stop leaves its request behind
+    storage.tidy(storage.join(output, _FILE))
     handlers.install()
     try:
         yield handlers.install
@@ -78,7 +79,7 @@ def stoppable(
 
 
 class _SignalHandlers:
-    """The handlers of `stoppable`. They start the thread `asking`, which writes the stop request."""
+    """The signal handlers of `stoppable`. They start the thread `asking`, which writes the stop request."""
 
     def __init__(self, asking: threading.Thread, has_begun: Callable[[], bool]) -> None:
         self._asking, self._has_begun = asking, has_begun
@@ -101,13 +102,15 @@ class _SignalHandlers:
             raise KeyboardInterrupt
         if not self.is_signalled:
             self.is_signalled = True
-            self._asking.start()  # not in this thread, which may hold a lock of the log or the storage
+            # The request is written in another thread, because this one may hold a lock of the log or the
+            # storage.
+            self._asking.start()
 
 
 def _ask_or_interrupt(output: str, log: Callable[[str], None]) -> None:
     try:
         ask_to_stop(output)
-    except Exception:  # then no checkpoint could be written either
+    except Exception:  # a checkpoint could not be written either, so stop at once
         signal.raise_signal(signal.SIGINT)
     else:
         with suppress(OSError):  # the terminal may be closed

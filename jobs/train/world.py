@@ -1,6 +1,6 @@
-"""One training process among its peers: its rank, its device, and the operations that processes share.
+"""Describe one process of a distributed training: its rank, its device and its collective operations.
 
-The same loop runs in a worker of Ray Train and, as a world of one, in the calling process.
+The same training loop runs in a Ray Train worker and, with a world size of one, in the calling process.
 """
 
 from __future__ import annotations
@@ -20,23 +20,26 @@ from nextscale.infra.errors import UserError
 T = TypeVar("T")
 
 Tell = Callable[[int, int, dict[str, float]], None]
-"""Called with steps done, total steps and live figures."""
+"""A progress callback, which takes the completed steps, the total steps and the step's live metrics."""
 Log = Callable[[str], None]
-"""Called with one line of text."""
+"""A logging callback, which takes one line of text."""
 
 _LOG: Log = logging.getLogger(__name__).warning
 
 
 @dataclass(frozen=True)
 class Past:
-    """The measurements that a loop continues. Those of a training that it starts from end at step 0."""
+    """A message with the per-step metrics from before a training loop started or resumed.
+
+    The steps of an earlier training that supplied the initial weights are renumbered to end at step 0.
+    """
 
     rows: Sequence[dict[str, float]]
 
 
 @dataclass(frozen=True)
 class Samples:
-    """Images that the model has generated after a step, as PNG files by their prompts."""
+    """A message with the images that the model generated after a step, as PNG bytes keyed by prompt."""
 
     step: int
     images: Mapping[str, bytes]
@@ -44,21 +47,28 @@ class Samples:
 
 @dataclass(frozen=True)
 class Pause:
-    """A training loop that stopped at a checkpoint, because more processes could join."""
+    """The result of a training loop that stopped at a checkpoint, to be restarted with more workers."""
 
 
 class SharedError(UserError):
-    """Raised in all processes at once, so that a loop may end with it instead of being restarted."""
+    """An error raised in all processes at once, so that the loop can return it instead of being restarted."""
 
 
 Ending = UserError | Pause | None
-"""How a training loop ends, the same in all processes: with an error that no restart can fix, with a pause,
-after which it is started again, or at its end."""
+"""The result of a training loop, which is the same in all processes.
+
+It is an error that no restart can fix, a `Pause` after which the loop is started again, or None if the
+training finished.
+"""
 
 
 @dataclass(frozen=True)
 class World:
-    """A process of a training run. `tell`, `log` and `show` report to its caller, from rank 0 only."""
+    """One process's view of a distributed training: its rank, its device and the collective operations.
+
+    The callbacks `tell` (progress), `log` and `show` (samples and past metrics) report to the process that
+    launched the training. They have an effect only on rank 0.
+    """
 
     rank: int
     size: int
@@ -66,49 +76,49 @@ class World:
     tell: Tell
     log: Log = _LOG
     has_room: Callable[[], bool] | None = None
-    """Whether more processes could join now; None if none may."""
+    """A function that returns whether more workers could join now, or None if the world may not grow."""
     show: Callable[[Past | Samples], None] = lambda _: None
     is_asked_to_stop: Callable[[], bool] | None = None
 
     def should_stop(self) -> bool:
-        """Whether the training was asked to stop, as rank 0 sees it."""
+        """Return whether a stop was requested. Rank 0 checks, and broadcasts the answer."""
         return self.is_asked_to_stop is not None and self.from_first(
             self.rank == 0 and self.is_asked_to_stop()
         )
 
     def can_grow(self) -> bool:
-        """Whether more processes could join now, as rank 0 sees it."""
+        """Return whether resources for more workers are free. Rank 0 checks, and broadcasts the answer."""
         return self.has_room is not None and self.from_first(self.rank == 0 and self.has_room())
 
     def sum(self, values: Tensor) -> Tensor:
-        """The sum of `values` over all processes, on the CPU."""
+        """Return the sum of `values` over all processes, as a CPU tensor."""
         total = values.to(self.device, copy=True)
         if self.size > 1:
             dist.all_reduce(total)
         return total.cpu()
 
     def copy_from_first(self, tensors: Iterable[Tensor]) -> None:
-        """Overwrite tensors with rank 0's."""
+        """Overwrite the tensors in place with their values on rank 0."""
         if self.size > 1:
             for tensor in tensors:
                 dist.broadcast(tensor.detach(), src=0)
 
     def all(self, flag: bool) -> bool:
-        """Whether a flag is set in all processes."""
+        """Return whether `flag` is true in all processes."""
         return int(self.sum(torch.tensor(int(flag)))) == self.size
 
     def from_first(self, value: T) -> T:
-        """Rank 0's value, in every process."""
+        """Broadcast rank 0's `value`, and return it in every process."""
         values = [value]
         if self.size > 1:
             dist.broadcast_object_list(values, src=0, device=self.device)
         return values[0]
 
     def on_first(self, work: Callable[[], T]) -> T:
-        """The result of work that only rank 0 does, in every process.
+        """Call `work` on rank 0 only, and return its result in every process.
 
         Raises:
-            SharedError: it raised a UserError.
+            SharedError: `work` raised a `UserError`. Every process raises this error.
         """
         try:
             result = work() if self.rank == 0 else None
@@ -119,7 +129,7 @@ class World:
         return cast(T, result)
 
     def gather(self, value: T) -> list[T]:
-        """The values of all processes, in every process."""
+        """Return the list of every process's `value`, in rank order, in every process."""
         values = [value] * self.size
         if self.size > 1:
             dist.all_gather_object(values, value)
@@ -128,9 +138,10 @@ class World:
     def read_once(
         self, tensors: Mapping[str, Tensor], shapes: Mapping[str, torch.Size]
     ) -> Iterator[tuple[str, Tensor]]:
-        """The fp32 tensors with these names and shapes, in every process and on its device.
+        """Yield the named fp32 tensors on every process's device, reading each from storage only once.
 
-        Each is read by one process and sent to the others, or a thousand would read a whole checkpoint each.
+        The processes take turns to read a tensor and broadcast it. Otherwise each of a thousand processes
+        would read the whole checkpoint.
         """
         names = list(shapes)
         for start in range(0, len(names), self.size):
@@ -146,7 +157,7 @@ class World:
     def read_on_first(
         self, tensors: Mapping[str, Tensor], shapes: Mapping[str, torch.Size]
     ) -> Iterator[tuple[str, Tensor]]:
-        """As `read_once`, for tensors that only rank 0 has."""
+        """Yield the named fp32 tensors on every process's device, broadcast from rank 0's `tensors`."""
         for name, shape in shapes.items():
             tensor = torch.empty(shape, device=self.device)
             if self.rank == 0:
@@ -161,10 +172,10 @@ class World:
 
 
 ALONE = World(0, 1, torch.device("cpu"), lambda *_: None)
-"""A process without peers that reports to nobody."""
+"""The `World` of a single CPU process without peers, which discards its progress reports."""
 
 
 @contextmanager
 def alone(tell: Tell, log: Log = _LOG) -> Iterator[World]:
-    """A world with only this process, which needs no network."""
+    """Yield a single-process `World` on the CPU, which needs no network."""
     yield World(0, 1, torch.device("cpu"), tell, log)
