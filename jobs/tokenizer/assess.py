@@ -1,9 +1,9 @@
-"""Evaluate the tokenizer's three training stages on held-out pictures, at each level (paper 6.6, Table 12).
+"""Evaluate the tokenizer's three training stages on held-out images, at each level (paper 6.6, Table 12).
 
-One stage at one level is a unit of work. Pictures are measured one by one, so that no figure depends on
-batches.
+Each pair of a stage and a level is one work unit. Images are measured one at a time, so that no metric
+depends on the batch size.
 
-Shapes: 1 picture, 3 channels, H W pixels, N tokens.
+Shapes: 1 image, 3 channels, H W pixels, N tokens.
 """
 
 from __future__ import annotations
@@ -37,16 +37,16 @@ from nextscale.jobs.tokenizer.perceptual import Lpips
 from nextscale.jobs.tokenizer.settings import TokenizerEvaluationSettings
 
 STAGES = ("pixel", "joint", "decoder")
-"""The training stages, in order."""
+"""The names of the tokenizer's training stages, in order."""
 
 SHOWN = 8
-"""Pictures in the grids of reconstructions."""
+"""The number of images shown in a grid of reconstructions."""
 
 QUALITY_SCHEMA = pa.schema(
     [
         ("stage", pa.string()),
         ("level", pa.string()),
-        ("schedule", pa.string()),  # `all` for the pictures of all schedules
+        ("schedule", pa.string()),  # `all` in the row that aggregates all schedules
         ("pictures", pa.int64()),
         ("psnr", pa.float64()),
         ("ssim", pa.float64()),
@@ -62,11 +62,11 @@ Row = dict[str, Any]
 
 
 def run(spec: JobSpec[TokenizerEvaluationSettings], report: Reporter) -> Manifest:
-    """Measure the stages among the inputs at each level, on pictures that none of them trained on.
+    """Measure the reconstruction quality of each input tokenizer stage at each level, on held-out images.
 
     Raises:
-        UserError: no pictures are held out, a tokenizer's stride differs from a level's cell, or the weights
-            for LPIPS or rFID are not available.
+        UserError: no images are held out, a tokenizer's stride differs from a level's cell size, or the
+            weights for LPIPS or rFID are not available.
     """
     output = Output(spec.output)
     assessment = _Assessment(spec, output, report)
@@ -91,18 +91,19 @@ def run(spec: JobSpec[TokenizerEvaluationSettings], report: Reporter) -> Manifes
 
 
 class _Assessment:
-    """Measures the stages on the held-out pictures."""
+    """An evaluation of the tokenizer's stages on the held-out images, at every level."""
 
     def __init__(self, spec: JobSpec[TokenizerEvaluationSettings], output: Output, report: Reporter) -> None:
         self._spec, self._settings, self._output, self._report = spec, spec.settings, output, report
         self._device = Runner.of(spec).device
         levels = {name: level.schedules() for name, level in self._settings.levels.items()}
-        # By resolution, regardless of their order in the recipe.
+        # Sort the levels by resolution, regardless of their order in the recipe.
         self._levels = dict(sorted(levels.items(), key=lambda named: named[1][0].tokens))
         self._pictures = Pictures(find_pictures(spec.inputs["t2i/captioned"]), self._device)
         _, held_out = hold_out([ref.sample_id for ref in self._pictures.refs])
         self.stages = [stage for stage in STAGES if f"tokenizer/{stage}" in spec.inputs]
-        if not held_out and "pixel" not in self.stages:  # a pretrained tokenizer has seen none of them
+        # A pretrained tokenizer has not been trained on any of the images, so all of them can be used.
+        if not held_out and "pixel" not in self.stages:
             held_out = list(range(len(self._pictures.refs)))
         self._chosen = held_out[: self._settings.evaluation.pictures]
         beyond = len(held_out) - len(self._chosen)
@@ -110,7 +111,7 @@ class _Assessment:
         self.counts = Counts(total=len(held_out), kept=len(self._chosen), rejected=rejected)
 
     def measure(self) -> dict[str, Receipt]:
-        """Run the units that earlier runs did not finish; return all receipts in order, by unit."""
+        """Run the work units that earlier runs did not finish, and return all receipts keyed by unit name."""
         if not self._chosen:
             raise UserError("no images are held out", "tokenizer evaluation", "Add images")
         finished = self._output.receipts()
@@ -125,7 +126,7 @@ class _Assessment:
         return {name: finished[name] for name in units}
 
     def _do(self, name: str, level: str, stage: str, before: int, total: int) -> Receipt:
-        """Measure a stage at a level; publish the reconstructions to show."""
+        """Measure one tokenizer stage at one level, and publish a few reconstructions for the preview."""
         (folder,) = self._spec.inputs[f"tokenizer/{stage}"]
         tokenizer = load_tokenizer(folder)
         stride, cell = tokenizer.config.stride, self._settings.levels[level].cell
@@ -158,7 +159,7 @@ class _Assessment:
 
     @cached_property
     def _judges(self) -> tuple[Lpips | None, nn.Module | None]:
-        """The networks behind LPIPS and rFID, if they are wanted."""
+        """The LPIPS and Inception (rFID) networks. Each is None if its metric is turned off."""
         return load_judges(self._settings.evaluation, self._settings.vgg16, self._device)
 
     def show(self, receipts: Mapping[str, Receipt]) -> None:

@@ -1,4 +1,4 @@
-"""Refuse a recipe that does not fit its image tokenizer, before anything is trained."""
+"""Check that a recipe is compatible with its image tokenizer, before anything is trained."""
 
 from __future__ import annotations
 
@@ -13,14 +13,15 @@ from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.tokenizer.dictionary import SCALES
 
 _MOST_CODES = 2**16
-"""Tokens are stored in 16 bits."""
+"""The maximum codebook size, because token indices are stored in 16 bits."""
 
 
 def check_tokenizer(recipe: Recipe) -> None:
-    """Check the preset or the pretrained tokenizer, and every level in use. Loads no weights.
+    """Validate a recipe's image tokenizer against every level in use, without loading any weights.
 
     Raises:
-        UserError: the tokenizer is unavailable or unsupported, or its stride or codebook does not fit.
+        UserError: the tokenizer is unavailable or unsupported, or its stride or codebook does not suit the
+            recipe.
     """
     config = config_of(recipe.tokenizer)
     _require_semantic_patches(recipe.tokenizer, config)
@@ -36,10 +37,10 @@ def check_tokenizer(recipe: Recipe) -> None:
 
 
 def require_level(config: TokenizerConfig, name: str, level: Level) -> None:
-    """Refuse a level that a tokenizer cannot encode.
+    """Check that a tokenizer can encode the images of a level, given the level's cell size and margin.
 
     Raises:
-        UserError: names the level's setting.
+        UserError: it cannot, or the level's schedules are invalid. The message names the level's setting.
     """
     if level.cell != config.stride:
         what = f"{level.cell} pixels, but the tokenizer has a stride of {config.stride}"
@@ -54,10 +55,10 @@ def require_level(config: TokenizerConfig, name: str, level: Level) -> None:
 
 
 def require_codebook(config: TokenizerConfig, top_k: int) -> None:
-    """Refuse a codebook that is too large to store its indices, or too small for self-correction.
+    """Check that a codebook's indices fit in 16 bits, and that it has `top_k` codes for self-correction.
 
     Raises:
-        UserError: names the setting.
+        UserError: the codebook is too large or too small. The message names the setting.
     """
     if config.codebook_size > _MOST_CODES:
         what = f"it has {config.codebook_size:,} codes, but tokens are stored in 16 bits"
@@ -68,7 +69,10 @@ def require_codebook(config: TokenizerConfig, top_k: int) -> None:
 
 
 def _require_semantic_patches(tokenizer: Tokenizer, config: TokenizerConfig) -> None:
-    """A semantic encoder that is trained here has the preset's patches, whatever `sizes` says."""
+    """Check that the tokenizer's stride equals the patch size of the semantic encoder that the recipe trains.
+
+    That encoder always has the preset's patch size, even if `sizes` changes the stride.
+    """
     if "joint" not in tokenizer.trainings or tokenizer.semantic.pretrained:
         return
     if config.stride != (patch := preset_config(tokenizer.semantic_preset).stride):
@@ -78,7 +82,10 @@ def _require_semantic_patches(tokenizer: Tokenizer, config: TokenizerConfig) -> 
 
 
 def _require_dictionary(recipe: Recipe, config: TokenizerConfig) -> None:
-    """Its first scale has a single code, and its second needs no other after it."""
+    """Check the conditions for `codebook_fit: dictionary`: the preset, two scales, and no self-correction.
+
+    A dictionary has a single code for its first scale, and its second scale needs no finer scale after it.
+    """
     if config.unit_codes or config.semantic_width:
         what = "a dictionary needs the preset scenes or photo, and no semantic branch"
         raise UserError(what, "tokenizer.codebook_fit", "Change the preset, and leave out `joint`")
@@ -92,7 +99,10 @@ def _require_dictionary(recipe: Recipe, config: TokenizerConfig) -> None:
 
 
 def _warn_of_other_schedules(name: str, level: Level) -> None:
-    """VAR's residual convolutions were trained for fixed scales. Others work, as far as they generalise."""
+    """Warn if a level uses other scales than those that VAR's residual convolutions were trained for.
+
+    Other scales work only as far as the convolutions generalise.
+    """
     own = (var(256), var(512), var(1024))
     if not {one.grids for one in level.schedules()} <= {one.grids for one in own}:
         nearest = min(own, key=lambda one: abs(one.width * one.height - level.pixels))

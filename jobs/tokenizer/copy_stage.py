@@ -1,6 +1,6 @@
-"""The job in place of a training that the recipe leaves out: publishes the tokenizer before it, unchanged.
+"""The job that replaces an omitted tokenizer training stage, by copying the previous stage's model.
 
-Later jobs read `tokenizer/joint` and `tokenizer/decoder` whichever trainings there were.
+Later jobs can therefore read `tokenizer/joint` and `tokenizer/decoder`, whichever stages were trained.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from nextscale.jobs.tokenizer.pretrained_names import CopySettings
 
 
 def run(spec: JobSpec[CopySettings], _report: Reporter) -> Manifest:
-    """Publish the model of the only input under `model/`.
+    """Copy the model files of the job's only input to `model/` in the output.
 
     Raises:
-        UserError: its files are missing or damaged.
+        UserError: the input's model files are missing or damaged.
     """
     output, (key,) = Output(spec.output), spec.inputs
     with model_folder(only_input(spec, key)) as folder:

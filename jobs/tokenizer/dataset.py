@@ -1,6 +1,7 @@
-"""Random access to the curated pictures of all drops, decoded and cropped to a schedule.
+"""Provide random access to the curated images of all drops, decoded and cropped to a schedule.
 
-Which of them are held out, and which form the batch of a step, are pure functions of their ids and a seed.
+The held-out split and the batch of each step are pure functions of the sample ids and a seed. An image's
+"number" is its index in the list from `find_pictures`.
 
 Shapes: B batch, 3 channels, H W pixels of the schedule.
 """
@@ -31,7 +32,7 @@ from nextscale.model.scales import ScaleSchedule, nearest
 T = TypeVar("T")
 
 CACHE_BYTES = 512 * 2**20
-"""Decoded pixels that a process keeps; other pictures are decoded each time they are needed."""
+"""The size in bytes of each process's cache of decoded images. Other images are decoded at every use."""
 
 HELD_OUT_SHARE = 0.02
 HELD_OUT_LEAST = 16
@@ -39,19 +40,19 @@ HELD_OUT_MOST = 256
 
 
 class Batch(NamedTuple):
-    """Pictures by number, and the schedule that they are cropped to."""
+    """The indices of a batch's images, and the schedule whose size they are cropped to."""
 
     schedule: ScaleSchedule
     numbers: Sequence[int]
 
 
 def find_pictures(folders: Sequence[str]) -> list[PictureRef]:
-    """The pictures of finished captioned folders, sorted by sample id regardless of the order of folders."""
+    """Return references to all images in the given `t2i/captioned` outputs, sorted by sample id."""
     return sorted((ref for folder in folders for ref in images_in(folder)), key=_order)
 
 
 def find_documents(folders: Sequence[str], keep: Callable[[Document], T]) -> list[tuple[PictureRef, T]]:
-    """The pictures of `find_pictures`, each with what `keep` takes from its document."""
+    """Return the image references of `find_pictures`, each paired with `keep` applied to its document."""
     found = [(ref, keep(document)) for folder in folders for ref, document in documents_in(folder)]
     return sorted(found, key=lambda pair: _order(pair[0]))
 
@@ -61,7 +62,7 @@ def _order(ref: PictureRef) -> tuple[int, str]:
 
 
 class Pictures:
-    """Pictures by number, as tensors on a device."""
+    """A dataset that decodes curated images by index into tensors on a device, with a memory cache."""
 
     def __init__(
         self, refs: Sequence[PictureRef], device: torch.device | str = "cpu", cache_bytes: int = CACHE_BYTES
@@ -72,22 +73,22 @@ class Pictures:
         self._cache: dict[tuple[int, str], npt.NDArray[np.uint8]] = {}
 
     def one(self, number: int, schedules: Sequence[ScaleSchedule]) -> tuple[Tensor, ScaleSchedule]:
-        """A picture as [1, 3, H, W] in [-1, 1], and the schedule nearest to its shape; see `batch`."""
+        """Return one image as [1, 3, H, W] in [-1, 1], and the schedule closest to its aspect ratio."""
         ref = self.refs[number]
         schedule = nearest(schedules, ref.width, ref.height)
         return self.batch(Batch(schedule, [number])), schedule
 
     def batch(self, batch: Batch) -> Tensor:
-        """Pictures as [B, 3, H, W] in [-1, 1].
+        """Decode a batch's images into a tensor [B, 3, H, W] with values in [-1, 1].
 
         Raises:
-            UserError: a picture can no longer be decoded.
+            UserError: an image can no longer be decoded.
         """
         pixels_BHW3 = np.stack([self._pixels(number, batch.schedule) for number in batch.numbers])
         return self._to_device(torch.from_numpy(pixels_BHW3))
 
     def batches(self, batches: Iterable[Batch], workers: int) -> Generator[Tensor, None, None]:
-        """What `batch` returns for each, decoded ahead by `workers` processes; with 0, by this one."""
+        """Yield each batch's image tensor, prefetched by `workers` processes (0: decoded in this one)."""
         if workers == 0:
             yield from map(self.batch, batches)
             return
@@ -127,10 +128,10 @@ def _decode(ref: PictureRef, schedule: ScaleSchedule) -> npt.NDArray[np.uint8]:
 
 
 def hold_out(sample_ids: Sequence[int]) -> tuple[list[int], list[int]]:
-    """Split pictures into (training, held out), by number.
+    """Split the indices of `sample_ids` into a training list and a held-out list.
 
-    The smallest ids are held out: ids are hashes, so this is a fair sample that new data hardly changes. At
-    least half of a small set is for training.
+    The images with the smallest ids are held out. Ids are hashes, so this is a random sample that new data
+    hardly changes. At least half of a small dataset is used for training.
     """
     wanted = round(HELD_OUT_SHARE * len(sample_ids))
     count = min(max(wanted, HELD_OUT_LEAST), HELD_OUT_MOST, len(sample_ids) // 2)
@@ -140,7 +141,7 @@ def hold_out(sample_ids: Sequence[int]) -> tuple[list[int], list[int]]:
 
 @dataclass(frozen=True, eq=False)
 class Bucket:
-    """Pictures that are cropped to the same schedule."""
+    """An aspect ratio bucket: the indices of the images cropped to one schedule, and a batch size."""
 
     schedule: ScaleSchedule
     numbers: npt.NDArray[np.int64]
@@ -148,15 +149,15 @@ class Bucket:
 
     @property
     def decoded_bytes(self) -> int:
-        """Size of all its pictures at 8 bits per channel."""
+        """The memory in bytes that all of the bucket's images take when decoded at 8 bits per channel."""
         return 3 * self.schedule.width * self.schedule.height * len(self.numbers)
 
 
 def to_buckets(
     refs: Sequence[PictureRef], numbers: Iterable[int], schedules: Sequence[ScaleSchedule], batch_size: int
 ) -> list[Bucket]:
-    """Pictures by the schedule nearest to their shape."""
-    find = cache(partial(nearest, schedules))  # there are far fewer sizes than pictures
+    """Group the images with the given indices into buckets, by the schedule closest to their aspect ratio."""
+    find = cache(partial(nearest, schedules))  # there are far fewer distinct sizes than images
     found: defaultdict[str, list[int]] = defaultdict(list)
     for number in numbers:
         found[find(refs[number].width, refs[number].height).name].append(number)
@@ -164,11 +165,11 @@ def to_buckets(
 
 
 class BatchOrder:
-    """The batches of all epochs. The pictures of a batch share a bucket.
+    """The deterministic order of training batches over all epochs. Each batch comes from a single bucket.
 
-    In each epoch every bucket is shuffled and split into batches; its last batch is filled up from the start
-    of the bucket. Then the batches of all buckets are shuffled. Buckets with smaller batches have no more of
-    them than the others, and show other pictures in each epoch.
+    In each epoch, every bucket is shuffled and split into batches, and its last batch is filled up from the
+    start of the bucket. Then the batches of all buckets are shuffled together. A bucket with a smaller batch
+    size does not get more batches than the others, so each epoch shows a different subset of its images.
     """
 
     def __init__(self, buckets: Iterable[Bucket], seed: int) -> None:
@@ -177,10 +178,10 @@ class BatchOrder:
         largest = max(bucket.batch_size for bucket in self.buckets)
         starts = [range(0, len(bucket.numbers), largest) for bucket in self.buckets]
         self._places = np.array([(number, start) for number, found in enumerate(starts) for start in found])
-        self._shuffled = lru_cache(maxsize=2)(self._shuffle)  # reading ahead crosses the end of an epoch
+        self._shuffled = lru_cache(maxsize=2)(self._shuffle)  # prefetching can span two epochs
 
     def batch(self, step: int) -> Batch:
-        """The pictures of a step, counted from 0."""
+        """Return the image indices and the schedule of the batch for a step, counted from 0."""
         epoch, place = divmod(step, len(self._places))
         places, numbers = self._shuffled(epoch)
         which, start = places[place]
@@ -189,12 +190,12 @@ class BatchOrder:
         return Batch(bucket.schedule, chosen.tolist())
 
     def _shuffle(self, epoch: int) -> tuple[npt.NDArray[np.int64], list[npt.NDArray[np.int64]]]:
-        """The batches as (bucket, first place), and the numbers of each bucket."""
+        """Return an epoch's shuffled batches as (bucket, offset), and each bucket's shuffled indices."""
         rng = np.random.default_rng([self._seed, epoch])
         numbers = [rng.permutation(bucket.numbers) for bucket in self.buckets]
         return self._places[rng.permutation(len(self._places))], numbers
 
 
 def decoding_workers(buckets: Iterable[Bucket]) -> int:
-    """How many processes decode pictures ahead: none if each picture is decoded only once, into the cache."""
+    """Return the number of processes that should prefetch images: 0 if all images fit in the cache."""
     return 0 if sum(bucket.decoded_bytes for bucket in buckets) <= CACHE_BYTES else spare_cores()

@@ -1,6 +1,6 @@
-"""How well a tokenizer reconstructs pictures it has not seen, and how much of its codebook it uses.
+"""Measure a tokenizer's reconstruction quality and codebook usage at the end of its training.
 
-Shapes: 1 picture, 3 channels, H W pixels, V codebook rows.
+Shapes: 1 image, 3 channels, H W pixels, V codebook rows.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer
 
 SHOWN = 10
-"""Held-out pictures in the grid of reconstructions."""
+"""The number of held-out images shown in the grid of reconstructions."""
 
 _USES = {"never": 0, "1 to 3 times": 3, "4 to 15": 15, "16 to 63": 63, "64 to 255": 255, "more": 2**62}
-"""Bars of the histogram of codes, with the maximum number of uses in each."""
+"""The bins of the code usage histogram: each label with the maximum number of uses in its bin."""
 
 
 def evaluate(
@@ -33,11 +33,11 @@ def evaluate(
     schedules: Sequence[ScaleSchedule],
     output: Output,
 ) -> dict[str, Any]:
-    """Measure on held-out pictures, one by one, and publish reconstructions and a histogram of codes.
+    """Evaluate a tokenizer on held-out images, and publish sample reconstructions and a code usage histogram.
 
     Returns:
-        The means `psnr` and `ssim`; `codebook_use`, `dead_codes` and `perplexity` of the codes (see
-        jobs.tokenizer.metrics); `held_out`, the number of pictures.
+        The mean `psnr` and `ssim`, the code statistics `codebook_use`, `dead_codes` and `perplexity` (see
+        jobs.tokenizer.metrics), and the number of images as `held_out`.
     """
     metrics = ReconstructionMetrics(tokenizer.config.codebook_size)
     originals = []
@@ -58,7 +58,7 @@ def evaluate(
 
 
 def code_uses(counts_V: Tensor) -> dict[str, float]:
-    """The number of codes by how often they were used, in bins that grow fourfold."""
+    """Return a histogram of how often the codes were used, in bins that grow by a factor of four."""
     bars, least = {}, 0
     for name, most in _USES.items():
         bars[name] = float(((counts_V >= least) & (counts_V <= most)).sum())

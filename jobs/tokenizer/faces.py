@@ -1,8 +1,9 @@
-"""tokenizer/faces: which curated pictures show a face, so that training shows them more often (paper 3.1).
+"""The job `tokenizer/faces`: find the curated images with faces, which training oversamples (paper 3.1).
 
-Two of OpenCV's frontal Haar cascades must agree: the first proposes faces, the second confirms them.
-They find upright faces that look at the camera, from about a twentieth of the picture's longer side; drawn
-faces count too. Each curated tar is a unit of work and becomes one Parquet file with a row per picture.
+Two of OpenCV's frontal Haar cascades must agree: the first proposes faces, and the second confirms them. They
+find upright faces that look at the camera and measure at least about a twentieth of the image's longer side.
+Illustrated faces count too. Each curated tar is one work unit, and yields one Parquet file with a row per
+image.
 """
 
 from __future__ import annotations
@@ -42,15 +43,17 @@ SUFFIX = ".faces.parquet"
 SHEET_PICTURES = 24
 
 _SIDE = 512
-"""Pixels on the longer side of the copy that is searched."""
+"""The maximum length, in pixels, of the longer side of the downscaled copy that is searched for faces."""
 _LEAST_FACE = 24
-"""Smallest face, in pixels of that copy: anything smaller is mostly texture, or a face nobody notices."""
+"""The minimum face size in pixels of that copy. Smaller detections are mostly texture or barely visible."""
 _PROPOSE = ("frontalface_alt2", 5)
 _CONFIRM = ("frontalface_alt", 3)
-"""A cascade, and how many of its windows must agree. The second one rejects most false alarms of the first
-and hardly any real face."""
+"""The name of a Haar cascade, and the number of its overlapping detections that make a face.
+
+The confirming cascade rejects most false positives of the proposing cascade, and hardly any real faces.
+"""
 _AGREEMENT = 0.5
-"""Two boxes show the same face if their overlap covers at least this share of the smaller one."""
+"""The fraction of the smaller box that two boxes must have in common to count as the same face."""
 
 _SCHEMA = pa.schema(
     [
@@ -61,11 +64,15 @@ _SCHEMA = pa.schema(
         pa.field("reason", pa.string()),
     ]
 )
-"""`largest` is the largest face's share of the picture's area. A picture with a `reason` was not searched."""
+"""The schema of the face table, with one row per image.
+
+`largest` is the fraction of the image's area that its largest face covers. An image with a `reason` could not
+be decoded, and was not searched.
+"""
 
 
 class Box(NamedTuple):
-    """A rectangle in pixels; right and bottom are exclusive."""
+    """A rectangle in pixel coordinates. `right` and `bottom` are exclusive."""
 
     left: int
     top: int
@@ -74,12 +81,15 @@ class Box(NamedTuple):
 
     @property
     def area(self) -> int:
-        """Pixels; 0 if the rectangle is empty."""
+        """The area in pixels, which is 0 for an empty rectangle."""
         return max(0, self.right - self.left) * max(0, self.bottom - self.top)
 
 
 def find_faces(picture: Image.Image) -> list[Box]:
-    """The faces in an RGB picture of any size, in its pixel coordinates, largest first. A pure function."""
+    """Detect the faces in an RGB image, and return their boxes in its pixel coordinates, largest first.
+
+    The result is deterministic, and the image may have any size.
+    """
     copy = picture.convert("L")
     copy.thumbnail((_SIDE, _SIDE), Image.Resampling.LANCZOS)
     proposed = _detect(copy, *_PROPOSE)
@@ -91,7 +101,7 @@ def find_faces(picture: Image.Image) -> list[Box]:
 
 
 def faces_by_member(folders: Sequence[str]) -> dict[tuple[int, str], int]:
-    """The pictures with at least one face: (sample id, tar member) -> number of faces.
+    """Return the number of faces in each image that has any, keyed by (sample id, tar member).
 
     Args:
         folders: finished outputs of `tokenizer/faces`.
@@ -105,7 +115,7 @@ def faces_by_member(folders: Sequence[str]) -> dict[tuple[int, str], int]:
 
 
 def run(spec: JobSpec[FaceSettings], report: Reporter) -> Manifest:
-    """Look for faces in every curated picture of the drop. Undecodable pictures get a row with the reason.
+    """Detect faces in every curated image of a drop. An undecodable image gets a row with the reason.
 
     Raises:
         UserError: a curated tar is damaged.
@@ -135,7 +145,7 @@ def run(spec: JobSpec[FaceSettings], report: Reporter) -> Manifest:
 
 
 class FaceCounter:
-    """A worker, called with units whose payload is a tar's entry in its manifest."""
+    """A worker that counts the faces in each image of a curated tar. A unit's payload is the tar's entry."""
 
     def __init__(self, output: Output, captioned: str) -> None:
         cv2.setNumThreads(1)  # the other cores belong to other workers
@@ -143,7 +153,7 @@ class FaceCounter:
         self._captioned = captioned
 
     def __call__(self, unit: Unit[FileEntry]) -> Receipt:
-        """Publish `data/<unit>.faces.parquet`, with a row per picture in the order of the tar."""
+        """Write `data/<unit>.faces.parquet` with a row per image of the unit's tar, and return a receipt."""
         fix = "Lower it, then run again: finished work is kept"
         with enough_memory("there is too little memory to find faces", "inference.workers", fix):
             rows = [_look(*picture) for picture in track(_pictures(self._captioned, unit.payload))]
@@ -158,7 +168,7 @@ class FaceCounter:
 
 
 def _look(sample_id: int, member: str, data: bytes) -> dict[str, Any]:
-    """Search a picture; return its row."""
+    """Detect the faces in an encoded image, and return the image's row of the face table."""
     row: dict[str, Any] = dict.fromkeys(_SCHEMA.names) | {"sample_id": sample_id, "member": member}
     try:
         picture = decode(data)
@@ -170,10 +180,11 @@ def _look(sample_id: int, member: str, data: bytes) -> dict[str, Any]:
 
 
 def _pictures(folder: str, tar: FileEntry) -> Iterator[tuple[int, str, bytes]]:
-    """Sample id, member and bytes of every picture of a tar.
+    """Yield the sample id, member name and bytes of every image in a curated tar.
 
     Raises:
-        UserError: the tar cannot be read to its end. One truncated between members just looks shorter.
+        UserError: the tar cannot be read to its end. The documents are counted, because a tar that is
+            truncated between members raises no error itself.
     """
     found, why = 0, ""
     try:
@@ -213,10 +224,10 @@ def _with_faces(folder: str, path: str) -> list[dict[str, Any]]:
 def _sheet(
     captioned: str, folder: str, tars: Sequence[FileEntry], receipts: Sequence[Receipt]
 ) -> bytes | None:
-    """A PNG of pictures with their faces framed; None if no picture has one.
+    """Return a PNG contact sheet of images with their faces outlined, or None if no image has a face.
 
-    It shows the smallest sample ids: they are hashes, so this is a fair sample, and they come first in their
-    tars, so little has to be read.
+    The sheet shows the images with the smallest sample ids. Ids are hashes, so this is a random sample. These
+    images also come first in their tars, so little has to be read.
     """
     found = (
         (row["sample_id"], row["member"], tar.path)
@@ -237,7 +248,7 @@ def _sheet(
 
 
 def _framed(picture: Image.Image) -> tuple[Image.Image, str]:
-    """A small copy of a picture with frames around its faces, and its label."""
+    """Outline the faces in an image, shrink it to a thumbnail, and return it with a label."""
     faces = find_faces(picture)
     pen = ImageDraw.Draw(picture)
     for face in faces:

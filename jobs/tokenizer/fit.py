@@ -1,4 +1,4 @@
-"""The job behind `tokenizer.autoencoder`: fits a multi-scale codebook to a frozen autoencoder's latents.
+"""The job behind `tokenizer.autoencoder`: fit a multi-scale codebook to a frozen autoencoder's latents.
 
 Shapes: B batch, H W pixels, h w cells of the finest grid, P latent channels.
 """
@@ -29,13 +29,15 @@ from nextscale.model.tokenizer.autoencoder import CODES, config_for, load_networ
 from nextscale.model.tokenizer.codebook import _fit_damped
 
 LEAST_VECTORS, ENOUGH_VECTORS = 3, 40
-"""For each code. Every token of an image gives k-means one vector."""
+"""The minimum and the desired number of k-means vectors per code. Each image token provides one vector."""
 _LEAST_SAMPLE = 64
-"""Images, if there are so many: with fewer, coarse scales would lack colours."""
+"""The minimum number of images to fit on, if available. With fewer, coarse scales would lack colours."""
 
 
 def run(spec: JobSpec[CodebookSettings], report: Reporter) -> Manifest:
-    """Publish the tokenizer under `model/`. It names an autoencoder on the hub, and copies a local one.
+    """Fit a codebook to the autoencoder's latents of sample images, and publish the tokenizer under `model/`.
+
+    The tokenizer refers to a Hugging Face autoencoder by name, and includes a copy of a local autoencoder.
 
     Raises:
         UserError: the autoencoder cannot be loaded, or there are too few images for the codebook.
@@ -46,7 +48,8 @@ def run(spec: JobSpec[CodebookSettings], report: Reporter) -> Manifest:
     pictures = Pictures(find_pictures(spec.inputs["t2i/captioned"]), runner.device)
     require_images(len(pictures.refs), config, schedule)
     training, _ = hold_out([ref.sample_id for ref in pictures.refs])
-    sample = training[: sample_size(config, schedule)]  # ids are hashes, so the first are a fair sample
+    # Sample ids are hashes, so the first images are a random sample.
+    sample = training[: sample_size(config, schedule)]
     with blamed(), runner.loading():
         tokenizer = ImageTokenizer(config).eval()
         load_networks(tokenizer, config.autoencoder_weights or settings.autoencoder)
@@ -59,7 +62,7 @@ def run(spec: JobSpec[CodebookSettings], report: Reporter) -> Manifest:
             report.progress(done, len(sample), "images")
         latents_BPhw = torch.cat(latents)
         _fit_damped(tokenizer.quantizer, latents_BPhw, schedule, torch.Generator().manual_seed(spec.seed))
-    tokenizer.pixel_encoder = encoder  # without the cache, whose weights have other names
+    tokenizer.pixel_encoder = encoder  # remove the cache wrapper, which changes the weights' names
     output = Output(spec.output)
     with storage.temporary_folder(spec.output) as folder:
         tokenizer.cpu().save_pretrained(folder)
@@ -71,7 +74,7 @@ def run(spec: JobSpec[CodebookSettings], report: Reporter) -> Manifest:
 
 
 def autoencoder_config(name: str, codebook_size: int | None) -> TokenizerConfig:
-    """The configuration that the job will publish. Reads no weights.
+    """Return the configuration of the tokenizer built on the autoencoder `name`, without reading weights.
 
     Raises:
         UserError: the autoencoder is unavailable or unsupported.
@@ -81,15 +84,15 @@ def autoencoder_config(name: str, codebook_size: int | None) -> TokenizerConfig:
 
 
 def sample_size(config: TokenizerConfig, schedule: ScaleSchedule) -> int:
-    """How many images a codebook is fitted to, if there are so many."""
+    """Return the number of images that a codebook should be fitted to, if the dataset has that many."""
     return max(_LEAST_SAMPLE, math.ceil(ENOUGH_VECTORS * config.codebook_size / schedule.tokens))
 
 
 def require_images(images: int, config: TokenizerConfig, schedule: ScaleSchedule) -> None:
-    """Refuse a codebook that so many images cannot fill; up to half of them are held out.
+    """Check that there are enough images to fit the codebook, allowing for half of them to be held out.
 
     Raises:
-        UserError: says how many it takes.
+        UserError: there are too few images. The message says how many are needed.
     """
     least = 2 * math.ceil(LEAST_VECTORS * config.codebook_size / schedule.tokens)
     if images < least:
@@ -101,5 +104,5 @@ def require_images(images: int, config: TokenizerConfig, schedule: ScaleSchedule
 
 
 def blamed() -> AbstractContextManager[None]:
-    """Report problems with the autoencoder's files as those of its setting."""
+    """Return a context that reports bad autoencoder files as an error of `tokenizer.autoencoder`."""
     return blaming("tokenizer.autoencoder", "Download or copy it again")

@@ -1,6 +1,6 @@
-"""Measure a tokenizer on a folder of pictures, at the requested resolutions.
+"""Measure a tokenizer's reconstruction quality on a folder of images, at the requested resolutions.
 
-Shapes: 1 picture, 3 channels, H W pixels.
+Shapes: 1 image, 3 channels, H W pixels.
 """
 
 from __future__ import annotations
@@ -30,28 +30,28 @@ if TYPE_CHECKING:
     from nextscale.model.tokenizer import TokenizerConfig
 
 TABLE_14_SCALES = {256: 12, 512: 16, 1024: 18}
-"""Number of scales of Table 14's levels, by the side of their square pictures."""
+"""The number of scales at each resolution of the paper's Table 14, keyed by the side of a square image."""
 
 TOKENFLOW = {"clip": (tokenflow(224), tokenflow(256)), "siglip": (tokenflow(384),)}
-"""Schedules of TokenFlow's tokenizers, by their semantic encoder."""
+"""The scale schedules of TokenFlow's tokenizers, keyed by the type of their semantic encoder."""
 
 _VAR = (var(256), var(512), var(1024))
 
 LEAST_CELL = 128
-"""Minimum size of a picture's cell on the sheet, in pixels per side."""
+"""The minimum side, in pixels, of each image's tile on the contact sheet."""
 
 Pair = tuple[Image.Image, Image.Image]
 
 
 @dataclass(frozen=True)
 class FolderQuality:
-    """The measurements at one size."""
+    """A tokenizer's reconstruction metrics on a folder of images at one resolution, with a few examples."""
 
     figures: Figures
     unreadable: dict[str, int]
-    """Number of skipped files, by reason."""
+    """The number of files that were skipped as unreadable, keyed by reason."""
     shown: list[Pair]
-    """Some pictures, each with its reconstruction."""
+    """A few example images, each paired with its reconstruction."""
 
 
 def load_folder(folder: Path) -> ImageTokenizer:
@@ -73,10 +73,10 @@ def load_folder(folder: Path) -> ImageTokenizer:
 
 
 def find_files(folder: Path) -> list[Path]:
-    """The pictures in a folder and its subfolders, by name.
+    """Return the paths of the image files in a folder and its subfolders, sorted by name.
 
     Raises:
-        UserError: there are none.
+        UserError: the folder has no images.
     """
     uris = [file.uri for file in storage.list_files(str(folder))]
     files = [Path(uri) for uri in uris if split(uri)[1] not in DATA]
@@ -88,11 +88,14 @@ def find_files(folder: Path) -> list[Path]:
 def schedules_of_size(
     config: TokenizerConfig, size: int, trained: Iterable[tuple[ScaleSchedule, ...]] = ()
 ) -> tuple[ScaleSchedule, ...]:
-    """The schedules of a tokenizer whose square picture has `size` pixels per side.
+    """Choose the scale schedules with which to evaluate a tokenizer at `size` x `size` pixels.
 
-    These are the schedules of a level it was `trained` on if one has that size, and TokenFlow's or VAR's for
-    their tokenizers. Others use Table 14's rows if it has a level of that size and cells have 16 pixels, and
-    otherwise a square with the table's grid sides.
+    The first of these that applies is used:
+
+    - the schedules of a level in `trained` that has this size;
+    - TokenFlow's or VAR's own schedule, for their tokenizers;
+    - the schedules of Table 14, if the table has this size and the stride is 16;
+    - one square schedule with the grid sides of Table 14.
 
     Raises:
         UserError: the tokenizer has no schedule of this size.
@@ -116,7 +119,7 @@ def schedules_of_size(
 
 
 def size_of(schedules: Sequence[ScaleSchedule]) -> int:
-    """Pixels per side of the square picture of a level's schedules."""
+    """Return the resolution of a level: the width in pixels of its most nearly square schedule."""
     return nearest(schedules, 1, 1).width
 
 
@@ -127,9 +130,10 @@ def measure_folder(
     make_metrics: Callable[[], ReconstructionMetrics],
     progress: Callable[[int, int], None],
 ) -> dict[int, FolderQuality]:
-    """Measure the same files at each size; `progress` receives (done, total) over all sizes.
+    """Reconstruct the image files with a tokenizer at each size, and return the quality per size.
 
-    Each picture is scaled and cropped to the schedule nearest to its shape, and reconstructed on its own.
+    Each image is scaled and cropped to the schedule closest to its aspect ratio, and reconstructed on its
+    own. `progress` is called with (done, total), counted over all sizes.
 
     Raises:
         UserError: none of the files can be decoded.
@@ -163,7 +167,7 @@ def measure_folder(
 
 
 def sheet(qualities: Mapping[int, FolderQuality]) -> Image.Image:
-    """The sample pictures, with their reconstructions at each size below, all at full size."""
+    """Return a contact sheet of the example images, with one row of unscaled reconstructions per size."""
     originals = [original for original, _ in qualities[max(qualities)].shown]
     rows = {f"{size} pixels": [decoded for _, decoded in q.shown] for size, q in qualities.items()}
     sides = [side for image in originals for side in image.size]

@@ -1,7 +1,8 @@
-"""Whether a tokenizer garbles an image, as one that knows only shapes does with a photograph.
+"""Detect that a tokenizer garbles an image, as a tokenizer trained only on shapes does with a photograph.
 
-The PSNR of whole images cannot tell: every tokenizer invents the fine texture of a meadow. But a tokenizer
-that suits an image keeps its colours and layout, so thumbnails are compared.
+The PSNR of full-size images cannot show this, because every tokenizer invents fine texture, such as a
+meadow's. A tokenizer that suits an image does preserve its colours and layout, so thumbnails are compared
+instead.
 
 Shapes: B batch, H W pixels.
 """
@@ -12,20 +13,23 @@ from torch import Tensor
 from torch.nn.functional import adaptive_avg_pool2d
 
 FOR_PHOTOS = "flowers"
-"""The shipped model whose tokenizer suits any photograph."""
+"""The name of the shipped model whose tokenizer suits any photograph."""
 
 LEAST_PSNR = 23.0
-"""Of thumbnails, in decibels; `bench/quality/photos.py` measures what the shipped tokenizers reach."""
+"""The thumbnail PSNR, in decibels, below which a reconstruction counts as garbled.
+
+`bench/quality/photos.py` measures the values that the shipped tokenizers reach.
+"""
 
 _SIDE = 16
 
 
 def thumbnail_psnr(original_BCHW: Tensor, decoded_BCHW: Tensor) -> Tensor:
-    """The PSNR [B] in decibels between images in [-1, 1], after both are shrunk to 16x16 pixels."""
+    """Return the PSNR [B] in decibels between images in [-1, 1], after shrinking both to 16x16 pixels."""
     errors_B = adaptive_avg_pool2d(original_BCHW - decoded_BCHW, _SIDE).square().mean(dim=(1, 2, 3))
     return 10 * (4 / errors_B).log10()
 
 
 def is_garbled(original_1CHW: Tensor, decoded_1CHW: Tensor) -> bool:
-    """Whether a reconstruction has lost an image's colours or layout."""
+    """Return whether a reconstruction has lost the image's colours or layout, judged by thumbnail PSNR."""
     return bool(thumbnail_psnr(original_1CHW, decoded_1CHW) < LEAST_PSNR)

@@ -1,6 +1,6 @@
-"""The gradient of a tokenizer's losses over a worker's images, in micro-batches if need be.
+"""Compute the gradient of a tokenizer's losses over one worker's images, in micro-batches if necessary.
 
-Shapes: B images of a worker, b of a micro-batch, C channels, H W pixels.
+Shapes: B images of a worker, b images of a micro-batch, C channels, H W pixels.
 """
 
 from __future__ import annotations
@@ -18,15 +18,18 @@ from nextscale.model.tokenizer.losses import PatchDiscriminator, TokenizerLoss, 
 
 
 class Gradient:
-    """Adds gradients to the tokenizer's weights. `adversarial` is the weight of that loss."""
+    """The forward and backward pass of tokenizer training, which accumulates gradients over micro-batches.
+
+    `adversarial` is the weight of the adversarial loss.
+    """
 
     def __init__(self, losses: TokenizerLoss, adversarial: float) -> None:
         self._losses, self._adversarial = losses, adversarial
         self._shared: DistributedDataParallel | None = None
 
     def distribute(self) -> None:
-        """From now on, average them over all processes."""
-        # Not the buffers: each process counts its own use of the codes.
+        """Wrap the model in `DistributedDataParallel`, to average later gradients over all processes."""
+        # Buffers are not broadcast, because each process keeps its own code usage counts.
         self._shared = DistributedDataParallel(self._losses, broadcast_buffers=False)
 
     def compute(
@@ -37,11 +40,14 @@ class Gradient:
         discriminator: PatchDiscriminator | None,
         at_once: int,
     ) -> tuple[dict[str, Tensor], Tensor]:
-        """Return the losses by name and the reconstructions, as `TokenizerLoss` does for all images.
+        """Backpropagate the losses of a batch, and return the losses by name and the reconstructions.
+
+        The results equal those of one `TokenizerLoss` call on the whole batch.
 
         Args:
-            generator: makes one in the same state each time, so that all images lose the same scales.
-            at_once: images of a micro-batch, which changes only the rounding.
+            generator: a function that returns a random generator in the same state at every call, so that the
+                same scales are dropped for all images.
+            at_once: the number of images per micro-batch. It affects only the rounding.
         """
         losses_of, device = self._shared or self._losses, images_BCHW.device
         if at_once >= len(images_BCHW):
@@ -72,9 +78,9 @@ class Gradient:
         return {name: sums[name] for name in [*losses, *sums]}, torch.cat(decoded)
 
     def _judge(self, discriminator: PatchDiscriminator, decoded_BCHW: Tensor) -> tuple[Tensor, Tensor]:
-        """The adversarial loss, and the weighted loss's gradient for the reconstructions.
+        """Return the adversarial loss, and its weighted gradient with respect to the reconstructions.
 
-        The discriminator normalises by the statistics of its batch, so it has to see all images at once.
+        The discriminator uses batch normalisation, so it must see all images at once.
         """
         with mixed_precision(decoded_BCHW.device):
             loss = adversarial_loss(discriminator, decoded_BCHW.requires_grad_())

@@ -1,7 +1,7 @@
-"""A cache of an autoencoder's latents, shared by all jobs of a home.
+"""Cache an autoencoder's latents on disk, shared by all jobs of a home.
 
-A CPU takes a second to encode a small image, and a millisecond to quantise it. So other captions, views,
-codes or families should not cost that second again.
+A CPU takes a second to encode a small image, but only a millisecond to quantise it. With the cache, changing
+the captions, views, codes or families does not repeat the encoding.
 
 Shapes: B batch, H W pixels, h w cells of the finest grid, P latent channels.
 """
@@ -23,7 +23,10 @@ _CHECKSUM = 32
 
 
 def cache_latents(tokenizer: ImageTokenizer, cache: str | None) -> None:
-    """Let a tokenizer reuse its autoencoder's work on a CPU; other tokenizers stay as they are."""
+    """Make a tokenizer cache its autoencoder's latents in the folder `cache` when it encodes on a CPU.
+
+    This does nothing if `cache` is None or the tokenizer is not built on a published autoencoder.
+    """
     if cache and tokenizer.config.autoencoder:
         folder = storage.join(cache, "latents-1")
         cached = _Cached(tokenizer.pixel_encoder, tokenizer.config.autoencoder, folder)
@@ -31,7 +34,10 @@ def cache_latents(tokenizer: ImageTokenizer, cache: str | None) -> None:
 
 
 class _Cached(nn.Module):
-    """An entry is named by all that rounding depends on, so it is exactly what encoding would give."""
+    """An encoder wrapper that caches latents on disk.
+
+    The cache key covers everything that affects rounding, so a cached result equals a fresh one exactly.
+    """
 
     def __init__(self, encoder: nn.Module, settings: object, folder: str) -> None:
         super().__init__()
@@ -39,8 +45,8 @@ class _Cached(nn.Module):
         self._identity = _digest(settings, encoder.parameters())
 
     def forward(self, images_BCHW: Tensor) -> Tensor:
-        """Latents [B, P, h, w]."""
-        if not images_BCHW.is_cpu:  # a GPU is faster than a file for each image
+        """Return the latents [B, P, h, w] of the images, from the cache if possible."""
+        if not images_BCHW.is_cpu:  # encoding on a GPU is faster than reading a file per image
             latents_BPhw: Tensor = self.encoder(images_BCHW)
             return latents_BPhw
         rounding = [self._identity, torch.is_autocast_enabled("cpu"), torch.get_num_threads()]

@@ -1,6 +1,7 @@
-"""How close reconstructions are to their pictures: the columns of the paper's Table 12.
+"""Measure how close reconstructions are to the original images, with the metrics of the paper's Table 12.
 
-All figures are measured on pictures as users get them: rounded to 8 bits, values 0..1 (data range 1.0).
+All metrics are computed on images as users get them: rounded to 8 bits, and then scaled to 0..1 (data range
+1.0).
 
 Shapes: B batch, 3 channels, H W pixels, N tokens, V codebook rows, F features.
 """
@@ -28,13 +29,13 @@ from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.tokenizer.codebook import code_use
 
 ALL = "all"
-"""Name of the figures over all groups."""
+"""The group name under which the metrics over all images are reported."""
 
 PSNR_MOST = 100.0
-"""PSNR of identical pictures in decibels; their true ratio is infinite."""
+"""The PSNR in decibels that is reported for identical images, whose true PSNR is infinite."""
 
 SSIM_WINDOW = 11
-"""Pixels per side of SSIM's Gaussian window (sigma 1.5); smaller pictures have no SSIM."""
+"""The side of SSIM's Gaussian window (sigma 1.5), in pixels. SSIM is not computed for smaller images."""
 
 _INCEPTION_WHERE = "tokenizer_evaluation.inception"
 _INCEPTION_FIX = "Use a local file with torch-fidelity's Inception weights, or set rfid to false"
@@ -42,39 +43,41 @@ _INCEPTION_FIX = "Use a local file with torch-fidelity's Inception weights, or s
 
 @dataclass(frozen=True)
 class Figures:
-    """Measurements over a set of pictures; None if not measured, or not measurable."""
+    """The reconstruction metrics of a set of images. A metric is None if it was not or cannot be measured."""
 
     pictures: int
     psnr: float
-    """Mean of the pictures' peak signal-to-noise ratios, in decibels."""
+    """The mean peak signal-to-noise ratio of the images, in decibels."""
     ssim: float | None
-    """Mean structural similarity, at most 1, of pictures with at least SSIM_WINDOW pixels per side."""
+    """The mean structural similarity (at most 1) of the images with at least SSIM_WINDOW pixels per side."""
     lpips: float | None
-    """Mean perceptual distance, at least 0, of pictures with at least LPIPS_LEAST_SIDE pixels per side."""
+    """The mean perceptual distance (0 or more) of images with at least LPIPS_LEAST_SIDE pixels per side."""
     rfid: float | None
-    """Frechet distance between the Inception features of the pictures and of the reconstructions."""
+    """The Frechet distance between the Inception features of the images and of their reconstructions."""
     codebook_use: float
-    """Share of the codes that occur."""
+    """The fraction of the codebook's codes that are used at least once."""
     dead_codes: int
-    """Number of codes that do not occur."""
+    """The number of codes that are never used."""
     perplexity: float
-    """exp of the entropy of the code frequencies: the number of equally frequent codes with that entropy."""
+    """The exponential of the entropy of the code frequencies: the effective number of codes in use."""
 
 
 class ReconstructionMetrics:
-    """Measures pictures and their reconstructions, by group (such as the schedule) and overall.
+    """An accumulator of reconstruction metrics, per group of images (such as a schedule) and overall.
 
-    SSIM is torchmetrics' with the true data range, 1.0. TokenFlow passes 2.0 for values in 0..1, which makes
-    the stabilising constants four times as large and inflates SSIM: do not compare with its figures.
+    SSIM comes from torchmetrics, with the true data range of 1.0. TokenFlow passes 2.0 for values in 0..1,
+    which makes the stabilising constants four times as large and inflates SSIM. Its numbers are therefore not
+    comparable.
 
-    rFID needs two pictures, and below a few thousand it is biased upwards: compare only figures over the same
-    number of pictures. It is not measured by group, because a few pictures say nothing about a distribution.
+    rFID needs at least two images, and is biased upwards below a few thousand, so compare only values for the
+    same number of images. It is not computed per group, because a few images say nothing about a
+    distribution.
     """
 
     def __init__(
         self, codebook_size: int, lpips: Lpips | None = None, inception: nn.Module | None = None
     ) -> None:
-        """`inception`: maps 8-bit images [B, 3, H, W] to features [B, F], with F in `num_features`."""
+        """Start with no images. `inception` maps uint8 images [B, 3, H, W] to [B, `num_features`]."""
         self._codebook_size = codebook_size
         self._lpips = lpips
         self._fid = FrechetInceptionDistance(inception) if inception is not None else None
@@ -85,10 +88,10 @@ class ReconstructionMetrics:
     def update(
         self, original_BCHW: Tensor, decoded_BCHW: Tensor, indices_BN: Tensor, group: str = ALL
     ) -> None:
-        """Measure pictures in [-1, 1] of the same size, and the codes behind their reconstructions.
+        """Add a batch of images in [-1, 1], their reconstructions and their code indices to the metrics.
 
         Raises:
-            ValueError: the shapes of pictures and reconstructions differ.
+            ValueError: the images and the reconstructions have different shapes.
         """
         if original_BCHW.shape != decoded_BCHW.shape:
             raise ValueError(
@@ -110,10 +113,10 @@ class ReconstructionMetrics:
             self._fid.update(decoded_BCHW, real=False)
 
     def compute(self) -> dict[str, Figures]:
-        """The figures of each group, by name, with `ALL` last.
+        """Return the metrics of each group, keyed by group name, with the overall group `ALL` last.
 
         Raises:
-            ValueError: nothing was measured.
+            ValueError: no images were added.
         """
         if not self._groups:
             raise ValueError("no images were measured")
@@ -124,14 +127,14 @@ class ReconstructionMetrics:
         return {**by_group, ALL: self._all.figures(rfid)}
 
     def code_counts(self) -> Tensor:
-        """How often each code occurs over all groups: [V], int64."""
+        """Return the number of times that each code was used over all groups, as an int64 tensor [V]."""
         return self._all.counts_V
 
 
 def reconstruct(
     tokenizer: ImageTokenizer, original_13HW: Tensor, schedule: ScaleSchedule, metrics: ReconstructionMetrics
 ) -> Tensor:
-    """Encode and decode a picture, and measure it in the group of its schedule."""
+    """Encode and decode an image, add the result to `metrics` under its schedule's name, and return it."""
     indices_1N = tokenizer.encode(original_13HW, schedule)
     decoded_13HW = tokenizer.decode(indices_1N, schedule)
     metrics.update(original_13HW, decoded_13HW, indices_1N, schedule.name)
@@ -139,15 +142,15 @@ def reconstruct(
 
 
 class _Group:
-    """How often each code occurs in a set of pictures, and what was measured of each picture, by name."""
+    """The accumulated statistics of a group of images: code usage counts, and each image's metric values."""
 
     def __init__(self, codebook_size: int) -> None:
         self.counts_V = torch.zeros(codebook_size, dtype=torch.int64)
         self.values: defaultdict[str, list[float]] = defaultdict(list)
 
     def figures(self, rfid: float | None) -> Figures:
-        """Means over the pictures."""
-        # From exact sums, which do not depend on the order of the pictures.
+        """Return the group's mean metrics and codebook statistics."""
+        # Exact sums make the means independent of the order of the images.
         means = {name: math.fsum(values) / len(values) for name, values in self.values.items() if values}
         use = code_use(self.counts_V)
         return Figures(
@@ -163,22 +166,22 @@ class _Group:
 
 
 def to_8_bits(images_BCHW: Tensor) -> Tensor:
-    """Pictures in [-1, 1] as uint8 in 0..255, rounded as in image files."""
+    """Convert images in [-1, 1] to uint8 in 0..255, rounded as in image files."""
     return ((images_BCHW.float() + 1) * 127.5).round().clamp(0, 255).to(torch.uint8)
 
 
 def psnr(original_BCHW: Tensor, decoded_BCHW: Tensor) -> list[float]:
-    """Peak signal-to-noise ratio of each pair of 8-bit pictures, in decibels; at most PSNR_MOST."""
+    """Return the PSNR in decibels of each pair of 8-bit images, capped at PSNR_MOST."""
     pair = _unit(decoded_BCHW), _unit(original_BCHW)
     ratios_B = peak_signal_noise_ratio(*pair, data_range=1.0, reduction="none", dim=(1, 2, 3))
     return [float(ratio) for ratio in ratios_B.clamp(max=PSNR_MOST)]
 
 
 def ssim(original_BCHW: Tensor, decoded_BCHW: Tensor) -> list[float]:
-    """Structural similarity of each pair of 8-bit pictures; empty if they are too small.
+    """Return the SSIM of each pair of 8-bit images, or an empty list if they are smaller than SSIM's window.
 
-    The mean is over the windows that lie within the picture (Wang et al. 2004). torchmetrics' own mean also
-    includes windows over a mirrored border, which affects small pictures more than large ones.
+    The mean is taken over the windows that lie inside the image (Wang et al. 2004). torchmetrics' own mean
+    also includes windows over a mirrored border, which affects small images more than large ones.
     """
     if min(original_BCHW.shape[2:]) < SSIM_WINDOW:
         return []
@@ -192,10 +195,10 @@ def ssim(original_BCHW: Tensor, decoded_BCHW: Tensor) -> list[float]:
 def load_judges(
     evaluation: TokenizerEvaluation, vgg16: str | None, device: str
 ) -> tuple[Lpips | None, nn.Module | None]:
-    """The networks behind LPIPS and rFID, if they are wanted.
+    """Load the LPIPS and Inception (rFID) networks. Each is None if its metric is turned off.
 
     Raises:
-        UserError: their weights are not available.
+        UserError: the weights of a network are not available.
     """
     fix = "Use a local file with torchvision's vgg16-397923af.pth, or set lpips to false"
     lpips = Lpips.load(vgg16, fix=fix).to(device) if evaluation.lpips else None
@@ -205,12 +208,12 @@ def load_judges(
 def load_inception(file: str | None, where: str = _INCEPTION_WHERE, fix: str = _INCEPTION_FIX) -> nn.Module:
     """Load torch-fidelity's Inception (FID's own weights) from a local file, torch's cache or by download.
 
-    It resizes to 299 pixels like FID's first implementation, without antialiasing, so that figures are
-    comparable with published ones.
+    The network resizes images to 299 pixels without antialiasing, like FID's original implementation, so that
+    results are comparable with published ones.
 
     Raises:
-        UserError: the file does not exist, cannot be downloaded, or holds other weights. `where` is the
-            setting that names the file, and `fix` says what else can be done.
+        UserError: the file does not exist, cannot be downloaded, or holds other weights. In the error,
+            `where` is the setting that names the file, and `fix` is the advice.
     """
     weights = load_weights(file, URL_INCEPTION_V3, where, fix)
     with TemporaryDirectory() as folder:
@@ -225,11 +228,11 @@ def load_inception(file: str | None, where: str = _INCEPTION_WHERE, fix: str = _
 
 
 class _Inception(NoTrainInceptionV3):
-    """Inception up to its last pooling layer."""
+    """The Inception network up to its last pooling layer."""
 
     num_features = 2048
 
 
 def _unit(pixels_BCHW: Tensor) -> Tensor:
-    """Values in 0..1, as doubles because SSIM's variances are small differences of large numbers."""
+    """Scale 8-bit pixels to 0..1 in fp64, because SSIM's variances are small differences of large numbers."""
     return pixels_BCHW.double() / 255

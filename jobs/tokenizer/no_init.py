@@ -1,4 +1,4 @@
-"""Build a network without drawing initial weights, when stored ones are about to replace them."""
+"""Skip the random initialisation of a network whose weights are about to be replaced by stored ones."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _DRAWS = frozenset(
 
 
 class NoInit(TorchFunctionMode):
-    """In this context and thread, tensors are not filled with random numbers."""
+    """A context manager that makes torch skip random weight initialisation in the current thread."""
 
     def __torch_function__(
         self,

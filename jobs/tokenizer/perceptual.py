@@ -1,4 +1,4 @@
-"""LPIPS, the distance between two pictures in the features of VGG-16 (Zhang et al. 2018).
+"""Compute LPIPS, the distance between two images in the features of VGG-16 (Zhang et al. 2018).
 
 Shapes: B batch, 3 channels, H W pixels.
 """
@@ -16,26 +16,27 @@ from nextscale.jobs.models.state_dicts import load_weights as load_weights
 from nextscale.jobs.tokenizer.no_init import NoInit
 
 LEAST_SIDE = 16
-"""Pixels per side that VGG-16's four poolings reduce to one."""
+"""The minimum image side for LPIPS, in pixels. VGG-16's four poolings reduce it to one pixel."""
 
 VGG16_URL = "https://download.pytorch.org/models/vgg16-397923af.pth"
-"""torchvision's `VGG16_Weights.IMAGENET1K_V1`."""
+"""The download URL of torchvision's `VGG16_Weights.IMAGENET1K_V1`."""
 
 _WHERE = "tokenizer.vgg16"
 _FIX = "Use a local file with torchvision's vgg16-397923af.pth, or set losses.perceptual to 0"
 
 
 class Lpips(nn.Module):
-    """LPIPS with torchmetrics' VGG-16 and linear weights, as a loss to train on and a figure to report.
+    """The LPIPS perceptual distance with torchmetrics' VGG-16 and linear weights, as a loss and as a metric.
 
-    It stays in evaluation mode; gradients flow to the pictures. Its fixed weights are non-persistent buffers,
-    so no optimizer, checkpoint or process group sees them, yet they move with `to`.
+    The module stays in evaluation mode, and gradients flow only to the images. Its fixed weights are
+    non-persistent buffers. No optimizer, checkpoint or process group sees them, but they still move with
+    `to`.
     """
 
     def __init__(self, features: StateDict) -> None:
-        """`features`: torchvision's VGG-16 state dict; only its keys that start with `features.` are used."""
+        """Build LPIPS from torchvision's VGG-16 state dict, using only its `features.*` keys."""
         super().__init__()
-        # `features` replaces the initial weights. Drawing them, and those of VGG's classifier, takes seconds.
+        # `features` replaces the initial weights. Initialising them and VGG's classifier would take seconds.
         with NoInit():
             self._net = _NoTrainLpips(net="vgg", pnet_rand=True)
         _fill(self._net, features)
@@ -46,12 +47,12 @@ class Lpips(nn.Module):
 
     @classmethod
     def load(cls, file: str | None, where: str = _WHERE, fix: str = _FIX) -> Self:
-        """Load VGG-16 from a local file with torchvision's state dict, from torch's cache or by download.
+        """Build LPIPS with VGG-16 weights from a local torchvision state dict, torch's cache or a download.
 
         Raises:
-            UserError: the file does not exist, cannot be downloaded, or holds other weights; the message
-                names missing keys. `where` is the setting that names the file, and `fix` says what else
-                can be done.
+            UserError: the file does not exist, cannot be downloaded, or holds other weights. The message
+                lists missing keys. In the error, `where` is the setting that names the file, and `fix` is the
+                advice.
         """
         try:
             return cls(load_weights(file, VGG16_URL, where, fix))
@@ -59,10 +60,10 @@ class Lpips(nn.Module):
             raise UserError(str(error), file or VGG16_URL, fix) from error
 
     def forward(self, images_BCHW: Tensor, reconstructions_BCHW: Tensor) -> Tensor:
-        """The distance between each pair of pictures in [-1, 1]: [B], 0 for equal ones.
+        """Return the LPIPS distance [B] between each pair of images in [-1, 1]. It is 0 for equal images.
 
         Raises:
-            ValueError: shapes differ, or a side has fewer than LEAST_SIDE pixels.
+            ValueError: the shapes differ, or a side has fewer than LEAST_SIDE pixels.
         """
         shape, other = tuple(images_BCHW.shape), tuple(reconstructions_BCHW.shape)
         if shape != other or len(shape) != 4 or shape[1] != 3 or min(shape[2:]) < LEAST_SIDE:
@@ -75,10 +76,12 @@ class Lpips(nn.Module):
 
 
 def _fill(net: _NoTrainLpips, features: StateDict) -> None:
-    """Copy VGG-16's convolutions; torchmetrics names them by slice, `slice2.5` for `features.5`.
+    """Copy VGG-16's convolution weights from torchvision's state dict into torchmetrics' LPIPS network.
+
+    torchmetrics names the layers by slice, such as `slice2.5` for `features.5`.
 
     Raises:
-        ValueError: some are missing or have another shape; the message names them.
+        ValueError: weights are missing or have the wrong shape. The message names them.
     """
     wanted = {f"features.{name.split('.', 1)[1]}": weight for name, weight in net.net.named_parameters()}
     wrong = [n for n, weight in wanted.items() if n not in features or features[n].shape != weight.shape]

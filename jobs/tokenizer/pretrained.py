@@ -1,4 +1,4 @@
-"""The job behind `tokenizer.pretrained`: publishes a finished model's files where a training would.
+"""The job behind `tokenizer.pretrained`: copy a finished tokenizer to where a training would have put it.
 
 Later jobs cannot tell the difference, and read only the copy in the home.
 """
@@ -44,10 +44,11 @@ _MODEL_FILES = (".json", ".safetensors")
 
 
 def run(spec: JobSpec[ImportSettings], _report: Reporter) -> Manifest:
-    """Publish one part of a finished tokenizer under `model/`, with its weights unchanged.
+    """Copy one part of a pretrained tokenizer to `model/` in the output, with its weights unchanged.
 
     Raises:
-        UserError: the model is unavailable, damaged or unsupported, or its decoder has other codes.
+        UserError: the model is unavailable, damaged or unsupported, or its `decoder` and `joint` parts have
+            different codebooks.
     """
     output = Output(spec.output)
     with _blamed(), _files(spec) as folder:
@@ -58,7 +59,7 @@ def run(spec: JobSpec[ImportSettings], _report: Reporter) -> Manifest:
 
 
 def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint") -> TokenizerConfig:
-    """The configuration that a recipe's `tokenizer/<part>` will have. Loads no weights.
+    """Return the configuration that a recipe's `tokenizer/<part>` will have, without loading weights.
 
     Raises:
         UserError: the preset is unknown, or the pretrained tokenizer is unavailable or unsupported.
@@ -70,7 +71,7 @@ def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint")
         if tokenizer.joint is None:
             config = config.pixel_branch()
         elif teacher := tokenizer.semantic.pretrained:
-            # Missing files are reported by the check of all named models.
+            # Missing files are ignored here, because the check of all models in the recipe reports them.
             with blaming(SEMANTIC_SETTING, FIX), suppress(UnavailableError), published_folder(teacher) as at:
                 config = sized_for(config, read_encoder_config(at))
         return config.enhanced() if part == "decoder" and tokenizer.decoder else config
@@ -81,10 +82,10 @@ def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint")
 
 
 def fetch_autoencoder(tokenizer: Tokenizer) -> None:
-    """Download the weights of the published autoencoder that a recipe's tokenizer has, if any.
+    """Download the weights of the published autoencoder that a recipe's tokenizer is built on, if any.
 
     Raises:
-        UserError: they cannot be had, or are damaged.
+        UserError: the weights cannot be downloaded, or are damaged.
     """
     if tokenizer.pretrained and is_file(tokenizer.pretrained):
         return
@@ -95,10 +96,10 @@ def fetch_autoencoder(tokenizer: Tokenizer) -> None:
 
 
 def require_part(settings: ImportSettings) -> None:
-    """Refuse a model that lacks a part. Loads no weights.
+    """Check that the pretrained model has the part that the settings request, without loading weights.
 
     Raises:
-        UserError: names the part.
+        UserError: the part is missing. The message names it.
     """
     with _blamed(), _source(settings.pretrained, settings.part, weights=False):
         pass
@@ -106,11 +107,12 @@ def require_part(settings: ImportSettings) -> None:
 
 @contextmanager
 def _files(spec: JobSpec[ImportSettings]) -> Iterator[Path]:
-    """A folder with the part in our format."""
+    """Yield a folder with the requested part in nextscale's format, converting a foreign checkpoint first."""
     with _source(spec.settings.pretrained, spec.settings.part) as path:
         if path.is_dir():
             yield path
-        elif _JOINT in spec.inputs:  # a file has one decoder, and is converted once
+        # A checkpoint file has only one decoder, so reuse the conversion in `tokenizer/joint`.
+        elif _JOINT in spec.inputs:
             with model_folder(only_input(spec, _JOINT)) as folder:
                 yield folder
         else:
@@ -121,7 +123,7 @@ def _files(spec: JobSpec[ImportSettings]) -> Iterator[Path]:
 
 @contextmanager
 def _source(name: str, part: str, weights: bool = True) -> Iterator[Path]:
-    """The local folder of a part in our format, or the file of a tokenizer in another project's."""
+    """Yield the local folder of a part in nextscale's format, or another project's checkpoint file."""
     if is_file(name):
         yield local_file(name)
         return
@@ -144,18 +146,18 @@ def _source(name: str, part: str, weights: bool = True) -> Iterator[Path]:
 
 
 def _is_tokenizer(folder: Path) -> bool:
-    """Whether a folder has a tokenizer's configuration in our format. Switti's has another."""
+    """Return whether a folder has a nextscale tokenizer configuration, as opposed to one like Switti's."""
     return (folder / CONFIG_FILE).is_file() and "multipliers" in read_config(folder / CONFIG_FILE)
 
 
 def _below(name: str, path: str) -> str:
-    """A path in a folder or a repository."""
+    """Append `path` to a folder or a Hugging Face repository name, keeping any `@revision` at the end."""
     root, at, revision = name.partition("@") if is_hub_name(name) else (name, "", "")
     return f"{root}/{path}{at}{revision}"
 
 
 def _verified(folder: Path, spec: JobSpec[ImportSettings]) -> dict[str, int]:
-    """Load a tokenizer, which checks every weight; return its sizes."""
+    """Verify a tokenizer by loading all its weights, and return its codebook size and stride."""
     tokenizer = ImageTokenizer.from_pretrained(folder)
     for joint in spec.inputs.get(_JOINT, ()):
         if not load_tokenizer(joint).codebook().equal(tokenizer.codebook()):

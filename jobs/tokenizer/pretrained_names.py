@@ -1,4 +1,4 @@
-"""What the name in `tokenizer.pretrained` says about a model, without the network and without torch."""
+"""Interpret the name in `tokenizer.pretrained`, without network access and without importing torch."""
 
 from __future__ import annotations
 
@@ -15,28 +15,34 @@ _FILE = re.compile(r".+\.(pt|pth|ckpt|bin|safetensors)(@.+)?")
 
 
 class ImportSettings(Section):
-    """tokenizer/<part> of a finished tokenizer; the only input is tokenizer/joint, for the decoder."""
+    """The settings of the job that imports `tokenizer/<part>` from a pretrained tokenizer.
+
+    The job has no inputs, except `tokenizer/joint` when it imports the decoder.
+    """
 
     pretrained: Annotated[str, Weights()]
     part: Part
 
 
 class CopySettings(Section):
-    """tokenizer/joint or tokenizer/decoder without a training; the only input is the tokenizer before it."""
+    """The empty settings of the job that copies the previous tokenizer stage in place of an omitted one."""
 
 
 def located(name: str, part: Part) -> str:
-    """The name under which a part is fingerprinted and loaded: that of a shipped model alone is no path."""
+    """Return the name under which a part of a pretrained model is fingerprinted and loaded.
+
+    For a shipped model it is `<name>/<part>`, because the bare name is not a path. Other names are unchanged.
+    """
     return f"{name}/{part}" if is_shipped_model(name) else name
 
 
 def is_file(name: str) -> bool:
-    """Whether a name is that of a single file of weights, on disk or on the hub."""
+    """Return whether a name refers to a single weights file, on disk or on Hugging Face."""
     place = find_weights(name)
     return place.is_file() or (not place.exists() and bool(_FILE.fullmatch(name)))
 
 
 def brings_semantic_encoder(name: str) -> bool:
-    """Whether a model has a `semantic/` part. A repository on the hub is taken to be an export with one."""
+    """Return whether a model has a `semantic/` part. A Hugging Face repository is assumed to have one."""
     place = find_shipped(name) or find_weights(name)
     return (place / "semantic").is_dir() if place.exists() else not is_file(name)

@@ -1,4 +1,4 @@
-"""The configuration of a tokenizer that a recipe trains: its preset, with `tokenizer.sizes` on top."""
+"""Build the configuration of a tokenizer that a recipe trains, from its preset and `tokenizer.sizes`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from nextscale.model.tokenizer import TokenizerConfig
 
 
 def sized_preset(tokenizer: TokenizerShared) -> TokenizerConfig:
-    """Both branches, before a published semantic encoder resizes its own.
+    """Return the preset's tokenizer configuration with the overrides in `tokenizer.sizes` applied.
+
+    The configuration has both branches. The semantic branch is not yet resized for a published semantic
+    encoder.
 
     Raises:
         UserError: the preset is unknown, or no network can be built with these sizes.

@@ -1,4 +1,4 @@
-"""The tokenizer and its losses at the start of each of its three training stages (paper 3.1)."""
+"""Build and initialise the tokenizer and its losses for each of its three training stages (paper 3.1)."""
 
 from __future__ import annotations
 
@@ -28,13 +28,14 @@ from nextscale.model.tokenizer.warm_start import enhanced_tokenizer, start_joint
 
 
 def configure(settings: TokenizerSettings, seed: int) -> TokenizerConfig:
-    """The recipe's preset, seeded; without the semantic branch if the pixel branch trains alone.
+    """Return the seeded tokenizer configuration for a training stage, after checking it against the levels.
 
-    With a published semantic encoder, the semantic branch has its type and sizes.
+    The `pixel` stage has no semantic branch. With a published semantic encoder, the semantic branch has that
+    encoder's type and sizes.
 
     Raises:
-        UserError: the preset is unknown, a level does not fit its stride or the discriminator, or the
-            encoder is unusable.
+        UserError: the preset is unknown, a level does not suit the stride or the discriminator, or the
+            semantic encoder is unusable.
     """
     tokenizer = settings.tokenizer
     config = sized_preset(tokenizer)
@@ -61,7 +62,7 @@ def configure(settings: TokenizerSettings, seed: int) -> TokenizerConfig:
 
 
 def build(task: Task[TokenizerSettings], device: torch.device) -> TokenizerLoss:
-    """Build the tokenizer of a stage with its training losses, before it has seen any pictures.
+    """Build a stage's tokenizer wrapped in its training losses, before any initialisation from images.
 
     Raises:
         UserError: the semantic encoder or the weights of the perceptual loss cannot be loaded.
@@ -70,7 +71,7 @@ def build(task: Task[TokenizerSettings], device: torch.device) -> TokenizerLoss:
     weights = LossWeights(**settings.tokenizer.losses.model_dump())
     perceptual: Perceptual | None = None
     if weights.perceptual:
-        # Imported only when needed: it takes seconds.
+        # The import takes seconds, so it happens only when needed.
         from nextscale.jobs.tokenizer.perceptual import Lpips
 
         perceptual = Lpips.load(settings.tokenizer.vgg16).to(device)
@@ -95,13 +96,14 @@ def start(
     generator: torch.Generator,
     all_images: Iterable[Tensor] = (),
 ) -> None:
-    """Initialize a stage, identically in every process: from its `start_from`, or its codes from pictures.
+    """Initialise a stage's tokenizer from `start_from`, or else its codebook from sample images.
 
-    The joint training takes the pixel branch from its own training. Only a dictionary reads `all_images`, in
-    batches; without them, it is fitted to `images_BCHW`.
+    The result is identical in every process. The `joint` stage takes its pixel branch from the finished
+    `pixel` stage. Only `codebook_fit: dictionary` reads the batches in `all_images`, in addition to
+    `images_BCHW`.
 
     Raises:
-        UserError: there is no such tokenizer, or it has another preset.
+        UserError: the tokenizer in `start_from` does not exist, or has a different preset.
     """
     stage, name = task.settings.stage_name, task.settings.stage.start_from
     if name:
@@ -120,7 +122,10 @@ def start(
 
 
 def _continue(tokenizer: ImageTokenizer, name: str, part: str) -> None:
-    """Copy the weights of a part of another tokenizer; the pixel branch may be part of a whole one."""
+    """Load the weights whose names start with `part` from the tokenizer called `name`.
+
+    That tokenizer may have additional weights, such as a semantic branch.
+    """
     found, own = load_tokenizer(name).state_dict(), tokenizer.state_dict()
     wanted = {key: value for key, value in own.items() if key.startswith(part)}
     different = [key for key, value in wanted.items() if key not in found or found[key].shape != value.shape]
@@ -132,10 +137,10 @@ def _continue(tokenizer: ImageTokenizer, name: str, part: str) -> None:
 
 
 def require_start(settings: TokenizerSettings, seed: int) -> None:
-    """Refuse a `start_from` that does not fit, before any process is started.
+    """Check that the tokenizer in a stage's `start_from` can be loaded, before any worker is started.
 
     Raises:
-        UserError: there is no such tokenizer, or it has another preset.
+        UserError: that tokenizer does not exist, or has a different preset.
     """
     if name := settings.stage.start_from:
         config = configure(settings, seed)
@@ -145,10 +150,12 @@ def require_start(settings: TokenizerSettings, seed: int) -> None:
 
 
 def load_semantics(encoder: VisionTower, name: str | None) -> nn.Module:
-    """Load the semantic encoder and return its frozen teacher; without a name both stay random.
+    """Load the weights called `name` into the semantic encoder, and return its frozen distillation teacher.
+
+    If `name` is None, both keep random weights.
 
     Raises:
-        UserError: the encoder cannot be loaded, or has other sizes.
+        UserError: the encoder cannot be loaded, or has different sizes.
     """
     with blaming(SEMANTIC_SETTING, FIX):
         if name is None:

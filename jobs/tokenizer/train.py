@@ -1,4 +1,4 @@
-"""The training of the tokenizer's three stages: from the curated pictures of all drops to a model.
+"""The job that trains one of the image tokenizer's three stages on the curated images of all drops.
 
 Shapes: B batch, 3 channels, H W pixels, V codebook rows.
 """
@@ -54,29 +54,34 @@ from nextscale.model.tokenizer.losses import DiscriminatorLoss, PatchDiscriminat
 BETAS = (0.9, 0.95)
 GRADIENT_CLIP = 1.0
 FINAL_LEARNING_RATE = 0.1
-"""At the last step, as a share of the peak."""
+"""The learning rate at the last step, as a fraction of the peak."""
 
 REVIVALS = 20
-"""How often per run unused codes are moved onto data; in between they get a chance to be used."""
+"""The number of evenly spaced times per run at which unused codes may be reinitialised from the data.
+
+The steps in between give the codes a chance to be used.
+"""
 REVIVE_UNTIL = 0.75
-"""Share of the steps after which codes are left to settle."""
+"""The fraction of the steps after which unused codes are no longer reinitialised, so that codes settle."""
 
 _LEAST_PICTURES = 2
 _PIXELS_AT_ONCE = 2**20
-"""Maximum number of pixels to fit a codebook on, from at most _PICTURES_AT_ONCE pictures."""
+"""The maximum number of pixels used to initialise or revive codes, from at most _PICTURES_AT_ONCE images."""
 _PICTURES_AT_ONCE = 256
 
 
 def run(spec: JobSpec[TokenizerSettings], report: Reporter) -> Manifest:
-    """Train one stage. A killed run resumes from its last checkpoint and ends with the same weights.
+    """Train one stage of the image tokenizer, and return the manifest of the output.
+
+    A killed run resumes from its last checkpoint, and ends with the same weights.
 
     Raises:
-        UserError: there are no pictures to train on, the preset does not fit the level, the initial weights
-            cannot be loaded, or the loss is no longer finite.
+        UserError: there are no images to train on, the preset does not suit the level, the initial weights
+            cannot be loaded, or the training diverges.
     """
     settings = spec.settings
     if not is_trained(Output(spec.output)):
-        configure(settings, spec.seed)  # fails now rather than in every process
+        configure(settings, spec.seed)  # report invalid settings once, not in every worker
         require_start(settings, spec.seed)
         found = sum(read_manifest(folder).counts.kept for folder in spec.inputs["t2i/captioned"])
         if found < _LEAST_PICTURES:
@@ -98,10 +103,10 @@ def run(spec: JobSpec[TokenizerSettings], report: Reporter) -> Manifest:
 
 
 def _require_sizes(spec: JobSpec[TokenizerSettings]) -> None:
-    """Refuse a level that is too large for every picture: extraction would reject them all.
+    """Reject a level whose resolution is too high for every image, since extraction would reject them all.
 
     Raises:
-        UserError: names the level.
+        UserError: a level is too large. The message names it.
     """
     drops = (read_manifest(folder).metadata for folder in spec.inputs["t2i/captioned"])
     largest = max(drop.get(LARGEST_SQUARE, math.inf) for drop in drops)
@@ -113,10 +118,12 @@ def _require_sizes(spec: JobSpec[TokenizerSettings]) -> None:
 
 
 def train(world: World, task: Task[TokenizerSettings]) -> Ending:
-    """Train from the newest checkpoint to the end, the same in every process; rank 0 evaluates and publishes.
+    """Train a tokenizer stage in one worker, from the newest checkpoint to the last step.
+
+    At the end, rank 0 evaluates and publishes the tokenizer.
 
     Returns:
-        An error on every rank if the loss is no longer finite.
+        The same `Ending` on every rank. It is an error if the training diverges.
     """
     settings = task.settings.tokenizer
     with computing_on(settings.threads):
@@ -126,7 +133,7 @@ def train(world: World, task: Task[TokenizerSettings]) -> Ending:
 
 
 class _Judge:
-    """The discriminator and its optimizer."""
+    """The GAN discriminator together with its loss and its optimizer."""
 
     def __init__(self, world: World, seed: int, rate: float) -> None:
         with torch.random.fork_rng(devices=[]):
@@ -138,7 +145,7 @@ class _Judge:
         self.optimizer = torch.optim.Adam(self.discriminator.parameters(), lr=rate, betas=BETAS)
 
     def step(self, images_BCHW: Tensor, reconstructions_BCHW: Tensor, rate: float) -> Tensor:
-        """Run one update; return the loss before it."""
+        """Update the discriminator on real and reconstructed images, and return its loss from before."""
         with mixed_precision(images_BCHW.device):
             loss: Tensor = self._loss(images_BCHW, reconstructions_BCHW.detach())
         torch.autograd.backward(loss)
@@ -147,7 +154,7 @@ class _Judge:
 
 
 class _Trainer:
-    """One process's part of the training."""
+    """The `Trainer` of a tokenizer stage, which holds one process's model, optimizers and images."""
 
     def __init__(self, world: World, task: Task[TokenizerSettings]) -> None:
         self._world, self._task = world, task
@@ -162,10 +169,10 @@ class _Trainer:
             losses.tokenizer,
         )
         self._parameters = [p for p in self._tokenizer.parameters() if p.requires_grad]
-        # On GPUs the default is fast, and the fused kernel can refuse gradients of 1x1 convolutions.
+        # On GPUs the default Adam is fast, and the fused kernel can reject gradients of 1x1 convolutions.
         fused = True if world.device.type == "cpu" else None
         self._optimizer = torch.optim.Adam(self._parameters, self._stage.learning_rate, BETAS, fused=fused)
-        self._learning = nn.ModuleDict({"tokenizer": self._tokenizer})  # everything that training changes
+        self._learning = nn.ModuleDict({"tokenizer": self._tokenizer})  # all modules that are checkpointed
         self._optimizers: list[torch.optim.Optimizer] = [self._optimizer]
         self._judge: _Judge | None = None
         if self._stage.adversarial_start is not None:
@@ -182,7 +189,7 @@ class _Trainer:
         self.checkpoints = Checkpoints(task.output, world, lambda _: task.origin)
 
     def _buckets(self, numbers: Sequence[int]) -> list[Bucket]:
-        """Pictures by schedule, at every level; those with a face as often as the recipe says (3.1)."""
+        """Group the training images into buckets at every level, oversampling faces (paper 3.1)."""
         faces = faces_by_member(self._task.inputs.get("tokenizer/faces", []))
         refs, often = self._pictures.refs, self._settings.face_oversampling
         times = (often if (refs[n].sample_id, refs[n].member) in faces else 1 for n in numbers)
@@ -196,17 +203,17 @@ class _Trainer:
         ]
 
     def _share(self, step: int) -> Batch:
-        """This process's part of the batch."""
+        """Return this process's slice of a step's global batch."""
         schedule, numbers = self._order.batch(step)
         share = len(numbers) // self._world.size
         return Batch(schedule, numbers[self._world.rank * share : (self._world.rank + 1) * share])
 
     def load(self, steps: range) -> Generator[Tensor, None, None]:
-        """This process's pictures for each step."""
+        """Yield this process's images for each step."""
         return self._pictures.batches(map(self._share, steps), decoding_workers(self._order.buckets))
 
     def resume(self) -> list[Row]:
-        """Restore the newest checkpoint, or start from the previous stage; return the measurements so far."""
+        """Restore the newest checkpoint, or else initialise the stage. Return the metrics so far."""
         saved = self.checkpoints.load_newest(self._stage.steps)
         if saved is None:
             start(
@@ -226,7 +233,7 @@ class _Trainer:
         return to_rows(saved.metrics) if saved is not None else []
 
     def step(self, step: int, data: Tensor, most_norm: float) -> Row:
-        """Update the tokenizer and the discriminator; return the measurements over all processes."""
+        """Update the tokenizer and the discriminator once, and return the metrics averaged over processes."""
         s = self._stage
         rate = learning_rate(step, s.steps, s.learning_rate, s.warmup_steps, FINAL_LEARNING_RATE)
         judge = self._judge if s.adversarial_start is not None and step >= s.adversarial_start else None
@@ -251,17 +258,17 @@ class _Trainer:
         return row | dict(zip(names, means, strict=True))
 
     def speed(self, row: Row, seconds: float) -> Row:
-        """Pictures per second, over all processes."""
+        """Return a step's throughput in images per second, over all processes."""
         return {"pictures_per_second": len(self._order.batch(int(row["step"]) - 1).numbers) / seconds}
 
     def diverged(self, step: int, what: str) -> UserError:
-        """The error for a training that no longer learns."""
+        """Build the error which reports that the tokenizer training diverged at `step`."""
         return UserError(f"{what} at step {step + 1}", "tokenizer training", "Lower learning_rate")
 
     def _revive(self, step: int) -> None:
-        """At fixed steps, move codes that no process used onto data."""
+        """Reinitialise unused codes from image features, if a codebook revival is due at `step`."""
         steps = self._stage.steps
-        # The codes of a trained tokenizer or a dictionary stay, also those that a few steps do not use.
+        # The codes of a trained tokenizer or a dictionary are kept, even if a few steps do not use them.
         are_new = self._stage.start_from is None and self._settings.codebook_fit != "dictionary"
         codes_learn = self._tokenizer.quantizer.pixel_VP.requires_grad and are_new
         if not codes_learn or (step + 1) % max(1, steps // REVIVALS) or step + 1 > REVIVE_UNTIL * steps:
@@ -272,7 +279,10 @@ class _Trainer:
         self._world.copy_from_first(self._tokenizer.quantizer.parameters())
 
     def _codebook_data(self, step: int = 0) -> tuple[Tensor, ScaleSchedule]:
-        """Pictures to draw codes from, the same in every process: consecutive ones of the largest bucket."""
+        """Return a batch of images to initialise codes from, and its schedule.
+
+        The images are consecutive entries of the largest bucket, and are the same in every process.
+        """
         bucket = max(self._order.buckets, key=lambda bucket: len(bucket.numbers))
         schedule = bucket.schedule
         count = max(1, min(_PICTURES_AT_ONCE, _PIXELS_AT_ONCE // (schedule.width * schedule.height)))
@@ -281,18 +291,22 @@ class _Trainer:
         return self._pictures.batch(Batch(schedule, chosen)), schedule
 
     def _all_images(self) -> Iterator[Tensor]:
-        """Batches of every bucket, the same in every process."""
+        """Yield all training images of every bucket in batches, identically in every process."""
         for bucket in self._order.buckets:
             for first in range(0, len(bucket.numbers), bucket.batch_size):
                 numbers = bucket.numbers[first : first + bucket.batch_size].tolist()
                 yield self._pictures.batch(Batch(bucket.schedule, numbers))
 
     def _generator(self, number: int) -> torch.Generator:
-        """The random generator of a step, the same in every process."""
+        """Return a random generator seeded by the task's seed and `number`, identically in every process."""
         return torch.Generator().manual_seed((self._task.seed % 2**31) << 31 | (number % 2**31))
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
-        """Everything that training changes. The code use counts move to rank 0: their sum does not change."""
+        """Yield the tensors to checkpoint: all trained modules and their optimizer state.
+
+        As a side effect, the code usage counts of all ranks are moved to rank 0, which leaves their sum
+        unchanged.
+        """
         use_V = self._tokenizer.code_use
         total_V = self._world.sum(use_V)
         use_V.copy_(total_V)
@@ -303,9 +317,9 @@ class _Trainer:
             use_V.zero_()
 
     def publish(self, rows: list[Row]) -> None:
-        """On rank 0, evaluate and publish the last weights or their average; the receipt comes last."""
+        """Evaluate the final weights (or their EMA) on rank 0, and publish them followed by the receipt."""
         if self._world.rank == 0:
-            # Evaluation needs libraries that take seconds to import; the other workers do without them.
+            # Evaluation needs libraries that take seconds to import, and the other workers do not need them.
             from nextscale.jobs.tokenizer.evaluate import evaluate
 
             output, held_out = Output(self._task.output), len(self._held_out)
@@ -326,7 +340,10 @@ class _Trainer:
 
 
 def _update(optimizer: torch.optim.Optimizer, rate: float, most_norm: float = math.inf) -> float:
-    """Run one optimizer step, if the gradient is sound, and free it; return its norm before clipping."""
+    """Clip the gradient, run one optimizer step and free the gradient. Return its norm before clipping.
+
+    The step is skipped if the norm is above `most_norm` or not finite.
+    """
     (group,) = optimizer.param_groups
     group["lr"] = rate
     norm = float(nn.utils.clip_grad_norm_(group["params"], GRADIENT_CLIP))
