@@ -1,8 +1,8 @@
-"""Third step: assign each document of a window to a pack. Windows are planned independently of each other.
+"""Step 3 of packing: assign each document of a window to a pack.
 
-All windows aim for the same compute budget, so packs of any window can train in one step. A window is a
-random share of all documents and fills its packs only with its own. Held-out documents get packs of their own
-in the same way.
+A window is a random subset of all documents, and is planned independently of the other windows. Its packs
+hold only its own documents. All windows use the same compute budget, so packs from different windows can be
+trained in one step. Held-out documents are packed in the same way, into separate packs.
 """
 
 from __future__ import annotations
@@ -37,17 +37,24 @@ from nextscale.jobs.pack.steps import Context, receipt, unit_name
 from nextscale.jobs.runtime.units import Unit
 
 _STEP = "place" if len(FAMILIES) == 8 else f"place{len(FAMILIES)}"
-"""Names the units and their files. SUMMARY grows with the families, so the name changes with their number: a
-packing that an earlier release left unfinished then plans its windows again, with the same result. Releases
-with eight families wrote no number."""
+"""The name of this step's work units and of their files.
+
+The size of `SUMMARY` depends on the number of families, so the name includes that number. A packing that an
+earlier release left unfinished then plans its windows again, with the same result. Releases with eight
+families used the name without a number.
+"""
 
 FILES = "files.parquet"
-"""Intermediate file: the label of each token file, and the group it is split with."""
+"""The name of the intermediate file that lists each token file's label and the group it is split in."""
 FORGOTTEN = "forgotten"
-"""Intermediate file: the ids that no pack may contain."""
+"""The name of the intermediate file with the forgotten sample ids, which no pack may contain."""
 
 _FATES = tuple(map(np.dtype, ("<i4", "u1", "<i4", "<i4")))
-"""The outcome of a window's documents: their order by source, reasons, numbers of packs, and the packs."""
+"""The dtypes of the four arrays that store the outcome for a window's documents.
+
+The arrays are the documents' order by source, their rejection reasons, the number of packs that hold each
+document, and the numbers of those packs.
+"""
 
 
 def assign(
@@ -58,9 +65,10 @@ def assign(
     cuts: tuple[Cut, ...],
     held_out_windows: int,
 ) -> Receipt:
-    """Publish a window's plan: places by group of token files, the documents' outcomes, pack summaries.
+    """Assign one window's documents to packs, and write the plan as an intermediate file.
 
-    Only the first `held_out_windows` pack what is held out.
+    The file holds the places for each group of token files, the outcome for each document, and a summary of
+    each pack. Only the first `held_out_windows` windows pack their held-out documents.
     """
     output = context.output
     documents = read_window(context, unit.payload)
@@ -85,12 +93,13 @@ def assign(
 
 
 def number_packs(packs: Ints, window: int, first_packs: Ints) -> Ints:
-    """The overall numbers of a window's packs.
+    """Convert pack numbers within a window to global pack numbers.
 
     Args:
-        packs: their numbers within the window, where held-out packs come last.
-        window: the number of the window.
-        first_packs: of each window, then the first held-out pack of each window, then the total.
+        packs: the pack numbers within the window, in which held-out packs come last.
+        window: the index of the window.
+        first_packs: the global number of each window's first training pack, followed by that of each window's
+            first held-out pack, followed by the total number of packs.
     """
     first, end, held_out = first_packs[[window, window + 1, window + len(first_packs) // 2]]
     numbers: Ints = packs + np.where(packs < end - first, first, held_out - (end - first))
@@ -98,13 +107,17 @@ def number_packs(packs: Ints, window: int, first_packs: Ints) -> Ints:
 
 
 def read_places(context: Context, window: int, group: int) -> Records:
-    """The places in a planned window for rows of one group of token files."""
+    """Read the `PLACE` records that a planned window has for the rows of one group of token files."""
     return _read(context, window, group, PLACE)
 
 
 def read_fates(context: Context, window: int) -> tuple[Records, Ints, Ints]:
-    """The documents of a planned window sorted by source, each with its reason; the number of packs that hold
-    each; and these packs, numbered within the window."""
+    """Read the outcome for each document of a planned window.
+
+    Returns:
+        The documents sorted by source, each with its rejection reason; the number of packs that hold each
+        document; and the concatenated numbers of those packs within the window.
+    """
     order, reason, times, packs = (
         _read(context, window, context.splits + n, dtype) for n, dtype in enumerate(_FATES)
     )
@@ -114,13 +127,13 @@ def read_fates(context: Context, window: int) -> tuple[Records, Ints, Ints]:
 
 
 def read_summary(context: Context, window: int) -> Records:
-    """A summary of each pack for training of a planned window, in order, without empty ones."""
+    """Read the `SUMMARY` records of a planned window's non-empty training packs, in order."""
     packs = _read(context, window, context.splits + len(_FATES), SUMMARY)
     return packs[packs["documents"] > 0]
 
 
 def pack_window(documents: Columns, limits: Limits, packer: str) -> Ints:
-    """The pack of each document, in order; a document over the budget gets a pack of its own."""
+    """Return each document's pack number from the named packer. Over-budget documents are packed alone."""
     alone = documents.cost > limits.cost
     pack = np.empty(len(documents), np.int64)
     pack[~alone] = PACKERS[packer](documents.take(~alone), limits)
@@ -135,7 +148,7 @@ def _read(context: Context, window: int, chunk: int, dtype: np.dtype[Any]) -> Re
 
 @dataclass(frozen=True)
 class _Packed:
-    """The copies of documents in packs: the position of the document, which copy of it, and its pack."""
+    """The packed copies of documents as parallel arrays: document index, repetition and pack number."""
 
     document: Ints
     repeat: Ints
@@ -143,7 +156,7 @@ class _Packed:
 
 
 def _pack(documents: Records, times: Ints, context: Context, limits: Limits, packer: str) -> _Packed:
-    """Pack each document as often as `times` says."""
+    """Pack `times[i]` copies of each document i, and number the packs in random order."""
     document, repeat, key = _copies(documents, times, context.seed)
     columns = context.cost.columns(documents.take(document))
     pack = _renumber(pack_window(columns, limits, packer), key, context.seed)
@@ -151,7 +164,7 @@ def _pack(documents: Records, times: Ints, context: Context, limits: Limits, pac
 
 
 def _copies(documents: Records, times: Ints, seed: int) -> tuple[Ints, Ints, Keys]:
-    """The copies of documents to pack, shuffled: the document, which copy of it, and its shuffle key."""
+    """Repeat and shuffle the documents. Return each copy's document index, repetition and shuffle key."""
     document = np.repeat(np.arange(len(documents)), times)
     repeat = np.arange(len(document)) - np.repeat(np.cumsum(times) - times, times)
     salts = [make_salt(seed, "documents", r) for r in range(int(times.max(initial=0)))]
@@ -161,9 +174,13 @@ def _copies(documents: Records, times: Ints, seed: int) -> tuple[Ints, Ints, Key
 
 
 def _renumber(pack: Ints, key: Keys, seed: int) -> Ints:
-    """The pack of each copy, with packs in random order: packers that sort make neighbours similar."""
+    """Shuffle the packs, and return each copy's new pack number.
+
+    Without this, packers that sort their documents would make neighbouring packs similar.
+    """
     first = np.zeros(int(pack.max(initial=-1)) + 1, np.int64)
-    first[pack[::-1]] = np.arange(len(pack))[::-1]  # the first copy in each pack is written last
+    # Assign in reverse, so that each pack ends up with its first copy.
+    first[pack[::-1]] = np.arange(len(pack))[::-1]
     keys = shuffle_keys(key[first], make_salt(seed, "packs"))
     number = np.empty(len(first), np.int64)
     number[order_of_keys(keys)] = np.arange(len(first))
@@ -173,8 +190,10 @@ def _renumber(pack: Ints, key: Keys, seed: int) -> Ints:
 def _leave_out(
     documents: Records, document: Ints, forgotten: Keys
 ) -> tuple[npt.NDArray[np.uint8], npt.NDArray[np.bool_]]:
-    """Why each document is in no pack, and which copies stay. Forgotten documents are planned in and then
-    left out; `document` is that of each copy."""
+    """Return each document's rejection reason, and a mask of the packed copies that are not forgotten.
+
+    Forgotten documents are first packed and then removed. `document` holds the document index of each copy.
+    """
     packed = np.zeros(len(documents), bool)
     packed[document] = True
     unwanted = packed & np.isin(documents["id"], forgotten)
@@ -185,7 +204,7 @@ def _leave_out(
 
 
 def _places(chosen: Records, repeat: Ints, pack: Ints, stays: npt.NDArray[np.bool_], packs: int) -> Records:
-    """The places of the copies that stay: packs in order, each in shuffled order."""
+    """Build the `PLACE` records of the remaining copies, sorted by pack and shuffled within each pack."""
     order = order_of(pack, packs)
     order = order[stays[order]]
     ordered = chosen.take(order)
@@ -197,19 +216,21 @@ def _places(chosen: Records, repeat: Ints, pack: Ints, stays: npt.NDArray[np.boo
 
 
 def _order_by_source(documents: Records) -> Ints:
-    """The order by file, then by id."""
+    """Return the indices that sort the documents by token file, and then by sample id."""
     by_id = order_of_keys(documents["id"])
     files = documents["file"][by_id]
     return by_id[order_of(files, int(files.max(initial=0)) + 1)]
 
 
 def _packs_of(order: Ints, document: Ints, pack: Ints) -> tuple[Ints, Ints]:
-    """The number of packs that hold each document, with documents in `order`; and these packs, ascending.
+    """Return the number of packs that hold each document, and the concatenated lists of those packs.
+
+    Each document's packs are in ascending order.
 
     Args:
-        order: of the documents.
-        document: of each copy.
-        pack: of each copy.
+        order: the order in which to list the documents.
+        document: the document index of each copy.
+        pack: the pack number of each copy.
     """
     rank = np.empty(len(order), np.int64)
     rank[order] = np.arange(len(order))
@@ -220,7 +241,10 @@ def _packs_of(order: Ints, document: Ints, pack: Ints) -> tuple[Ints, Ints]:
 
 
 def _summary(documents: Columns, pack: Ints, stays: npt.NDArray[np.bool_]) -> Records:
-    """What each pack holds. Packs that lost all documents keep their number, so that no other changes."""
+    """Build the `SUMMARY` record of each pack: its cost, its number of documents and its tokens per family.
+
+    A pack whose documents were all forgotten keeps its number, so that no other pack changes.
+    """
     summary = np.zeros(int(pack.max(initial=-1)) + 1, SUMMARY)
     documents, pack = documents.take(stays), pack[stays]
     summary["cost"] = np.bincount(pack, documents.cost, len(summary))

@@ -1,4 +1,4 @@
-"""Fourth step: list every input document with all packs that hold it, or the reason why none does."""
+"""Step 4 of packing: list every input document with the packs that hold it, or the reason why none does."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ SCHEMA = pa.schema(
     [
         *BASE_FIELDS,
         ("family", pa.string()),
-        ("portion", pa.string()),  # of the mixture
+        ("portion", pa.string()),  # its portion of the mixture
         ("tokens", pa.int64()),
         ("pairs", pa.int64()),
         ("cost", pa.float64()),  # forward FLOPs
-        ("packs", pa.list_(pa.int32())),  # every pack that holds it
+        ("packs", pa.list_(pa.int32())),  # every pack that holds the document
     ]
 )
 
 
 def list_documents(unit: Unit[int], context: Context, first_packs: Ints) -> Receipt:
-    """Publish the catalogue of a window, ordered by source.
+    """Write the catalogue of one window's documents, sorted by source.
 
     Args:
-        first_packs: see `number_packs`.
+        first_packs: the global number of each window's first pack; see `number_packs`.
     """
     documents, times, packs = read_fates(context, unit.payload)
     offsets = pa.array(np.concatenate([[0], np.cumsum(times)]).astype(np.int32))
@@ -66,19 +66,19 @@ def list_documents(unit: Unit[int], context: Context, first_packs: Ints) -> Rece
 
 
 def _portions(documents: Records, context: Context) -> Ints:
-    """The position of each document's portion; the next one for those that no portion wants."""
+    """Return each document's portion index, or the number of portions for a document that none selects."""
     return np.where(documents["reason"] == NOT_SELECTED, len(context.portions), documents["portion"])
 
 
 def format_ids(ids: Keys) -> pa.StringArray:
-    """Each id as 16 hex digits."""
+    """Format each sample id as a string of 16 hex digits."""
     digits = ids.astype(">u8").tobytes().hex().encode()
     offsets = np.arange(len(ids) + 1, dtype=np.int32) * 16
     return pa.StringArray.from_buffers(len(ids), pa.py_buffer(offsets), pa.py_buffer(digits))
 
 
 def _parquet(table: pa.Table) -> bytes:
-    """Parquet bytes. Only repetitive columns have dictionaries, because trying them on others is slow."""
+    """Serialise a catalogue as Parquet. Only repetitive columns try dictionary encoding, which is slow."""
     buffer = io.BytesIO()
     pq.write_table(
         table,

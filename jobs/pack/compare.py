@@ -1,8 +1,8 @@
 """Compare packers on the same documents, by simulating a training whose steps wait for their slowest pack.
 
-A step takes as long as its most expensive pack; the other devices are idle until it is done. So the
-throughput of a packing is the number of tokens divided by the sum of each step's maximum cost. Time is in
-FLOPs: only the ratio between two packers is meaningful.
+A step takes as long as its most expensive pack, and the other devices are idle until that pack is done. The
+throughput of a packing is therefore the number of tokens divided by the sum of each step's maximum cost. Time
+is measured in FLOPs, so only the ratio between two packers is meaningful.
 """
 
 from __future__ import annotations
@@ -17,41 +17,47 @@ from nextscale.jobs.pack.records import FAMILIES, Columns, Floats, Ints, make_sa
 
 @dataclass(frozen=True)
 class StepFigures:
-    """How balanced the packs of a step are: mean over maximum compute, 1 at best."""
+    """Load balance and throughput statistics over the simulated steps of a training.
+
+    A step's balance is the mean cost of its packs divided by the maximum cost, which is 1 at best.
+    """
 
     steps: int
     mean: float
     p50: float
     p99: float
-    """99% of the steps are at least this balanced."""
+    """The balance that 99% of the steps reach or exceed."""
     worst: float
     family_std: float
-    """Standard deviation, over the steps, of the token share of the family that varies most."""
+    """The standard deviation over steps of a family's token fraction, for the family that varies most."""
     tokens_per_flop: float
-    """Tokens trained on, divided by the time of one device from the first step to the last, in FLOPs."""
+    """The simulated throughput: all tokens, divided by the sum of each step's maximum pack cost in FLOPs."""
 
 
 @dataclass(frozen=True)
 class PackerFigures:
-    """The result of one packer. Fill is the share of the token cap that documents use, without padding."""
+    """The metrics of one packer on a set of documents.
+
+    The token fill is the fraction of the token cap that documents occupy, not counting padding.
+    """
 
     packer: str
     packs: int
     lower_bound: int
-    """Minimum number of packs within both limits; packers that ignore compute may need fewer."""
+    """The minimum number of packs that obeys both limits. Packers that ignore compute may need fewer."""
     token_fill_mean: float
     token_fill_min: float
     steps: StepFigures
 
 
 def compare(columns: Columns, limits: Limits, ranks: int, seed: int) -> list[PackerFigures]:
-    """Pack the same documents with every packer.
+    """Pack the same documents with every packer, and return each packer's metrics.
 
     Args:
-        columns: documents, each within the limits on its own, in any order.
-        limits: of a pack. Padding and fixed length only obey the token cap.
-        ranks: packs per step.
-        seed: for the order of documents and packs.
+        columns: the documents, in any order. Each must be within the limits on its own.
+        limits: the limits of a pack. The padding and fixed-length packers obey only the token cap.
+        ranks: the number of packs per step.
+        seed: the seed for the order of documents and packs.
     """
     order = np.argsort(shuffle_keys(columns.ids, make_salt(seed, "documents")), kind="stable")
     documents = columns.take(order)
@@ -59,12 +65,12 @@ def compare(columns: Columns, limits: Limits, ranks: int, seed: int) -> list[Pac
 
 
 def step_figures(cost: Floats, tokens: Ints, ranks: int) -> StepFigures:
-    """Figures of packs, given in training order.
+    """Group packs into training steps, in the given order, and compute balance and throughput statistics.
 
     Args:
-        cost: what each pack executes, in FLOPs.
-        tokens: of each pack (rows) by family (columns).
-        ranks: packs per step. An incomplete last step counts only if it is the only one.
+        cost: the FLOPs that each pack executes.
+        tokens: the number of tokens per pack (rows) and family (columns).
+        ranks: the number of packs per step. An incomplete last step counts only if it is the only step.
 
     Raises:
         ValueError: there are no packs.
@@ -90,7 +96,7 @@ def step_figures(cost: Floats, tokens: Ints, ranks: int) -> StepFigures:
 
 
 def tokens_by_family(documents: Columns, pack: Ints, packs: int) -> Ints:
-    """Tokens of each pack (rows) by family (columns)."""
+    """Return a matrix with the number of tokens per pack (rows) and family (columns)."""
     place = pack * len(FAMILIES) + documents.family
     sums = np.bincount(place, documents.tokens, packs * len(FAMILIES)).astype(np.int64)
     return sums.reshape(packs, len(FAMILIES))

@@ -1,9 +1,9 @@
-"""Files of chunks: how the units of one step pass their records to the units of the next.
+"""Pass records from the work units of one packing step to those of the next, through chunked files.
 
-Each unit writes one file with a chunk for each unit of the next step, which reads its own chunk from all of
-them: a shuffle in which no unit holds more than its share. A file contains the ends of its chunks as
-little-endian int64, then the chunks. The files are intermediate: they stay in `work/` until the output is
-finished.
+Each unit writes one file with a chunk for each unit of the next step. That unit reads its own chunk from all
+of the files. The result is an all-to-all shuffle in which no unit holds more than its own part of the data. A
+file contains the chunk offsets as little-endian int64, followed by the chunks. These intermediate files stay
+in `work/` until the output is finished.
 """
 
 from __future__ import annotations
@@ -22,25 +22,25 @@ from nextscale.jobs.pack.records import Records
 from nextscale.jobs.pack.sorting import order_of
 
 WORK = "work"
-"""Folder of intermediate files below an output."""
+"""The subfolder of a packing's output that holds its intermediate files."""
 
 _END = 8
-"""Bytes of one chunk end in a file's header."""
+"""The size in bytes of one chunk offset in a file's header."""
 
 
 def work_file(name: str) -> str:
-    """The path of an intermediate file, relative to its output."""
+    """Return the path of an intermediate file, relative to the output folder."""
     return f"{WORK}/{name}"
 
 
 def publish_chunks(output: Output, name: str, chunks: Sequence[bytes | memoryview]) -> None:
-    """Publish an intermediate file of chunks. It has no checksum, because it does not last."""
+    """Write byte chunks and their offsets as one intermediate file. Being temporary, it has no checksum."""
     ends = np.array([0, *accumulate(len(chunk) for chunk in chunks)], "<i8")
     storage.publish_parts(storage.join(output.uri, work_file(name)), [ends.tobytes(), *chunks])
 
 
 def read_chunks(output: Output, name: str, first: int, last: int, count: int) -> bytes:
-    """The chunks `first` to `last` (exclusive) of a file with `count` chunks, joined.
+    """Read the chunks `first` to `last` (exclusive) of an intermediate file with `count` chunks, as bytes.
 
     Raises:
         UserError: the file is missing or damaged.
@@ -57,7 +57,7 @@ def read_chunks(output: Output, name: str, first: int, last: int, count: int) ->
 
 
 def to_chunks(records: Records, owner: npt.NDArray[Any], count: int) -> list[memoryview]:
-    """Group records by owner, from 0 to `count` (exclusive), keeping their order within each chunk."""
+    """Split records into `count` byte chunks by their `owner` index, keeping their order in each chunk."""
     order = order_of(owner, count)
     ends = np.cumsum(np.bincount(owner, minlength=count)) * records.itemsize
     data = to_bytes(records.take(order))  # `take` copies records far faster than indexing
@@ -65,14 +65,14 @@ def to_chunks(records: Records, owner: npt.NDArray[Any], count: int) -> list[mem
 
 
 def to_bytes(records: Records) -> memoryview:
-    """The bytes of contiguous records, without a copy."""
+    """Return a zero-copy byte view of a contiguous array of records."""
     return records.view(np.uint8).data
 
 
 def read_records(
     output: Output, name: str, first: int, last: int, count: int, dtype: np.dtype[Any]
 ) -> Records:
-    """The chunks `first` to `last` (exclusive) of a file with `count` chunks, as records.
+    """Read the chunks `first` to `last` (exclusive) of a file with `count` chunks, as an array of `dtype`.
 
     Raises:
         UserError: the file is missing or damaged, or a record is incomplete.

@@ -1,4 +1,4 @@
-"""Figures of a packing: how full and how balanced the packs are, and how other packers would do."""
+"""Compute a packing's metrics: how full and how balanced its packs are, and how other packers compare."""
 
 from __future__ import annotations
 
@@ -15,21 +15,22 @@ from nextscale.jobs.pack.records import FAMILIES, SUMMARY, Records, join, make_s
 from nextscale.jobs.pack.steps import Context
 
 SAMPLE_WINDOWS = 64
-"""Maximum number of windows for the figures of steps; each is a random share of all documents."""
+"""The maximum number of windows from which step metrics are computed. Each window is a random sample."""
 SAMPLE_DOCUMENTS = 200_000
-"""Maximum number of documents on which packers are compared."""
+"""The maximum number of documents on which the packers are compared."""
 
 
 def pack_figures(context: Context, limits: Limits, sample: Records, ranks: int) -> dict[str, Any]:
-    """Sums over all packs, and how balanced steps of `ranks` packs are.
+    """Return a packing's metrics for its manifest: totals over all packs, and the load balance of steps.
 
-    A stage may train with another number of packs per step without repacking, so the figures include `ranks`.
+    A stage may train with a different number of packs per step without repacking, so the metrics record the
+    `ranks` that they assume.
 
     Args:
-        context: of a finished plan.
-        limits: of a pack.
-        sample: summaries of the packs that the figures of steps are computed on.
-        ranks: packs per step.
+        context: the context of a finished plan.
+        limits: the limits of a pack.
+        sample: the summaries of the packs from which the step metrics are computed.
+        ranks: the number of packs per step.
     """
     packs = documents = 0
     tokens = np.zeros(len(FAMILIES), np.int64)
@@ -71,15 +72,15 @@ def pack_figures(context: Context, limits: Limits, sample: Records, ranks: int) 
 
 
 def sample_packs(context: Context) -> Records:
-    """Summaries of non-empty packs, from a limited number of windows."""
+    """Return the `SUMMARY` records of the non-empty training packs in the first `SAMPLE_WINDOWS` windows."""
     windows = range(min(context.windows, SAMPLE_WINDOWS))
     return join((read_summary(context, window) for window in windows), SUMMARY)
 
 
 def compare_packers(context: Context, limits: Limits, ranks: int, seed: int) -> list[PackerFigures]:
-    """Run every packer on a sample of the packed documents within the budget; empty if there are none.
+    """Run every packer on a random sample of the packed documents, and return each packer's metrics.
 
-    The sample is random, and from as many windows as it needs.
+    Documents over the compute budget are excluded. If no documents remain, the result is empty.
     """
     found: list[Records] = []
     for window in range(context.windows):
@@ -95,7 +96,7 @@ def compare_packers(context: Context, limits: Limits, ranks: int, seed: int) -> 
 
 
 def comparison(figures: Sequence[PackerFigures]) -> dict[str, Any]:
-    """The packers' figures by name, with the throughput relative to the paper's strategy."""
+    """Summarise each packer's metrics by packer name, with throughput relative to the paper's packer."""
     paper = next(f for f in figures if f.packer == "fixed_budget").steps.tokens_per_flop
     return {
         f.packer: {

@@ -1,7 +1,7 @@
-"""Documents that show a forgotten record, with ids that `nextscale forget` could not list.
+"""Find the documents derived from a forgotten record, whose ids `nextscale forget` could not know.
 
-Other settings give other dialogues and edits of an image. And the examples of in-context documents are chosen
-anew whenever the edits change, for example with a new drop.
+Different settings produce different dialogues and edits of an image. The examples in in-context documents are
+also chosen again whenever the edits change, for example after a new drop.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from nextscale.infra.manifest import read_manifest, read_table
 
 
 def with_derived(forgotten: Sequence[int], token_folders: Iterable[str]) -> list[int]:
-    """The forgotten ids, and those of the documents among some tokens that were made from one."""
+    """Return the forgotten ids plus the ids of the documents in `token_folders` derived from them, sorted."""
     found, ids = set(forgotten), pa.array(forgotten, pa.uint64())
     for folder in token_folders if forgotten else ():
         for path in read_manifest(folder).paths(".parquet"):
@@ -32,7 +32,7 @@ def with_derived(forgotten: Sequence[int], token_folders: Iterable[str]) -> list
 
 
 def with_composed(forgotten: Sequence[int], folders: Sequence[str]) -> tuple[int, ...]:
-    """The forgotten ids and those of the documents in in_context/composed that show one, sorted."""
+    """Return the forgotten ids plus the ids of `in_context/composed` documents that contain them, sorted."""
     found, names = set(forgotten), pa.array(map(format_id, forgotten), pa.string())
     for folder in folders if forgotten else ():
         for rows in read_table(storage.join(folder, CATALOGUE), ["sample_id", "parents"]).to_batches():

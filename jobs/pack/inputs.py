@@ -1,4 +1,4 @@
-"""The token files of a stage: where they are, how they are divided among units, and their columns."""
+"""Find a stage's token files, group them into work units, and read the columns that planning needs."""
 
 from __future__ import annotations
 
@@ -39,22 +39,25 @@ _MAY_BE_NULL = ("source", "topic", "aesthetic")
 
 @dataclass(frozen=True)
 class TokenFile:
-    """One token file. `label` is its name on every machine: asset, partition and path."""
+    """A Parquet file of tokenised documents that is an input of packing.
+
+    `label` identifies the file on every machine, and consists of its asset, partition and path.
+    """
 
     uri: str
     label: str
     rows: int
     bytes: int
     number: int = 0
-    """Its position in the order of labels."""
+    """The file's index among the stage's token files, sorted by label."""
     scores: tuple[tuple[str, str], ...] = ()
-    """The name and catalogue of each score of plug-ins that may be about its documents."""
+    """The (score name, catalogue URI) of each plug-in score that may cover the file's documents."""
 
     def check_rows(self, found: int) -> None:
-        """Refuse a file with other rows than its manifest says.
+        """Check that the number of rows `found` in the file equals the number in its manifest.
 
         Raises:
-            UserError: names the file.
+            UserError: the numbers differ. The message names the file.
         """
         if found != self.rows:
             what = f"{found} rows, but the manifest says {self.rows}"
@@ -62,9 +65,9 @@ class TokenFile:
 
 
 def find_files(folders: Sequence[str], scores: Sequence[str] = ()) -> list[TokenFile]:
-    """The token files of finished folders, numbered by label regardless of the order of the folders.
+    """List the token files in finished outputs, sorted and numbered by label.
 
-    `scores` are the finished folders of the scores that the stage selects by.
+    `scores` are the finished outputs of the plug-in scores by which the stage selects documents.
     """
     found, stored = [], StoredScores(scores)
     for folder, manifest in zip(folders, _read_manifests(folders), strict=True):
@@ -79,7 +82,7 @@ def find_files(folders: Sequence[str], scores: Sequence[str] = ()) -> list[Token
 
 
 def count_documents(folders: Sequence[str]) -> dict[str, int]:
-    """Number of documents per family, from the manifests alone."""
+    """Return the number of documents per family in token outputs, reading only their manifests."""
     counts: Counter[str] = Counter()
     for manifest in _read_manifests(folders):
         for family, sums in manifest.metadata["families"].items():
@@ -88,7 +91,10 @@ def count_documents(folders: Sequence[str]) -> dict[str, int]:
 
 
 def group(things: Iterable[T], size: Callable[[T], int], limit: int) -> list[tuple[T, ...]]:
-    """Group neighbours up to a total size; a larger item is a group of its own."""
+    """Group consecutive items so that each group's total size is at most `limit`.
+
+    An item that is larger than the limit forms a group of its own.
+    """
     groups: list[list[T]] = []
     held = 0
     for thing in things:
@@ -102,29 +108,29 @@ def group(things: Iterable[T], size: Callable[[T], int], limit: int) -> list[tup
 
 @dataclass(frozen=True)
 class Choice:
-    """Which documents a stage packs, and as what."""
+    """The rules that select and hold out a stage's documents, and whether they are packed as dialogues."""
 
     mixture: Mixture
     seed: int
     held_out: float = 0.0
-    """Share of the documents to hold out."""
+    """The fraction of the documents to hold out for validation."""
     dialogue: bool = False
-    """Whether they are packed as dialogues, which are longer."""
+    """Whether documents are packed with the chat template, which makes them longer."""
 
     @property
     def sizes(self) -> tuple[str, str]:
-        """The columns with a document's tokens and pairs."""
+        """The names of the two columns that hold a document's numbers of tokens and of attention pairs."""
         return ("dialogue_tokens", "dialogue_pairs") if self.dialogue else ("tokens", "pairs")
 
 
 def read_documents(file: TokenFile, choice: Choice) -> tuple[Records, pa.Schema]:
-    """The documents of a file as records, and its schema; payloads are not read.
+    """Read a token file's documents as `DOCUMENT` records, without their tokens, and return its schema too.
 
-    Those that are held out or not chosen have a reason.
+    Documents that are held out or that no portion selects are marked with a rejection reason.
 
     Raises:
-        UserError: the file is damaged, from a newer release, has an unknown family, or is in a format that
-            lacks what the stage needs.
+        UserError: the file is damaged, is from a newer release, has an unknown family, or is in an old format
+            that lacks a column that the stage needs.
     """
     with storage.open_input(file.uri) as stream, damage_named("the token file", file.uri):
         parquet = pq.ParquetFile(stream)
@@ -151,7 +157,7 @@ def read_documents(file: TokenFile, choice: Choice) -> tuple[Records, pa.Schema]
 
 
 def _require_columns(table: pa.Table, schema: pa.Schema, choice: Choice, uri: str) -> None:
-    """Refuse tokens of an earlier format if the stage needs a column that they lack."""
+    """Reject a token file in an earlier format if it lacks a column that the stage needs."""
     needs = dict.fromkeys(choice.sizes, "be packed as dialogues")
     for family in pc.unique(table["family"]).to_pylist():
         needs |= {name: f"be selected by {name}" for name in choice.mixture.conditions(family)}
@@ -161,15 +167,17 @@ def _require_columns(table: pa.Table, schema: pa.Schema, choice: Choice, uri: st
 
 
 def _held_out(origins: pa.ListArray, share: float, seed: int) -> npt.NDArray[np.uint8]:
-    """The reasons for holding documents out: `held_out` if what a document teaches is, `near_held_out` if it
-    shows something else that is.
+    """Decide which documents are held out, and return a reason code for each (0: not held out).
 
-    Only a hash of each origin decides, so what is held out stays so in every stage, and when data is added.
+    A fraction `share` of all origins (the source records in documents) is held out. A document is `held_out`
+    if its last origin, which it teaches, is held out. It is `near_held_out` if only another of its origins
+    is. The decision depends only on a hash of the origin, so it is the same in every stage and after data is
+    added.
     """
     owner = pc.list_parent_indices(origins).to_numpy()
     drawn = shuffle_keys(origins.flatten().to_numpy(), make_salt(seed, "held out")) / 2.0**64 < share
     teaches = np.zeros(len(origins), bool)
-    teaches[owner] = drawn  # of several origins, the last one is written last
+    teaches[owner] = drawn  # of several origins, the last one overwrites the others
     reasons = np.zeros(len(origins), np.uint8)
     reasons[owner[drawn]] = NEAR_HELD_OUT
     reasons[teaches] = HELD_OUT

@@ -1,7 +1,8 @@
-"""Second step: sort each window's documents in cut order, and set aside those that no pack can hold.
+"""Step 2 of packing: sort each window's documents by cut key, and reject those that no pack can hold.
 
-A window's file has a chunk for each portion and range of cut keys, then one with rejected documents, then the
-tokens in each range. So cutting the mixture only reads the sums, and the ranges that it cuts through.
+A window's file has one chunk for each portion and range of cut keys. These are followed by a chunk with the
+rejected documents, and a chunk with the token total of each range. To cut the mixture, it is then enough to
+read the totals and the one range in which each cut falls.
 """
 
 from __future__ import annotations
@@ -19,27 +20,27 @@ from nextscale.jobs.pack.steps import Context, receipt, unit_name
 from nextscale.jobs.runtime.units import Unit
 
 RANGES = 1024
-"""Ranges of cut keys."""
+"""The number of equal ranges into which the cut keys are divided."""
 
 
 def measure(unit: Unit[int], context: Context, limits: Limits) -> Receipt:
-    """Publish a window's documents in cut order, with reasons for those that no pack can hold."""
+    """Collect one window's documents, mark those that cannot be packed, and write them sorted by cut key."""
     output, window = context.output, unit.payload
     names = (unit_name("scatter", number) for number in range(context.scatters))
     read = (read_records(output, name, window, window + 1, context.windows, DOCUMENT) for name in names)
     documents = join(read, DOCUMENT)
     keys = context.cut_keys(documents["id"])
-    # Stable, so that of several duplicates the first by file and row stays first.
+    # The sort is stable, so that among duplicates the first by file and row is kept.
     order = order_of_keys(keys)
     documents, keys = documents.take(order), keys[order]
     not_selected = documents["reason"] == NOT_SELECTED
-    # The last reason written wins.
+    # If several reasons apply, the one assigned last wins.
     cost = context.cost.of(documents["tokens"], documents["pairs"])
     documents["reason"][cost > limits.cost] = REASONS.index("over_budget")
     documents["reason"][documents["tokens"] > limits.tokens] = REASONS.index("over_token_cap")
     documents["reason"][documents["tokens"] < 1] = REASONS.index("empty")
     chosen = np.flatnonzero(~not_selected)
-    duplicates = chosen[1:][keys[chosen[1:]] == keys[chosen[:-1]]]  # there is one key per id
+    duplicates = chosen[1:][keys[chosen[1:]] == keys[chosen[:-1]]]  # equal keys mean equal ids
     documents["reason"][duplicates] = REASONS.index("duplicate")
     documents["reason"][not_selected] = NOT_SELECTED
     usable = documents["reason"] == 0
@@ -53,23 +54,23 @@ def measure(unit: Unit[int], context: Context, limits: Limits) -> Receipt:
 
 
 def read_window(context: Context, window: int) -> Records:
-    """All documents of a measured window, in an order that depends only on their content."""
+    """Read all `DOCUMENT` records of a measured window, in an order that depends only on their content."""
     return _read(context, window, 0, len(context.portions) * RANGES + 1, DOCUMENT)
 
 
 def read_sums(context: Context, window: int) -> Ints:
-    """Usable tokens of a measured window, by portion (rows) and range of cut keys."""
+    """Read a measured window's usable token totals, per portion (rows) and range of cut keys (columns)."""
     sums = len(context.portions) * RANGES + 1
     return _read(context, window, sums, sums + 1, np.dtype("<i8")).reshape(-1, RANGES)
 
 
 def read_range(context: Context, window: int, portion: int, number: int) -> Records:
-    """Usable documents of one portion and range of cut keys."""
+    """Read a measured window's usable documents in one portion and one range of cut keys."""
     chunk = portion * RANGES + number
     return _read(context, window, chunk, chunk + 1, DOCUMENT)
 
 
 def _read(context: Context, window: int, start: int, end: int, dtype: np.dtype[Any]) -> Records:
-    """Chunks of a measured window."""
+    """Read the chunks `start` to `end` (exclusive) of a measured window's file."""
     chunks = len(context.portions) * RANGES + 2
     return read_records(context.output, unit_name("measure", window), start, end, chunks, dtype)

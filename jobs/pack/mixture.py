@@ -1,8 +1,9 @@
-"""Mixture weights: each portion's share of the tokens. The scarcest portion limits how much can be used.
+"""Decide how much of each portion to pack, so that the token fractions match the mixture's weights.
 
-Portions are cut in the order of their documents' cut keys, which are independent of windows and files, so the
-result is the same as if all documents were sorted in memory. A portion that may repeat is used in full as
-often as needed, and its first documents once more.
+The scarcest portion limits how much of the others can be used. A portion's documents are taken in the order
+of their cut keys, which do not depend on windows or files. The result is therefore the same as if all
+documents were sorted in memory. A portion that may repeat is used in full as often as needed, and its first
+documents are used once more.
 """
 
 from __future__ import annotations
@@ -19,8 +20,10 @@ from nextscale.jobs.pack.steps import Context
 
 @dataclass(frozen=True)
 class Cut:
-    """How much of a portion is used: each document `copies` times, and once more if its cut key is less than
-    `below`."""
+    """The amount of a portion that is packed.
+
+    Each document is packed `copies` times, and once more if its cut key is less than `below`.
+    """
 
     copies: int = 0
     below: int = 0
@@ -29,26 +32,29 @@ class Cut:
 def wanted_tokens(
     available: Mapping[str, int], mixture: Mapping[str, float], repeats: Mapping[str, float]
 ) -> dict[str, float]:
-    """Tokens to use from each portion: as many as the scarcest one allows, in the mixture's proportions."""
+    """Return the number of tokens to pack from each portion, in the mixture's proportions.
+
+    The total is as large as the scarcest portion allows, given its `repeats`.
+    """
     room = min(available[name] * repeats.get(name, 1) / weight for name, weight in mixture.items())
     return {name: weight * room for name, weight in mixture.items()}
 
 
 def needed_repeats(available: Mapping[str, int], mixture: Mapping[str, float]) -> dict[str, float]:
-    """How often each portion has to be used, if all tokens of the most plentiful one are."""
+    """Return how often each portion must be repeated so that the mixture uses every token at least once."""
     room = max(available[name] / weight for name, weight in mixture.items())
     return {name: weight * room / max(1, available[name]) for name, weight in mixture.items()}
 
 
 def cost_per_token(sums: Mapping[str, Mapping[str, float]], mixture: Mapping[str, float]) -> float:
-    """FLOPs per average token of the mixture, from each portion's tokens and cost."""
+    """Return the mean FLOPs per token of the mixture, given each portion's total `tokens` and `cost`."""
     total = sum(mixture.values())
     means = {name: sums[name]["cost"] / sums[name]["tokens"] for name in mixture}
     return sum(weight / total * means[name] for name, weight in mixture.items())
 
 
 def available_tokens(context: Context) -> dict[str, Ints]:
-    """Usable tokens of each portion, by range of cut keys."""
+    """Return each portion's usable tokens over all windows, as one total per range of cut keys."""
     total = np.zeros((len(context.portions), RANGES), np.int64)
     for window in range(context.windows):
         total += read_sums(context, window)
@@ -56,7 +62,7 @@ def available_tokens(context: Context) -> dict[str, Ints]:
 
 
 def copies_of(documents: Records, keys: Keys, cuts: Sequence[Cut]) -> Ints:
-    """How many times each usable document is packed. `cuts` are in the order of portions."""
+    """Return the number of times each document is packed, given its cut key and one `Cut` per portion."""
     usable = documents["reason"] == 0
     portion = np.where(usable, documents["portion"], 0)
     copies = np.array([cut.copies for cut in cuts])[portion]
@@ -65,11 +71,11 @@ def copies_of(documents: Records, keys: Keys, cuts: Sequence[Cut]) -> Ints:
 
 
 def make_cut(context: Context, portion: int, tokens: Ints, wanted: float) -> Cut:
-    """How much of a portion to use for the wanted tokens.
+    """Return the `Cut` that takes as close to `wanted` tokens from a portion as whole documents allow.
 
     Args:
-        portion: its position in the mixture.
-        tokens: the usable ones, by range of cut keys.
+        portion: the portion's index in the mixture.
+        tokens: the portion's usable tokens in each range of cut keys.
     """
     total = int(tokens.sum())
     if not total:
@@ -78,7 +84,7 @@ def make_cut(context: Context, portion: int, tokens: Ints, wanted: float) -> Cut
     copies, rest = divmod(wanted + 0.5, total)
     number = int(np.searchsorted(np.cumsum(tokens), rest, side="right"))
     rest -= int(tokens[:number].sum())
-    # Cut at the first document of this range that exceeds the rest.
+    # Cut at the first document of this range that no longer fits into the remaining tokens.
     parts = (read_range(context, window, portion, number) for window in range(context.windows))
     documents = join(parts, DOCUMENT)
     keys = context.cut_keys(documents["id"])

@@ -1,25 +1,25 @@
-"""Packers: distribute documents, in order, over packs with two limits.
+"""Algorithms that distribute documents over packs, subject to a token cap and a compute budget.
 
 All packers are functions with the same signature, so that they can be compared on the same documents.
 
-*Balanced* makes as many packs as needed, all with nearly the same compute, none above a limit. The rule is
-Graham's LPT (longest processing time first): the most expensive document goes into the cheapest pack that has
-room for its tokens and its compute. It is applied in waves: all packs that are cheaper than the cheapest one
-will be after its next document come next anyway, so they are served at once. Documents that fit nowhere are
-tried again with more packs.
+*Balanced* makes as many packs as needed, all with nearly the same compute and none above a limit. It follows
+Graham's LPT rule (longest processing time first): the most expensive document goes into the cheapest pack
+that has room for its tokens and its compute. The rule is vectorised in waves. Every pack that is cheaper than
+the cheapest pack will be after its next document would be served next anyway, so all of these packs are
+served at once. Documents that fit nowhere are tried again with more packs.
 
-The others take documents in order, and are its baselines:
+The other packers take documents in order, and serve as baselines:
 
-*Batch padding* does not pack; documents are padded to the longest in their batch. Usually a batch has a fixed
-number of documents: the largest for which even a batch of the longest documents stays within the token cap.
-With a variable number, a batch is as large as its own documents allow.
+*Batch padding* does not pack, but pads documents to the longest in their batch. Usually a batch has a fixed
+number of documents: the largest number for which even a batch of the longest documents stays within the token
+cap. In the variant with a variable number, a batch is as large as its own documents allow.
 
-*Fixed length* is next-fit by tokens alone, as most language models are trained. Packs are equally long, not
-equally expensive: a long document costs more per token than short ones.
+*Fixed length* is next-fit by tokens alone, as used to train most language models. Packs are equally long but
+not equally expensive, because a long document costs more per token than short ones.
 
-*Fixed budget* is the paper's (section 4, figure 13): next-fit under two caps. The paper says what is
-balanced, not how; this is the plain reading. The document that no longer fits leaves a gap, which differs
-from pack to pack.
+*Fixed budget* is the paper's packer (section 4, figure 13): next-fit under both limits. The paper says what
+is balanced but not how, and this is the simplest reading. The first document that no longer fits leaves a
+gap, whose size differs from pack to pack.
 """
 
 from __future__ import annotations
@@ -34,23 +34,23 @@ from nextscale.jobs.pack.records import Columns, Floats, Ints
 from nextscale.jobs.pack.sorting import order_of_numbers
 
 COST_SHARE = 0.999
-"""Maximum average share of the compute budget that packs use; the rest leaves room for differences."""
+"""The maximum mean fraction of the compute budget that balanced packs use. The rest absorbs differences."""
 TOKEN_SHARE = 0.98
-"""Maximum average share of the token cap that packs use; documents are too coarse to use all of it."""
+"""The maximum mean fraction of the token cap that balanced packs use. Whole documents cannot fill it all."""
 ATTEMPTS = 6
-"""How many numbers of packs to try before the remaining documents get packs of their own."""
+"""The number of attempts, each with more packs, before the leftover documents are packed separately."""
 
 
 @dataclass(frozen=True)
 class Limits:
-    """What one pack may hold: positions and forward FLOPs. Both limits are hard."""
+    """The hard limits of one pack: its maximum number of tokens, and its maximum forward FLOPs."""
 
     tokens: int
     cost: float
 
 
 def require_fit(documents: Columns, limits: Limits) -> None:
-    """Reject documents that no pack can hold.
+    """Check that every document fits into an empty pack.
 
     Raises:
         ValueError: a document alone exceeds a limit.
@@ -61,14 +61,14 @@ def require_fit(documents: Columns, limits: Limits) -> None:
 
 
 def lower_bound(tokens: Ints | int, cost: Floats | float, limits: Limits) -> int:
-    """Minimum number of packs for these tokens and FLOPs in total, if both limits are obeyed."""
+    """Return the minimum number of packs that can hold the given total tokens and FLOPs within the limits."""
     by_tokens = np.ceil(np.sum(tokens) / limits.tokens)
-    # The sum is rounded: documents that fill packs exactly must not need another one.
+    # Allow for rounding in the sum, so that documents that fill the packs exactly need no extra pack.
     return int(max(by_tokens, np.ceil(np.sum(cost) / limits.cost * (1 - 1e-12))))
 
 
 def batch_padding(documents: Columns, limits: Limits) -> Ints:
-    """Documents in order, with as many per batch as fit when padded to the longest document of all.
+    """Assign documents in order to equal-sized batches, as if each were padded to the longest of all.
 
     Raises:
         ValueError: a document alone exceeds the token cap.
@@ -79,7 +79,7 @@ def batch_padding(documents: Columns, limits: Limits) -> Ints:
 
 
 def padding_to_cap(documents: Columns, limits: Limits) -> Ints:
-    """Documents in order, with as many per batch as fit when padded to the longest in the batch.
+    """Assign documents in order to batches that fit the token cap when padded to their longest document.
 
     Raises:
         ValueError: a document alone exceeds the token cap.
@@ -95,18 +95,18 @@ def padding_to_cap(documents: Columns, limits: Limits) -> Ints:
 
 
 def padded(sizes: Floats, pack: Ints) -> Floats:
-    """What each batch computes: the size of its largest document times its number of documents."""
+    """Return each batch's padded size: the size of its largest document times its number of documents."""
     largest = np.zeros(int(pack.max(initial=-1)) + 1)
     np.maximum.at(largest, pack, sizes)
     return largest * np.bincount(pack, minlength=len(largest))
 
 
 def next_fit(sizes: list[npt.NDArray[np.float64]], caps: list[float]) -> Ints:
-    """Fill a pack in order and close it at the first document that would exceed a cap.
+    """Return each document's pack number, starting a new pack whenever the next document would exceed a cap.
 
     Args:
-        sizes: of the documents, by measure; none is above its cap.
-        caps: of a pack, by measure.
+        sizes: one array of document sizes for each limited quantity. No size may exceed its cap.
+        caps: a pack's cap for each limited quantity.
     """
     count = len(sizes[0])
     sums = [np.concatenate([[0.0], np.cumsum(size)]) for size in sizes]
@@ -123,7 +123,7 @@ def next_fit(sizes: list[npt.NDArray[np.float64]], caps: list[float]) -> Ints:
 
 
 def fixed_length(documents: Columns, limits: Limits) -> Ints:
-    """Fill each pack in order up to the token cap; compute is not limited.
+    """Return each document's pack number, filling packs in order up to the token cap and ignoring compute.
 
     Raises:
         ValueError: a document alone exceeds the token cap.
@@ -133,7 +133,7 @@ def fixed_length(documents: Columns, limits: Limits) -> Ints:
 
 
 def fixed_budget(documents: Columns, limits: Limits) -> Ints:
-    """Fill each pack in order up to the compute budget or the token cap, whichever comes first.
+    """Return each document's pack number, filling packs in order up to the compute budget or the token cap.
 
     Raises:
         ValueError: a document alone exceeds a limit.
@@ -143,7 +143,7 @@ def fixed_budget(documents: Columns, limits: Limits) -> Ints:
 
 
 def balanced(documents: Columns, limits: Limits) -> Ints:
-    """Balance the compute of the packs.
+    """Return each document's pack number, such that all packs have nearly the same compute (LPT rule).
 
     Raises:
         ValueError: a document alone exceeds a limit.
@@ -161,7 +161,10 @@ def balanced(documents: Columns, limits: Limits) -> Ints:
 
 
 def _fill(documents: Columns, limits: Limits) -> Ints:
-    """The pack of each document, -1 if it did not fit in the last attempt."""
+    """Run LPT with more and more packs until all documents fit, for at most `ATTEMPTS` attempts.
+
+    Return each document's pack number, or -1 if it did not fit in the last attempt.
+    """
     aim = Limits(max(1, int(TOKEN_SHARE * limits.tokens)), COST_SHARE * limits.cost)
     packs = max(1, lower_bound(documents.tokens, documents.cost, aim))
     for _ in range(ATTEMPTS):
@@ -174,7 +177,7 @@ def _fill(documents: Columns, limits: Limits) -> Ints:
 
 
 class _Waves:
-    """One attempt with a given number of packs."""
+    """One attempt at LPT packing into a fixed number of packs, which places many documents per wave."""
 
     def __init__(self, documents: Columns, limits: Limits, packs: int) -> None:
         self._tokens, self._cost = documents.tokens, documents.cost
@@ -185,18 +188,18 @@ class _Waves:
         self._pack = np.full(len(documents), -1)
 
     def run(self) -> Ints:
-        """The pack of each document, -1 if it fits in none."""
+        """Place the documents by descending cost. Return each one's pack number, or -1 if none has room."""
         queue = order_of_numbers(-self._cost)
         position, again = 0, queue[:0]
         while position < len(queue) or len(again):
-            # A wave serves at most one document per pack.
+            # A wave places at most one document in each pack.
             nearest = queue[position : position + len(self._order) - len(again)]
             position += len(nearest)
             again = self._wave(np.concatenate([again, nearest]))
         return self._pack
 
     def _wave(self, ahead: Ints) -> Ints:
-        """Serve the packs that are next in line; return the documents that still wait, in order."""
+        """Place the first documents of `ahead` in the cheapest packs, and return those still waiting."""
         order = self._order = self._order[order_of_numbers(self._load[self._order])]
         first = ahead[0]
         open_ = order[self._fits(first, order)]
@@ -210,12 +213,12 @@ class _Waves:
         return np.concatenate([served[~fits], ahead[count:]])
 
     def _fits(self, documents: Ints | np.int64, packs: Ints) -> npt.NDArray[np.bool_]:
-        """Whether each pack has room for its document."""
+        """Return whether each pack has room for the tokens and the cost of its corresponding document."""
         enough = self._load[packs] + self._cost[documents] <= self._limits.cost
         return enough & (self._room[packs] >= self._tokens[documents])
 
     def _fits_somewhere(self, documents: Ints) -> npt.NDArray[np.bool_]:
-        """Whether any pack has room. Packs never get emptier, so a document that fits nowhere never will."""
+        """Return whether each document fits into any pack. Packs only fill up, so a misfit will never fit."""
         room = np.maximum.accumulate(self._room[self._order])
         loads: Floats = self._load[self._order]
         cheap = np.searchsorted(loads, self._limits.cost - self._cost[documents], side="right")
@@ -234,7 +237,11 @@ PACKERS: dict[str, Callable[[Columns, Limits], Ints]] = {
     "fixed_budget": fixed_budget,
     "balanced": balanced,
 }
-"""Documents in order, each within the limits on its own -> the number of each document's pack, from 0."""
+"""The packing algorithms by name.
+
+Each takes documents in order, every one within the limits on its own, and returns each document's pack
+number, counted from 0.
+"""
 
 PADDING = ("batch_padding", "padding_to_cap")
-"""Packers whose batches also compute their padding."""
+"""The names of the packers whose batches also spend compute on padding."""

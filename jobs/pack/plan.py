@@ -1,8 +1,15 @@
-"""Planning: from token files to the pack of every document, window by window, without reading payloads.
+"""Plan a packing: assign every document to a pack, window by window, without reading its tokens.
 
-scatter (token files -> windows), measure (windows, with unpackable documents set aside), the cut of the
-mixture, assign (windows -> packs), list (the catalogue). The number of windows depends only on the content,
-so neither the number of workers nor the division of files into units affects the result.
+Planning runs these steps:
+
+- `scatter` divides the documents of the token files into windows.
+- `measure` sorts each window and rejects the documents that cannot be packed.
+- The mixture's weights determine how much of each portion is used.
+- `assign` distributes each window's documents over packs.
+- `list_documents` writes the catalogue.
+
+The number of windows depends only on the data. Neither the number of workers nor the division of files into
+work units affects the result.
 """
 
 from __future__ import annotations
@@ -41,42 +48,46 @@ from nextscale.jobs.pack.split import FIRST_PACKS, UNIT_BYTES
 from nextscale.jobs.pack.steps import Context, Steps
 
 WINDOW_DOCUMENTS = 1 << 18
-"""Maximum average number of documents per window, and so in a worker's memory: about 100 MB."""
+"""The maximum mean number of documents per window, which bounds a worker's memory to about 100 MB."""
 
 LEFT_OUT = 0.1
-"""Share of the tokens that a mixture may leave out without a word."""
+"""The fraction of the available tokens that a mixture may leave unused before a warning is logged."""
 
 HELD_OUT_DOCUMENTS = 8192
-"""How many held-out documents are enough to measure the loss on. Further windows pack none, but do not train
-on them either: a stage with fewer documents would hold them out."""
+"""The number of held-out documents that is enough to measure the validation loss.
+
+Once there are that many, further windows pack no held-out documents. They do not train on them either,
+because a stage with fewer documents would hold them out.
+"""
 
 
 @dataclass(frozen=True)
 class Request:
-    """What to plan."""
+    """The inputs and settings from which a packing is planned."""
 
     files: Sequence[TokenFile]
     documents: Mapping[str, int]
-    """Number of documents per family, according to the manifests."""
+    """The number of documents per family, according to the manifests."""
     packing: Packing
     mixture: Mixture
     cost: Cost
     seed: int
     forgotten: tuple[int, ...] = ()
     dialogue: str | None = None
-    """The text tokenizer whose markers make documents dialogues; None packs them as they are."""
+    """The text tokenizer whose chat markers turn documents into dialogues, or None to pack them unchanged."""
     place: str = "packing"
-    """Name of the packing in errors."""
+    """The name by which error messages refer to this packing."""
 
     @property
     def choice(self) -> Choice:
-        """Which documents to pack."""
+        """The rules that select and hold out the documents to pack."""
         return Choice(self.mixture, self.seed, self.packing.held_out, self.dialogue is not None)
 
     @property
     def most_copies(self) -> int:
-        """An upper limit for the copies of documents in all packs."""
-        if self.packing.repeat_scarce:  # exact only for documents of one length; it just sizes the windows
+        """An upper bound on the number of document copies in all packs, including repeats."""
+        # This is exact only for documents of equal length, which is good enough for sizing the windows.
+        if self.packing.repeat_scarce:
             weights = self.mixture.weights.values()
             return math.ceil(sum(self.documents.values()) * sum(weights) / min(weights))
         often = dict.fromkeys(self.documents, 1)
@@ -88,20 +99,20 @@ class Request:
 
 @dataclass(frozen=True)
 class Plan:
-    """The finished plan."""
+    """The result of planning a packing: its limits, its numbers of packs, and the receipts of its steps."""
 
     context: Context
     limits: Limits
     groups: list[tuple[TokenFile, ...]]
     packs: int
-    """How many are for training, including empty ones. Held-out packs have the next numbers."""
+    """The number of training packs, including empty ones. Held-out packs are numbered after them."""
     held_out_packs: int
     scattered: list[Receipt]
     listed: list[Receipt]
 
 
 def make_plan(request: Request, output: Output, report: Reporter, resources: Resources) -> Plan:
-    """Plan all documents and publish the catalogue.
+    """Assign all documents to packs, write the catalogue, and return the plan.
 
     Raises:
         UserError: a portion of the mixture has no documents, nothing can be packed, or there are too many
@@ -122,14 +133,14 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
         tuple(request.mixture.weights),
         request.dialogue,
     )
-    # The label and the group of every token file, for units that see records from all files.
+    # Store the label and the group of every token file, for the units that see records from all files.
     rows = [{"label": file.label, "group": n} for n, files in enumerate(groups) for file in files]
     schema = pa.schema([("label", pa.string()), ("group", pa.int64())])
     output.publish_table(work_file(FILES), pa.Table.from_pylist(rows, schema=schema))
     publish_chunks(output, FORGOTTEN, [np.array(request.forgotten, "<u8").tobytes()])
     scattered = steps.do("scatter", units, partial(scatter, context=context, choice=request.choice))
     limits = _limits(request, scattered)
-    # A document beyond `own` gets a pack of its own, one beyond `most` is not packed at all.
+    # A document beyond `own` gets a pack of its own, and a document beyond `most` is not packed at all.
     own = Limits(limits.tokens, np.inf if packing.packer == "fixed_length" else limits.cost)
     most = own if packing.oversize == "reject" else Limits(limits.tokens, np.inf)
     steps.do("measure", windows, partial(measure, context=context, limits=most))
@@ -153,15 +164,15 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
 
 
 def _limits(request: Request, scattered: Sequence[Receipt]) -> Limits:
-    """The token cap, and the budget: `fill` times the cost of a pack full of the mixture's average tokens.
+    """Return a pack's limits: the token cap, and a budget of `fill` times the cost of a full average pack.
 
     Raises:
-        UserError: a portion of the mixture has no tokens that fit a pack.
+        UserError: a portion of the mixture has no document that fits into a pack.
     """
     totals: dict[str, Ints] = {}
     for receipt in scattered:
         for name, more in receipt.metadata["portions"].items():
-            # Integers, whose sum does not depend on how documents are divided among units.
+            # The sums are integers, so they do not depend on how the documents are divided among units.
             found = np.array([more["documents"], more["tokens"], more["pairs"]])
             totals[name] = totals.get(name, 0) + found
     if empty := sorted(request.mixture.weights.keys() - totals.keys()):
@@ -176,7 +187,7 @@ def _limits(request: Request, scattered: Sequence[Receipt]) -> Limits:
 
 
 def _cuts(request: Request, context: Context, report: Reporter) -> tuple[Cut, ...]:
-    """How much of each portion to use, in order; tells which one limits the others.
+    """Return the `Cut` of each portion, and log the limiting portion if many tokens are left unused.
 
     Raises:
         UserError: a portion of the mixture has no document that can be packed.
@@ -203,14 +214,14 @@ def _cuts(request: Request, context: Context, report: Reporter) -> tuple[Cut, ..
 
 
 def _held_out_windows(share: float, scattered: Sequence[Receipt], windows: int) -> int:
-    """How many windows have enough held-out documents, of those that the mixture selects."""
+    """Return the number of windows that together hold about `HELD_OUT_DOCUMENTS` held-out documents."""
     portions = (portion for receipt in scattered for portion in receipt.metadata["portions"].values())
     in_each: float = share * sum(portion["documents"] for portion in portions) / windows
     return math.ceil(HELD_OUT_DOCUMENTS / max(1, in_each))
 
 
 def _nothing_in(request: Request, names: Sequence[str]) -> UserError:
-    """The error for portions to which no document belongs."""
+    """Build the error for portions of the mixture that contain no documents."""
     families = sorted({str(request.mixture[name].family) for name in names})
     if absent := [family for family in families if not request.documents.get(family)]:
         return UserError(
@@ -221,10 +232,10 @@ def _nothing_in(request: Request, names: Sequence[str]) -> UserError:
 
 
 def _require(request: Request, found: Sequence[str]) -> None:
-    """Refuse a mixture in which a portion has nothing that can be packed.
+    """Check that every portion of the mixture is in `found`, the portions that have packable documents.
 
     Raises:
-        UserError: names the portions.
+        UserError: portions have nothing to pack. The message names them.
     """
     if missing := sorted(request.mixture.weights.keys() - set(found)):
         what = f"no {', '.join(missing)} document fits in a pack"

@@ -1,6 +1,6 @@
-"""The scores of plug-ins for the documents of token files, joined by the name of their record.
+"""Join plug-in scores and licences to the documents of token files, by the name of each document's record.
 
-They are not in the token files, so that adding a score extracts nothing again.
+The scores are not stored in the token files, so that adding a score does not repeat the extraction.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from nextscale.jobs.pack.portions import Mixture, _score_column
 
 
 class StoredScores:
-    """The catalogues of some finished scores."""
+    """An index of the catalogues of finished plug-in scores, by drop and by family."""
 
     def __init__(self, folders: Sequence[str]) -> None:
         self._about = defaultdict[str, list[tuple[str, str]]](list)
-        """By drop, and by family."""
+        """The (column name, catalogue URI) pairs, keyed both by drop and by family."""
         for folder in folders:
             manifest = read_manifest(folder)
             for key in (str(manifest.partition), manifest.asset.partition("/")[0]):
@@ -34,13 +34,19 @@ class StoredScores:
                     self._about[key].append((column, storage.join(folder, CATALOGUE)))
 
     def about(self, tokens: Manifest) -> tuple[tuple[str, str], ...]:
-        """Name and catalogue of those of the tokens' drop; of all drops, if their family mixes these."""
+        """Return the (score name, catalogue URI) pairs that apply to a token output.
+
+        These are the scores of the output's drop, or of all the family's drops if the output mixes them.
+        """
         drop, has_drop, _ = (tokens.partition or "").partition("|")
         return tuple(self._about.get(drop if has_drop else tokens.asset.rpartition("/")[2], ()))
 
 
 def with_scores(documents: pa.Table, mixture: Mixture, stored: Sequence[tuple[str, str]]) -> pa.Table:
-    """Add a column for each score, and for the licence, that a portion selects by; null for none."""
+    """Add a column to `documents` for each score, and for the licence, that any portion selects by.
+
+    The value is null for a document without that score.
+    """
     for name in sorted({name for portion in mixture.weights for name in mixture[portion].scores}):
         values = pa.nulls(len(documents), pa.float64())
         for uri in (uri for score, uri in stored if score == name):
@@ -57,7 +63,7 @@ def with_scores(documents: pa.Table, mixture: Mixture, stored: Sequence[tuple[st
 
 
 def _licences(documents: pa.Table, stored: pa.Table) -> pa.Array:
-    """The licence of each document's record; of a subject pair, those of both images."""
+    """Return the licence of each document's record. For a subject pair, join the licences of both images."""
     known = dict(zip(stored["source"].to_pylist(), stored[COLUMN].to_pylist(), strict=True))
     found = []
     taught = _records(documents, stored["source"]).to_pylist()
@@ -68,12 +74,12 @@ def _licences(documents: pa.Table, stored: pa.Table) -> pa.Array:
 
 
 def _records(documents: pa.Table, scored: pa.ChunkedArray) -> pa.ChunkedArray | pa.Array:
-    """The record that each document teaches: of a subject pair, the second image."""
+    """Return the name of each document's target record. For a subject pair, it is the second image."""
     if not pc.any(pc.equal(documents["family"], "subject")).as_py():
         return documents["source"]
     known, names = set(scored.to_pylist()), []
     for pair in documents["source"].to_pylist():
-        parts = pair.split(JOINT)  # which a file's name may hold, too
+        parts = pair.split(JOINT)  # a file name may contain the separator too
         ends = (JOINT.join(parts[start:]) for start in range(1, len(parts)))
         names.append(next((end for end in ends if end in known), None))
     return pa.array(names, pa.string())

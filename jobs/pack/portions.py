@@ -1,4 +1,4 @@
-"""Which portion of a stage's mixture each document belongs to.
+"""Assign each document to a portion of a stage's data mixture.
 
 Shapes: N documents.
 """
@@ -21,16 +21,16 @@ from nextscale.jobs.pack.records import Ints, make_salt, shuffle_keys
 from nextscale.jobs.pack.settings import Portion
 
 NONE = -1
-"""The position of documents that no portion wants."""
+"""The portion index of a document that no portion selects."""
 
 
 @dataclass(frozen=True)
 class Mixture:
-    """The portions of a mixture in order, with their weights, all above 0."""
+    """A stage's data mixture: its portions in order, each with a positive weight and selection conditions."""
 
     weights: Mapping[str, float]
     portions: Mapping[str, Portion]
-    """What belongs to a portion that is not simply the family of its name."""
+    """The definitions of the portions that are subsets, by name. Any other name stands for a whole family."""
 
     def __getitem__(self, name: str) -> Portion:
         one = self.portions.get(name, Portion())
@@ -38,11 +38,11 @@ class Mixture:
 
     @property
     def columns(self) -> list[str]:
-        """The columns of token files that decide."""
+        """The token file columns that are needed to assign documents to portions."""
         return ["sample_id", "family", *self.conditions()]
 
     def conditions(self, family: str | None = None) -> list[str]:
-        """The columns that the portions of a family, or of any family, select by."""
+        """Return the columns that a family's portions filter on, or all portions' if `family` is None."""
         found = [self[name] for name in self.weights if family in (None, self[name].family)]
         conditions = {
             "source": any(one.sources or one.scores or one.licences for one in found),
@@ -52,16 +52,16 @@ class Mixture:
         return [name for name, is_used in conditions.items() if is_used]
 
     def assign(self, documents: pa.Table, level: str | None, seed: int) -> Ints:
-        """The position [N] of each document's portion, or `NONE`.
+        """Return the index [N] of each document's portion, or `NONE` if no portion selects the document.
 
-        A whole family gets what no portion with conditions wants. A document that several want goes to one of
-        them by lot, with chances like their weights (weighted rendezvous hashing). The lot depends only on
-        its id, so at each level it is the same.
+        Portions with conditions take precedence over a whole family. A document that matches several portions
+        goes to one of them at random, with probabilities proportional to their weights (weighted rendezvous
+        hashing). The choice depends only on the document's id, so it is the same at every level.
 
         Args:
-            documents: with the `columns`, and those of the scores that portions select by.
-            level: of the documents; texts have none, and belong to every level.
-            seed: of the recipe.
+            documents: a table with the `columns`, and with the scores that the portions select by.
+            level: the documents' resolution level. Text documents have none, and belong to every level.
+            seed: the recipe's seed.
         """
         ids = documents["sample_id"].to_numpy()
         chosen_N = np.full(len(ids), NONE)
@@ -85,7 +85,7 @@ def _score_column(name: str) -> str:
 
 
 def _belongs(documents: pa.Table, portion: Portion) -> npt.NDArray[np.bool_]:
-    """Whether each document meets the conditions of a portion."""
+    """Return a mask of the documents that meet all conditions of a portion."""
     met = pc.equal(documents["family"], portion.family)
     if portion.sources:
         names = "|".join(re.escape(name.rstrip("/")) for name in portion.sources)

@@ -1,6 +1,8 @@
-"""What packing plans with: a few numbers per document. Payloads stay in their files until needed.
+"""Define the compact records from which a packing is planned, and the hash that shuffles them.
 
-Steps exchange records: fixed numpy types, little-endian, at most 32 bytes. Packers take columns.
+Planning needs only a few numbers per document, so the tokens stay in their files until packs are written. The
+steps exchange records, which are little-endian numpy structs of at most 32 bytes. The packers take `Columns`
+instead.
 """
 
 from __future__ import annotations
@@ -21,27 +23,27 @@ Keys = npt.NDArray[np.uint64]
 Records = npt.NDArray[Any]
 
 FAMILIES: tuple[str, ...] = families.FAMILIES
-"""Documents store the position of their family in this list."""
+"""The names of all families. A document record stores its family as an index into this tuple."""
 
 DOCUMENT = np.dtype(
     [
         ("id", "<u8"),
         ("pairs", "<i8"),
         ("tokens", "<i4"),
-        ("file", "<i4"),  # number of its token file
-        ("row", "<i4"),  # in that file
-        ("family", "u1"),  # position in FAMILIES
-        ("portion", "u1"),  # position in the mixture; meaningless if it is `not_selected`
-        ("reason", "u1"),  # position in REASONS
+        ("file", "<i4"),  # the index of its token file
+        ("row", "<i4"),  # its row in that file
+        ("family", "u1"),  # index into FAMILIES
+        ("portion", "u1"),  # index into the mixture; meaningless if `not_selected`
+        ("reason", "u1"),  # index into REASONS
     ]
 )
-"""A document: what planning needs to know about it."""
+"""The numpy record type that holds everything planning needs to know about a document."""
 
 PLACE = np.dtype([("file", "<i4"), ("row", "<i4"), ("pack", "<i4"), ("place", "<i4"), ("repeat", "<i4")])
-"""The place of one copy of a document in a pack."""
+"""The numpy record type that maps a token file's row to a position in a pack, for one copy of a document."""
 
 SUMMARY = np.dtype([("cost", "<f8"), ("documents", "<i4"), ("tokens", "<i4", (len(FAMILIES),))])
-"""A pack: its cost, and its documents' tokens by family."""
+"""The numpy record type that summarises a pack: its cost, its document count and its tokens per family."""
 
 REASONS = (
     "",
@@ -55,19 +57,19 @@ REASONS = (
     "near_held_out",
     "not_selected",
 )
-"""Why a document is in no pack for training; the first, empty one is for those that are."""
+"""The reasons why a document may be in no training pack. The empty first entry means that it is packed."""
 
 HELD_OUT, NEAR_HELD_OUT, NOT_SELECTED = map(REASONS.index, ("held_out", "near_held_out", "not_selected"))
 
 
 def join(parts: Iterable[Records], dtype: np.dtype[Any]) -> Records:
-    """All records of the parts, in order."""
+    """Concatenate arrays of records in order. Without any parts, return an empty array of `dtype`."""
     return np.concatenate([np.empty(0, dtype), *parts])
 
 
 @dataclass(frozen=True)
 class Columns:
-    """Documents as parallel arrays. `cost` is in forward FLOPs."""
+    """A set of documents as parallel arrays, which is the packers' input. `cost` is in forward FLOPs."""
 
     ids: Keys
     family: Ints
@@ -78,33 +80,36 @@ class Columns:
         return len(self.ids)
 
     def take(self, index: npt.NDArray[Any]) -> Self:
-        """The documents at the given positions, or where a mask is true."""
+        """Return the documents at the given indices, or those where a boolean mask is true."""
         return type(self)(self.ids[index], self.family[index], self.tokens[index], self.cost[index])
 
 
 @dataclass(frozen=True)
 class Cost:
-    """The cost model as two numbers, for workers without torch: F = per_position * T + per_pair * P."""
+    """A linear model of a document's forward FLOPs: per_position * tokens + per_pair * attention pairs.
+
+    It consists of only two numbers, so that workers can use it without torch.
+    """
 
     per_position: float
     per_pair: float
 
     def of(self, tokens: Ints, pairs: Ints) -> Floats:
-        """Forward FLOPs of documents."""
+        """Return the forward FLOPs of documents with these numbers of tokens and attention pairs."""
         return self.per_position * tokens + self.per_pair * pairs
 
     def columns(self, documents: Records) -> Columns:
-        """Convert records to the columns that packers use."""
+        """Convert `DOCUMENT` records to the `Columns` that packers take, computing each document's cost."""
         tokens = documents["tokens"].astype(np.int64)
         cost = self.of(tokens, documents["pairs"])
         return Columns(documents["id"], documents["family"].astype(np.int64), tokens, cost)
 
 
 def shuffle_keys(ids: Keys, salt: int | Keys) -> Keys:
-    """A key per id; sorting by it shuffles. A pure function of (id, salt), one-to-one in the id.
+    """Hash each id with a salt into a 64-bit key, so that sorting by key shuffles deterministically.
 
-    A document's key does not depend on the others, so adding data preserves the relative order of the rest.
-    The mixing function is the finaliser of SplitMix64.
+    Different ids get different keys. A document's key does not depend on the other documents, so adding data
+    preserves the relative order of the existing ones. The mixing function is the finaliser of SplitMix64.
     """
     keys = ids.astype(np.uint64) ^ np.asarray(salt, np.uint64)
     keys = (keys ^ (keys >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
@@ -113,5 +118,5 @@ def shuffle_keys(ids: Keys, salt: int | Keys) -> Keys:
 
 
 def make_salt(seed: int, use: str, repeat: int = 0) -> int:
-    """A salt for each use of the recipe's seed, so that different orders are independent of each other."""
+    """Derive a salt from the recipe's seed and a purpose, so that different shuffles are independent."""
     return int(digest({"seed": seed, "use": use, "repeat": repeat})[:16], 16)

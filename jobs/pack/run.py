@@ -1,9 +1,9 @@
-"""The packing job: packs a stage's token files into `data/packs-*.parquet`, which training reads in order,
-and what is held out into `data/held-out-*.parquet`.
+"""The job that packs a stage's token files into packed sequences.
 
-First every document is assigned to a pack by a few numbers (`plan.py`), then the rows of the token files are
-moved to their packs (`split.py`, `write.py`). Every step consists of units with receipts, each holding only a
-limited share of the data, so the same code packs a hundred documents or billions.
+Training packs go to `data/packs-*.parquet`, and held-out packs to `data/held-out-*.parquet`. First, every
+document is assigned to a pack based on a few numbers (`plan.py`). Then the rows of the token files are moved
+to their packs (`split.py`, `write.py`). Every step consists of resumable work units that each hold a bounded
+part of the data, so the same code packs a hundred documents or billions.
 """
 
 from __future__ import annotations
@@ -42,15 +42,20 @@ from nextscale.model.transformer.cost import CostModel
 TOKENIZER = "tokenizer/joint"
 
 _ALL = "packing"
-"""The receipt of the whole packing: the manifest's content, kept while intermediate files are removed."""
+"""The unit name of the receipt for the whole packing.
+
+That receipt preserves the manifest's contents while the intermediate files are being removed.
+"""
 
 
 def run(spec: JobSpec[PackSettings], report: Reporter) -> Manifest:
-    """Pack every document of the inputs; the catalogue says why if one is left out.
+    """Pack a stage's tokenised documents, and return the manifest of the output.
+
+    The catalogue records the reason for every document that is left out.
 
     Raises:
-        UserError: a family of the mixture has no documents, none fits in a pack, or the inputs come from
-            different tokenizers.
+        UserError: a family of the mixture has no documents, no document fits in a pack, or the inputs come
+            from different tokenizers.
     """
     output = Output(spec.output)
     try:
@@ -65,12 +70,12 @@ def run(spec: JobSpec[PackSettings], report: Reporter) -> Manifest:
 
 
 def make_request(settings: PackSettings, inputs: Mapping[str, Sequence[str]], seed: int) -> Request:
-    """What to plan for a stage; costs are those of its transformer, with the vocabularies of both tokenizers.
+    """Build the planning `Request` for a stage, with the cost model of the recipe's transformer.
 
     Args:
-        settings: of the stage.
-        inputs: those of `packs/<stage>`.
-        seed: of the recipe.
+        settings: the stage's packing settings.
+        inputs: the input folders of `packs/<stage>`, keyed by asset.
+        seed: the recipe's seed.
     """
     scores = [folder for name in sorted(inputs) if score_name(name) for folder in inputs[name]]
     tokens = [name for name in sorted(inputs) if name not in (TOKENIZER, _COMPOSED) and not score_name(name)]
@@ -99,7 +104,7 @@ def make_request(settings: PackSettings, inputs: Mapping[str, Sequence[str]], se
 
 
 def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Receipt:
-    """Run every step; return a receipt with all published files."""
+    """Run all packing steps, and return a receipt that lists all output files."""
     request = make_request(spec.settings, spec.inputs, spec.seed)
     plan = make_plan(request, output, report, spec.resources)
     schema = _schema(plan, spec)
@@ -128,7 +133,7 @@ def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Rece
 
 
 def _schema(plan: Plan, spec: JobSpec[PackSettings]) -> pa.Schema:
-    """The schema of the packs, with the schedules of all inputs and their common tokenizer.
+    """Build the packs' Arrow schema, whose metadata has the inputs' schedules and their common tokenizer.
 
     Raises:
         UserError: the inputs come from different tokenizers.
@@ -156,7 +161,7 @@ def _schema(plan: Plan, spec: JobSpec[PackSettings]) -> pa.Schema:
 
 
 def _figures(plan: Plan, spec: JobSpec[PackSettings], output: Output, report: Reporter) -> dict[str, Any]:
-    """The figures of the packs and of other packers, with their charts."""
+    """Return the metrics of the packs and the comparison with other packers, and publish their charts."""
     context, limits, ranks = plan.context, plan.limits, spec.settings.packs_per_step
     packs = sample_packs(context)
     figures = pack_figures(context, limits, packs, ranks)

@@ -1,4 +1,4 @@
-"""First step: divide the documents of token files into windows by shuffle key."""
+"""Step 1 of packing: divide the documents of the token files into windows, by a hash of their ids."""
 
 from __future__ import annotations
 
@@ -13,14 +13,15 @@ from nextscale.jobs.pack.steps import Context, receipt
 from nextscale.jobs.runtime.units import Unit
 
 UNIT_DOCUMENTS = 1 << 20
-"""Documents per unit, and so in memory."""
+"""The maximum number of documents per scatter unit, which bounds its memory."""
 
 
 def scatter(unit: Unit[tuple[TokenFile, ...]], context: Context, choice: Choice) -> Receipt:
-    """Publish the documents of some files by window, with a reason if they are held out or not chosen.
+    """Read the documents of a group of token files, and write their records with one chunk per window.
 
-    The receipt has each portion's tokens and pairs, the schedules that the rows use, and the image tokenizers
-    they come from; texts have none.
+    Documents that are held out or not selected are marked with a reason. The receipt holds each portion's
+    numbers of tokens and pairs, the schedules that the rows use, and the image tokenizers that produced them.
+    Text documents have no image tokenizer.
     """
     found = [read_documents(file, choice) for file in unit.payload]
     documents = join((records for records, _ in found), DOCUMENT)
@@ -39,8 +40,11 @@ def scatter(unit: Unit[tuple[TokenFile, ...]], context: Context, choice: Choice)
 
 
 def _sums(documents: Records, context: Context) -> dict[str, dict[str, int]]:
-    """Each portion's documents, and the tokens and pairs of those that fit in a pack. One far too long would
-    outweigh all others."""
+    """Return each portion's numbers of documents, tokens and attention pairs.
+
+    The tokens and pairs exclude documents over the token cap, because one extreme document would outweigh all
+    others.
+    """
     chosen = documents[documents["reason"] != NOT_SELECTED]
     portion, tokens, pairs = (np.ascontiguousarray(chosen[name]) for name in ("portion", "tokens", "pairs"))
     fits = tokens <= context.max_tokens

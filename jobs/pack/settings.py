@@ -1,4 +1,4 @@
-"""How documents become packs of equal compute: a section of each stage, and the settings of the job."""
+"""Define the recipe sections for a stage's sequence packing and data subsets, and the job's settings."""
 
 from __future__ import annotations
 
@@ -13,30 +13,33 @@ from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.models.settings import Model
 
 _COMPOSED = "in_context/composed"
-"""An input of stages that mix its documents: it says which edits each shows."""
+"""The asset that lists the edits in each in-context document. It is an input of stages that mix these."""
 
 
 class Portion(Section):
-    """A subset of documents with its own weight in the mixture. An omitted condition matches all."""
+    """A subset of documents with its own weight in the mixture. An omitted condition matches everything."""
 
     family: Family | None = None
-    """The family (task type) of its documents. Null: the one that the subset is named after."""
+    """The family (task type) of the subset's documents. Null: the family that the subset is named after."""
     level: str | None = None
-    """Its resolution level. Null: the stage's."""
+    """The resolution level at which the subset is trained. Null: the stage's level."""
     sources: list[str] = Field(default=[])
-    """Where the documents are from: parts of a mix, folders or files, as prefixes of record names."""
+    """The allowed sources: parts of a mix, folders or files, given as prefixes of record names."""
     topics: list[str] = Field(default=[])
-    """Topics of `curation.t2i.topics`, one of which a document must have."""
+    """The topics from `curation.t2i.topics` to select. A document must have one of them."""
     min_aesthetic: float | None = None
-    """Minimum aesthetic score, on the scale of `curation.t2i.embedding.aesthetic`."""
+    """The minimum aesthetic score, on the scale of `curation.t2i.embedding.aesthetic`."""
     scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
-    """Limits for the `scores` of the family's curation, by name. Documents without the score are left out."""
+    """Bounds on the `scores` of the family's curation, by name. Documents without the score are left out."""
     licences: list[Licence] = Field(default=[], exclude_if=_is_empty)
-    """Licences such as `cc-by`, which stands for all its versions. Needs a score `builtin:licence`."""
+    """The allowed licences, such as `cc-by`, which covers all its versions.
+
+    This needs the score `builtin:licence`.
+    """
 
     @property
     def has_conditions(self) -> bool:
-        """Whether it is only a part of its family."""
+        """Whether the portion filters its family's documents, instead of taking all of them."""
         return (
             bool(self.sources or self.topics or self.scores or self.licences)
             or self.min_aesthetic is not None
@@ -47,44 +50,65 @@ class Packing(Section):
     """Sequence packing: the limits of a pack (packed sequence), and how packs are filled."""
 
     max_tokens: int = Field(ge=64)
-    """Maximum sequence length of a pack, in tokens."""
+    """The maximum sequence length of a pack, in tokens."""
     fill: float = Field(default=0.95, gt=0, le=1)
-    """Compute budget of a pack, as a share of the cost of a pack full of average documents."""
+    """The compute budget of a pack, as a fraction of the cost of a pack that is full of average documents."""
     packer: Literal["balanced", "fixed_budget", "fixed_length"] = "balanced"
-    """`balanced`: all packs have nearly the same compute; `fixed_budget`: filled in order up to the budget or
-    the cap, one reading of the paper's section 4; `fixed_length`: filled in order up to the cap alone."""
+    """The packing algorithm.
+
+    `balanced` gives all packs nearly the same compute. `fixed_budget` fills packs in order up to the compute
+    budget or `max_tokens`, which is one reading of the paper's section 4. `fixed_length` fills packs in order
+    up to `max_tokens` alone.
+    """
     attention_cost: float = Field(default=1.0, gt=0)
-    """How many times longer a device takes for a FLOP of attention than for one of the weight matrices;
-    `bench/tokens/fit_cost.py` fits it."""
+    """The time that a device takes for an attention FLOP, relative to a FLOP of the weight matrices.
+
+    `bench/tokens/fit_cost.py` measures it.
+    """
     oversize: Literal["reject", "alone"] = "reject"
-    """What to do with a document within the token cap that costs more than the budget: `alone` gives it its
-    own pack."""
+    """The treatment of a document that fits in `max_tokens` but costs more than the compute budget.
+
+    `reject` leaves it out, and `alone` gives it a pack of its own.
+    """
     held_out: float = Field(default=0.02, ge=0, le=0.5)
-    """Validation split: the share of documents that no stage trains on. Those that share content, such as an
-    image, are held out together. For millions of documents, 0.001 is enough."""
+    """The fraction of documents held out for validation, on which no stage trains.
+
+    Documents that share content, such as an image, are held out together. For millions of documents, 0.001 is
+    enough.
+    """
     repeats: dict[str, Annotated[int, Field(ge=1)]] = Field(default={})
-    """Upsampling: how often a document may be packed, by name in `mixture`, so that a scarce subset limits
-    the others less. Documents repeat only after all of the subset were packed. The default is 1."""
+    """The maximum number of times that a document may be packed (upsampling), keyed by name in `mixture`.
+
+    Repeating a scarce subset keeps it from limiting the others. A document repeats only after the whole
+    subset has been packed. The default is 1.
+    """
     repeat_scarce: bool = False
-    """Instead of `repeats`: repeat scarce subsets as often as it takes to pack every document."""
+    """Whether to repeat scarce subsets as often as needed to pack every document, instead of `repeats`."""
     min_balance: float = Field(default=0.8, ge=0, le=1)
-    """Minimum load balance (mean over maximum compute of a step's packs, averaged over steps); below it, a
-    check fails."""
+    """The minimum load balance, below which a check fails.
+
+    The balance is the mean compute of a step's packs divided by their maximum, averaged over steps.
+    """
 
 
 class PackSettings(Section):
-    """packs/<stage>, inputs tokens/<name> (all drops at the stage's level) and tokenizer/joint."""
+    """The settings of the job that builds `packs/<stage>`.
+
+    The job's inputs are `tokens/<name>` (all drops at the stage's level) and `tokenizer/joint`.
+    """
 
     stage_name: str
     mixture: dict[str, float]
     portions: dict[str, Portion] = Field(default={})
-    """What belongs to a portion of the mixture that is not simply the family of its name."""
+    """The definitions of the portions that are subsets, by name. Any other name stands for a whole family."""
     dialogue: bool = False
-    """Whether documents are packed as dialogues."""
+    """Whether documents are packed as dialogues, with the chat template."""
     packing: Packing
     model: Model
     packs_per_step: int = 1
-    """How many packs train together, for the balance figures. No pack depends on it, and existing packs keep
-    the figures for the number they were packed with."""
+    """The number of packs per training step, which is used only for the balance metrics.
+
+    The packs do not depend on it. Existing packs keep the metrics for the number that they were packed with.
+    """
     forgotten: tuple[int, ...] = ()
-    """Sample ids that no pack may contain."""
+    """The sample ids that were taken down with `nextscale forget`, which no pack may contain."""

@@ -1,4 +1,4 @@
-"""Charts of packs: how full they are, and how packers compare."""
+"""Plot how full the packs are, and how the packers compare."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _NAMES = {
 
 
 def pack_fill(tokens: npt.ArrayLike, costs: npt.ArrayLike, max_tokens: int, budget: float) -> bytes:
-    """Two histograms over packs: the used shares of the token cap and of the compute budget."""
+    """Return a PNG with histograms of the fractions of the token cap and compute budget that packs use."""
     figure = new_figure(_WIDTH, 3.2)
     left, right = figure.subplots(1, 2, sharey=True)
     _histogram(left, np.asarray(tokens) / max_tokens, f"utilisation of {max_tokens:,} tokens", BLUE)
@@ -36,11 +36,11 @@ def pack_fill(tokens: npt.ArrayLike, costs: npt.ArrayLike, max_tokens: int, budg
 
 
 def packer_bars(figures: Mapping[str, Mapping[str, float]], ranks: int) -> bytes:
-    """Packers on the same documents, compared by three measures.
+    """Return a PNG with bar charts that compare the packers by throughput, balance and token fill.
 
     Args:
-        figures: by packer, `throughput` (relative to the paper's packer), `balance` and `token_fill`.
-        ranks: packs per step.
+        figures: each packer's `throughput` (relative to the paper's packer), `balance` and `token_fill`.
+        ranks: the number of packs per step.
     """
     figure = new_figure(_WIDTH, 3.2)
     panels = figure.subplots(1, 3, sharey=True)

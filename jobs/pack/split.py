@@ -1,7 +1,7 @@
-"""Fifth step: split the rows of token files by destination. Every token file is read once.
+"""Step 5 of packing: read each token file once, and split its rows by the bucket that they go to.
 
-A bucket is a range of packs that one unit of the next step writes. Rows are passed on as Arrow record batches
-without their schema, one for each bucket.
+A bucket is a range of packs that one work unit of the next step writes. The rows are passed on as one Arrow
+record batch per bucket, serialised without its schema.
 """
 
 from __future__ import annotations
@@ -32,24 +32,29 @@ from nextscale.jobs.pack.steps import Context, receipt
 from nextscale.jobs.runtime.units import Unit
 
 UNIT_BYTES = 128 << 20
-"""Stored size of the token files of one unit. They take about three times as much memory, and once more for
-each repeat of their rows."""
+"""The maximum stored size, in bytes, of the token files that one work unit splits.
+
+In memory they take about three times as much, plus once more for each repeat of their rows.
+"""
 
 _DIALOGUE_SIZES = ("dialogue_tokens", "dialogue_pairs")
 
 FIRST_PACKS = "first-packs"
-"""Intermediate file: the numbers of the first packs, see `number_packs`."""
+"""The name of the intermediate file with each window's first global pack number; see `number_packs`."""
 
 MOVED_SCHEMA = pa.schema(
     [*DOCUMENT_SCHEMA, ("repeat", pa.int32()), ("pack", pa.int32()), ("place", pa.int32())]
 )
-"""A row in transit: `pack` counts over all windows, `place` orders the rows of a pack."""
+"""The schema of a document row on its way to a pack.
+
+`pack` is the global pack number, and `place` orders the rows within a pack.
+"""
 
 
 def split(
     unit: Unit[tuple[int, tuple[TokenFile, ...]]], context: Context, bucket_packs: int, buckets: int
 ) -> Receipt:
-    """Publish the rows of a numbered group of token files by bucket, each as often as it is packed."""
+    """Write the rows of one group of token files with one chunk per bucket, once for each packed copy."""
     number, files = unit.payload
     places = _places(context, number)
     bucket = places["pack"] // bucket_packs
@@ -60,10 +65,10 @@ def split(
 
 
 def decode_rows(data: bytes) -> pa.RecordBatch:
-    """Decode the rows of one chunk.
+    """Deserialise one chunk that `split` wrote into a record batch of `MOVED_SCHEMA`.
 
     Raises:
-        ValueError: they are damaged.
+        ValueError: the chunk is damaged.
     """
     batch = pa.ipc.read_record_batch(pa.py_buffer(data), MOVED_SCHEMA)
     batch.validate(full=True)
@@ -71,7 +76,7 @@ def decode_rows(data: bytes) -> pa.RecordBatch:
 
 
 def _places(context: Context, number: int) -> Records:
-    """All places of the rows of a group of token files, with packs numbered over all windows."""
+    """Collect the `PLACE` records of a group of token files from all windows, with global pack numbers."""
     parts = []
     first_packs = read_records(context.output, FIRST_PACKS, 0, 1, 1, np.dtype("<i8"))
     for window in range(context.windows):
@@ -84,10 +89,10 @@ def _places(context: Context, number: int) -> Records:
 def _chunks(
     files: Sequence[TokenFile], places: Records, sizes: Sequence[int], dialogue: str | None
 ) -> list[bytes]:
-    """The rows at the given places, encoded by bucket; `sizes` are the rows per bucket.
+    """Serialise the rows at the given places into one chunk per bucket. `sizes` are the rows per bucket.
 
-    If rows are repeated, they are processed in parts of about as many rows as the files have. Files of which
-    no row is packed are not read.
+    If rows are repeated, they are processed in parts of about as many rows as the files have. Files without
+    any packed row are not read.
     """
     if not len(places):
         return [b""] * len(sizes)
@@ -111,7 +116,7 @@ def _encode(rows: pa.RecordBatch, sizes: Sequence[int]) -> list[bytes]:
 
 
 def _read(files: Sequence[TokenFile], with_dialogues: bool) -> tuple[pa.Table, Ints]:
-    """The rows of all files, and the position of each file's first row, by file number."""
+    """Read token files into one table. Also return the offset of each file's first row, by file number."""
     starts = np.zeros(max((file.number for file in files), default=0) + 1, np.int64)
     columns = [*DOCUMENT_SCHEMA.names, *(_DIALOGUE_SIZES if with_dialogues else ())]
     schema = pa.schema([TOKENS_SCHEMA.field(name) for name in columns])
@@ -128,7 +133,7 @@ def _read(files: Sequence[TokenFile], with_dialogues: bool) -> tuple[pa.Table, I
 
 def _as_dialogues(table: pa.Table, text_tokenizer: str) -> pa.Table:
     from nextscale.jobs.formats.sequences import (
-        as_dialogue,  # loads torch, which packing does without otherwise
+        as_dialogue,  # loads torch, which packing does not otherwise need
     )
     from nextscale.jobs.models.load import load_text
 
@@ -141,7 +146,7 @@ def _as_dialogues(table: pa.Table, text_tokenizer: str) -> pa.Table:
 
 
 def _take(table: pa.Table, starts: Ints, places: Records, dialogue: str | None) -> pa.RecordBatch:
-    """The rows at the given places, in that order."""
+    """Return the rows at the given places, in that order, as a record batch of `MOVED_SCHEMA`."""
     rows = table.take(pa.array(starts[places["file"]] + places["row"]))
     if dialogue:
         rows = _as_dialogues(rows, dialogue)

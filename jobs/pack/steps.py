@@ -1,4 +1,4 @@
-"""What all packing steps have in common, and how their units are run."""
+"""Define the context that all packing steps share, and run the work units of each step."""
 
 from __future__ import annotations
 
@@ -20,44 +20,47 @@ P = TypeVar("P")
 
 @dataclass(frozen=True)
 class Context:
-    """What every unit of a packing receives."""
+    """The shared parameters of a packing, which every work unit receives."""
 
     output: Output
     seed: int
     max_tokens: int
-    """Token cap of a pack."""
+    """The maximum number of tokens in a pack."""
     cost: Cost
     windows: int
-    """Number of shares into which documents are divided, each planned independently."""
+    """The number of windows: random subsets of the documents, each of which is planned independently."""
     scatters: int
-    """Number of files that the first step writes."""
+    """The number of work units of the scatter step, each of which writes one file."""
     splits: int
-    """Number of groups of token files whose rows are moved together."""
+    """The number of work units of the split step, each of which handles one group of token files."""
     portions: tuple[str, ...]
     """The names of the mixture's portions, in order."""
     dialogue: str | None = None
-    """The text tokenizer whose markers make documents dialogues; None packs them as they are."""
+    """The text tokenizer whose chat markers turn documents into dialogues, or None to pack them unchanged."""
 
     def window_of(self, ids: Keys) -> Ints:
-        """The window of each document: equal ranges of its shuffle key."""
+        """Return the index of each document's window, which is determined by a hash of its sample id."""
         key = shuffle_keys(ids, make_salt(self.seed, "windows"))
         return (((key >> np.uint64(32)) * np.uint64(self.windows)) >> np.uint64(32)).astype(np.int64)
 
     def cut_keys(self, ids: Keys) -> Keys:
-        """Keys for the order in which a family's documents are used, independent of their order in packs."""
+        """Return each document's cut key, a hash that orders which documents of a portion are used first.
+
+        This order is independent of the order of the documents in packs.
+        """
         return shuffle_keys(ids, make_salt(self.seed, "mixture"))
 
 
 class Steps:
-    """Runs the steps of a packing, one after another."""
+    """A runner for the steps of a packing, which executes each step's work units."""
 
     def __init__(self, output: Output, report: Reporter, resources: Resources) -> None:
         self._output, self._report, self._resources = output, report, resources
 
     def do(self, step: str, tasks: Sequence[P], work: Callable[[Unit[P]], Receipt]) -> list[Receipt]:
-        """Run the units of a step that have no receipt; return all receipts in order.
+        """Run one work unit per task, skipping finished units, and return all receipts in order.
 
-        A single unit runs in this process: a worker would do the same, but has to start first.
+        A single unit runs in this process, which saves the time to start a worker.
         """
         units = [Unit(unit_name(step, number), task) for number, task in enumerate(tasks)]
         if len(units) != 1:
@@ -69,10 +72,10 @@ class Steps:
 
 
 def unit_name(step: str, number: int) -> str:
-    """The name of a unit, and of the file it writes."""
+    """Return the name of a step's work unit, such as `scatter-00003`, which also names the file it writes."""
     return f"{step}-{number:05d}"
 
 
 def receipt(unit: str, *files: FileEntry, counts: Counts | None = None, **metadata: Any) -> Receipt:
-    """The receipt of a unit; intermediate files are not listed, because they do not last."""
+    """Build the receipt of a packing work unit. Intermediate files are temporary, so they are not listed."""
     return Receipt(unit=unit, files=files, counts=counts or Counts(), metadata=metadata)

@@ -1,4 +1,4 @@
-"""Last step: collect a bucket of packs from all units that split token files, and write the pack files."""
+"""Step 6 of packing, the last: collect each bucket's rows from all split units, and write the pack files."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ from nextscale.jobs.pack.steps import Context, receipt, unit_name
 from nextscale.jobs.runtime.units import Unit
 
 FILE_PACKS = 256
-"""Packs per file."""
+"""The number of packs per Parquet file."""
 GROUP_PACKS = 16
-"""Packs per Parquet row group, which is what a reader holds in memory."""
+"""The number of packs per Parquet row group, which is the amount that a reader holds in memory."""
 BUCKET_TOKENS = 64_000_000
-"""Tokens per bucket, and so in memory: about half a gigabyte."""
+"""The maximum number of tokens per bucket, which bounds a worker's memory to about half a gigabyte."""
 
 
 def bucket_packs(max_tokens: int) -> int:
-    """Packs per bucket: whole files, as many as `BUCKET_TOKENS` allows."""
+    """Return the number of packs per bucket: as many whole files as fit in `BUCKET_TOKENS`, at least one."""
     return FILE_PACKS * max(1, BUCKET_TOKENS // (max_tokens * FILE_PACKS))
 
 
 def write(unit: Unit[int], context: Context, buckets: int, packs: int, schema: pa.Schema) -> Receipt:
-    """Publish the pack files of a bucket, with the metadata of `schema`.
+    """Write the Parquet pack files of one bucket, with the metadata of `schema`.
 
-    Packs from number `packs` on are held out and have files of their own.
+    Packs numbered `packs` or higher are held out, and go to separate files.
     """
     rows = _read_bucket(context, unit.payload, buckets)
     numbers = rows["pack"].to_numpy()
@@ -48,7 +48,7 @@ def write(unit: Unit[int], context: Context, buckets: int, packs: int, schema: p
 
 
 def to_packs(rows: pa.Table, cost: Cost) -> pa.Table:
-    """Rows in the order of their packs, as a table of PACKS_SCHEMA."""
+    """Convert document rows that are sorted by pack into a table of `PACKS_SCHEMA`, with one row per pack."""
     numbers, starts = np.unique(rows["pack"].to_numpy(), return_index=True)
     fields = list(PACKS_SCHEMA.field("documents").type.value_type)
     columns = [rows[field.name].combine_chunks() for field in fields]
@@ -65,7 +65,7 @@ def to_packs(rows: pa.Table, cost: Cost) -> pa.Table:
 
 
 def _read_bucket(context: Context, bucket: int, buckets: int) -> pa.Table:
-    """The rows of a bucket from every unit of the split step, in the order of their packs."""
+    """Read a bucket's rows from every unit of the split step, sorted by pack and by place in the pack."""
     names = (unit_name("split", number) for number in range(context.splits))
     chunks = (read_chunks(context.output, name, bucket, bucket + 1, buckets) for name in names)
     table = pa.Table.from_batches((decode_rows(chunk) for chunk in chunks if chunk), MOVED_SCHEMA)
