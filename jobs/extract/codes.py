@@ -1,11 +1,12 @@
-"""Encode pictures as codes, in batches whose shape only `tokens.batch_size` and the device change.
+"""Encode images into codes, in batches whose shape depends only on `tokens.batch_size` and the device.
 
-Float sums depend on the batch size, the number of threads and the device, and a single changed bit can select
-another code. By default a CPU encodes each picture alone, on one thread. Otherwise pictures of one schedule
-are encoded together, always the same number; the last batch is filled up with repeats. Rows do not mix.
-On a GPU the encoders multiply in bfloat16; the quantiser always works in float32.
+Floating-point sums depend on the batch size, the number of threads and the device, and a single changed bit
+can select a different code. By default, a CPU therefore encodes each image alone, on one thread. Otherwise,
+images of one schedule are encoded in batches of a fixed size, and the last batch is padded with repeats. The
+images of a batch do not affect each other. On a GPU the encoders multiply in bfloat16, while the quantiser
+always works in float32.
 
-Shapes: B batch, V views, H W pixels, N tokens of a picture.
+Shapes: B batch, V views, H W pixels, N tokens of an image.
 """
 
 from __future__ import annotations
@@ -30,10 +31,16 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 
 COMPUTE_TOKENS: dict[Device, int] = {"cpu": 1, "cuda": 32768}
-"""Default number of tokens per batch, unless one picture has more. Codes depend on it."""
+"""The default number of image tokens per encoding batch on each device. A batch has at least one image.
+
+The resulting codes depend on these numbers.
+"""
 
 AS_IT_IS = Correction(probability=0)
-"""For pictures that are only read: an edit starts from the true picture, and an answer is about it."""
+"""The setting that turns self-correction off, for images that are only read and not predicted.
+
+An edit must start from the true image, and an answer must be about the true image.
+"""
 
 BatchSize = Callable[[ScaleSchedule], int]
 P = TypeVar("P", bound=Picture)
@@ -41,19 +48,22 @@ P = TypeVar("P", bound=Picture)
 
 @dataclass(frozen=True)
 class Codes:
-    """The codes [N] of a picture, or [V, N] of its views: those to predict, and those to read."""
+    """The target and input code indices of an image: [N] each, or [V, N] for an image with several views."""
 
     targets: npt.NDArray[np.uint16]
     inputs: npt.NDArray[np.uint16]
 
 
 def batch_size(device: Device) -> BatchSize:
-    """How many pictures of a schedule are encoded together on a device."""
+    """Return a function that gives the default number of images per batch for a schedule on this device."""
     return lambda schedule: max(1, COMPUTE_TOKENS[device] // schedule.tokens)
 
 
 def bucketed(pictures: Iterable[P], size: BatchSize) -> Iterator[list[P]]:
-    """Batches of pictures that are encoded alike, each once it is full; the rest last."""
+    """Group images into batches with the same schedule, self-correction and views.
+
+    Each batch is yielded as soon as it is full, and the incomplete batches are yielded last.
+    """
     buckets: dict[tuple[ScaleSchedule, bool, Views | None], list[P]] = {}
     for picture in pictures:
         key = (picture.schedule, picture.predicted, picture.views)
@@ -65,9 +75,9 @@ def bucketed(pictures: Iterable[P], size: BatchSize) -> Iterator[list[P]]:
 
 
 class PictureEncoder:
-    """Encodes pictures of one schedule together, as `ImageTokenizer.encode_corrected` does for one alone.
+    """A batched image encoder, which computes for each image what `ImageTokenizer.encode_corrected` does.
 
-    Pictures that are predicted are self-corrected (paper 2.2), those that are only read are not.
+    Predicted images get self-correction (paper 2.2). Images that are only read do not.
     """
 
     def __init__(
@@ -96,14 +106,16 @@ class PictureEncoder:
     def encode(
         self, pictures: Sequence[Picture], seeds: Sequence[int]
     ) -> list[tuple[Codes | Exception, int]]:
-        """The codes of each picture, or the error, and how often it was tried.
+        """Encode a batch of images. Return each image's codes or exception, with its number of attempts.
+
+        If the batch fails, each image is tried again alone.
 
         Args:
-            pictures: at most `size` for their schedule, as `bucketed` groups them.
-            seeds: for sampling, one for each picture.
+            pictures: a batch from `bucketed`, with at most `size` images for its schedule.
+            seeds: one seed per image, for the sampling in self-correction.
 
         Raises:
-            UserError: memory ran out, which is not the fault of a picture.
+            UserError: memory ran out, which is not the fault of any image.
         """
         try:
             return [(codes, 1) for codes in self._encode(pictures, seeds)]
@@ -122,14 +134,14 @@ class PictureEncoder:
 
     @torch.inference_mode()
     def _encode(self, pictures: Sequence[Picture], seeds: Sequence[int]) -> list[Codes]:
-        """The codes of pictures. Failures of the machine are not blamed on the pictures."""
+        """Encode images in a batch padded to full size. A device error ends the worker instead of raising."""
         schedule = pictures[0].schedule
         given = list(zip(pictures, seeds, strict=True))
         filled = given + given[-1:] * (self.size(schedule) - len(given))
         try:
             return list(islice(self._runner.over(filled, self._network(schedule)), len(given)))
         except torch.AcceleratorError:
-            # After an error the device is unusable in this process; a new worker starts afresh.
+            # After such an error the device is unusable in this process, so a new worker must take over.
             die()
 
     def _network(self, schedule: ScaleSchedule) -> Network:
@@ -157,6 +169,9 @@ def _as_codes(found: tuple[Tensor, Tensor]) -> Iterator[Codes]:
 
 
 def to_pixels(pictures: Sequence[npt.NDArray[np.uint8]], device: Device) -> Tensor:
-    """Pictures of one size as [B, 3, H, W] in [-1, 1]; sent to the device as bytes, a quarter of the size."""
+    """Convert uint8 images of one size to a tensor [B, 3, H, W] in [-1, 1] on the device.
+
+    The pixels are transferred as bytes, which takes a quarter of the bandwidth of floats.
+    """
     pixels_BHW3 = torch.from_numpy(np.stack(pictures)).to(device)
     return (pixels_BHW3.permute(0, 3, 1, 2).float() / 127.5 - 1).contiguous()

@@ -37,25 +37,25 @@ _REFUSED = b"nextscale.refused"
 
 @dataclass
 class Piece:
-    """The result for some documents of a unit: rows of TOKENS_SCHEMA, and why other documents have none."""
+    """The extraction result for some of a unit's documents: token rows, and refusals for the others."""
 
     rows: list[dict[str, Any]] = field(default_factory=list)
     refused: list[Refusal] = field(default_factory=list)
 
     def refuse(self, refusal: Refusal) -> None:
-        """Refuse a document, once: if several of its pictures fail, the first one gives the reason."""
+        """Record a document's refusal, unless it has one already. The first failed image gives the reason."""
         if all(one.sample_id != refusal.sample_id for one in self.refused):
             self.refused.append(refusal)
 
     def to_table(self) -> pa.Table:
-        """The table that is stored while the unit is processed in parts."""
+        """Convert the piece to a table, with refusals in its metadata, to store a unit's partial progress."""
         refused = json.dumps([refusal.to_json() for refusal in self.refused])
         table = pa.Table.from_pylist(self.rows, schema=TOKENS_SCHEMA)
         return table.replace_schema_metadata({_REFUSED: refused.encode()})
 
     @classmethod
     def from_table(cls, table: pa.Table) -> Piece:
-        """The inverse of `to_table`."""
+        """Rebuild a piece from a table that `to_table` returned."""
         refused = json.loads(table.schema.metadata[_REFUSED])
         return cls(
             table.to_pylist(), [Refusal(**{**r, "sample_id": parse_id(r["sample_id"])}) for r in refused]
@@ -63,7 +63,7 @@ class Piece:
 
 
 def join(pieces: Sequence[Piece]) -> Piece:
-    """Merge pieces into one, sorted by sample id."""
+    """Merge extraction results into one, with the rows and the refusals sorted by sample id."""
     rows = [row for piece in pieces for row in piece.rows]
     refused = [refusal for piece in pieces for refusal in piece.refused]
     return Piece(
@@ -73,13 +73,16 @@ def join(pieces: Sequence[Piece]) -> Piece:
 
 
 def described(row: dict[str, Any], document: Document) -> dict[str, Any]:
-    """A row with the columns by which stages select its document."""
+    """Return the row with the document's `source`, `topic` and `aesthetic`, by which stages select data."""
     return row | {name: document.metadata.get(name) for name in ("source", "topic", "aesthetic")}
 
 
 @dataclass(frozen=True)
 class _Place(Picture):
-    """A picture and its place in a document. All pictures of a document share `codes`, those found so far."""
+    """An image with its document and its index in that document.
+
+    All images of a document share the dictionary `codes`, which collects their codes as they are encoded.
+    """
 
     owner: Prepared
     number: int
@@ -88,25 +91,27 @@ class _Place(Picture):
 
 @dataclass(frozen=True)
 class Encoder:
-    """Everything that determines a document's row."""
+    """A converter from curated documents to token rows, with the tokenizers and settings that it needs."""
 
     text: TextTokenizer
     context_mode: ContextMode
     pictures: PictureEncoder | None = None
-    """None if no document has pictures."""
+    """The image encoder, or None if the documents have no images."""
     schedules: tuple[ScaleSchedule, ...] = ()
     level: str | None = None
     seed: int = 0
     read_again: bool = False
-    """Whether pictures to draw are also read where their document goes on."""
+    """Whether a predicted image is repeated as a conditioning image if its document continues after it."""
     views: Views | None = None
 
     def encode(self, documents: Iterable[tuple[Document, Media]], prefetch: int = 0) -> Piece:
-        """Rows of TOKENS_SCHEMA, and why other documents have none; both sorted by sample id.
+        """Encode documents into rows of TOKENS_SCHEMA, with a refusal for each document that fails.
+
+        Both the rows and the refusals are sorted by sample id.
 
         Args:
-            documents: read one by one.
-            prefetch: number of pictures to decode ahead.
+            documents: the documents with their media, which are consumed one at a time.
+            prefetch: the number of images to decode ahead.
         """
         piece = Piece()
         threads = decoding_threads(self.pictures is not None and self.pictures.on_gpu)
@@ -135,7 +140,7 @@ class Encoder:
         return join([piece])
 
     def _places(self, prepared: Iterable[Prepared | Refusal], piece: Piece) -> Iterator[_Place]:
-        """The pictures of the documents. Refused documents, and those without pictures, are finished here."""
+        """Yield the documents' images. Refused and text-only documents are added to `piece` directly."""
         for one in prepared:
             if isinstance(one, Refusal):
                 piece.refused.append(one)
@@ -156,7 +161,7 @@ class Encoder:
             piece.refuse(Refusal.of(prepared.document.sample_id, error))
 
     def _row(self, prepared: Prepared, codes: Mapping[int, Codes]) -> dict[str, Any]:
-        """A document as a row of TOKENS_SCHEMA; `codes` are those of its pictures by number."""
+        """Build a document's row of TOKENS_SCHEMA, given the `codes` of its images keyed by image index."""
         document, pictures = prepared.document, enumerate(prepared.pictures)
         segments: list[SegmentTokens] = []
         last = document.segments[-1]
@@ -179,7 +184,7 @@ class Encoder:
         size = self._size(made)
         row = to_row(made, *size, document.origins)
         if self.text.markers:
-            dialogue = as_dialogue(made, self.text)  # texts alone stay as they are
+            dialogue = as_dialogue(made, self.text)  # text-only documents are returned unchanged
             row["dialogue_tokens"], row["dialogue_pairs"] = size if dialogue is made else self._size(dialogue)
         return described(row, document)
 
@@ -187,12 +192,12 @@ class Encoder:
         return SegmentTokens("text", loss, np.array(self.text.encode(text), np.uint32))
 
     def _size(self, document: DocumentTokens) -> tuple[int, int]:
-        """The positions of a document, and the pairs that attend to each other."""
+        """Return a document's number of sequence positions, and its number of allowed attention pairs."""
         parts = to_parts(document, {schedule.name: schedule for schedule in self.schedules})
         return position_count(parts, self.context_mode), allowed_pairs(parts, self.context_mode)
 
     def _seed(self, place: _Place) -> int:
-        """The seed for sampling: a function of document, position of the picture in it, seed and level."""
+        """Return an image's self-correction seed: a hash of its document, index, base seed and level."""
         sample_id = place.owner.document.sample_id
         key = f"{sample_id}/{place.number}/{self.seed}/{self.level}".encode()
         return int.from_bytes(hashlib.blake2b(key, digest_size=8).digest(), "little")

@@ -1,4 +1,4 @@
-"""Figures of an extraction: sums over the rows of each unit, and over all units."""
+"""Compute the statistics of an extraction, for each work unit and for the whole job."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Rows = Sequence[dict[str, Any]]
 
 
 def unit_figures(rows: Rows, schedules: Sequence[ScaleSchedule]) -> dict[str, Any]:
-    """The figures of a unit's rows, for its receipt."""
+    """Return a unit's statistics for its receipt: family totals, images per schedule and changed codes."""
     families: dict[str, Counter[str]] = {}
     for row in rows:
         sums = {"documents": 1, "tokens": row["tokens"], "pairs": row["pairs"]}
@@ -29,7 +29,11 @@ def unit_figures(rows: Rows, schedules: Sequence[ScaleSchedule]) -> dict[str, An
 
 
 def total_figures(receipts: Sequence[Receipt]) -> dict[str, Any]:
-    """Sums over the units, the share of corrected inputs at each scale, and the bytes per document."""
+    """Combine the units' statistics into the totals for the manifest.
+
+    The result includes the bytes per document, and the fraction of inputs that self-correction changed at
+    each scale.
+    """
     schedules: Counter[str] = sum((Counter(r.metadata["schedules"]) for r in receipts), Counter())
     documents = sum(receipt.counts.kept for receipt in receipts)
     stored = sum(entry.bytes for receipt in receipts for entry in receipt.files)
@@ -53,7 +57,7 @@ def total_figures(receipts: Sequence[Receipt]) -> dict[str, Any]:
 
 
 def changed_by_scale(rows: Rows, schedules: Sequence[ScaleSchedule]) -> list[list[int]]:
-    """For each scale of predicted images: how many inputs differ from their targets, and how many exist."""
+    """Return, for each scale of the predicted images, [inputs that differ from their targets, all inputs]."""
     by_name = {schedule.name: schedule for schedule in schedules}
     totals = np.zeros((max((len(s.grids) for s in schedules), default=0), 2), np.int64)
     for row in rows:

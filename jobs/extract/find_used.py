@@ -1,7 +1,7 @@
-"""used/<family>: the shares of a family's documents that the stages will use at one level.
+"""The job `used/<family>`: estimate the fraction of a family's documents that the stages need at one level.
 
-How many tokens each portion of a mixture is offered is estimated from a sample of the tars, by the sizes of
-the images alone. Every doubt leads to a larger share.
+The number of tokens available to each portion of a mixture is estimated from a sample of the tars, using only
+the sizes of the images. Every uncertainty is resolved towards a larger fraction.
 """
 
 from __future__ import annotations
@@ -32,13 +32,15 @@ from nextscale.model.transformer.config import ContextMode
 from nextscale.model.transformer.layout import ImagePart, position_count
 
 SAMPLED_TARS = 256
-"""Of each dataset."""
+"""The maximum number of tars that are sampled from each input dataset."""
 
 _AT_ONCE = 4096
 
 
 def run(spec: JobSpec[UsedSettings], report: Reporter) -> Manifest:
-    """Publish the shares; the figures say what they rest on.
+    """Estimate the fractions of documents to encode, and write them to `data/used.json`.
+
+    The manifest's metadata records the token estimates behind them.
 
     Raises:
         UserError: a curated shard is damaged.
@@ -65,7 +67,7 @@ def run(spec: JobSpec[UsedSettings], report: Reporter) -> Manifest:
 
 
 def _sample(key: str, folders: Sequence[str], settings: UsedSettings) -> tuple[list[Unit[Tar]], float]:
-    """Random tars of a dataset, of drops that some stage reads; and their share of all such tars."""
+    """Sample a dataset's tars from the drops that any stage reads. Return units, and the fraction sampled."""
     manifests = {folder: read_manifest(folder) for folder in folders}
     tars = [
         Tar(folder, entry, manifest.partition or "")
@@ -80,7 +82,7 @@ def _sample(key: str, folders: Sequence[str], settings: UsedSettings) -> tuple[l
 
 
 def _count(unit: Unit[Tar], settings: UsedSettings, seed: int) -> Receipt:
-    """The tokens that a tar, whose label is its drop, offers each `<stage>/<portion>`."""
+    """Count the image tokens that a tar provides to each `<stage>/<portion>`. The tar's label is its drop."""
     tar, schedules = unit.payload, settings.level.schedules()
     documents = (shortened(one, settings.max_frames) for one, _ in iter_span(tar, Span(0, tar.entry.rows)))
     tokens, longest = Counter[str](), 0
@@ -100,7 +102,7 @@ def _count(unit: Unit[Tar], settings: UsedSettings, seed: int) -> Receipt:
 
 
 def _positions(document: Document, schedules: Sequence[ScaleSchedule], mode: ContextMode) -> int:
-    """Of a document's images; 0 if it is too small for the level."""
+    """Return the sequence length of a document's images, or 0 if an image is too small for the level."""
     total = 0
     for image in document.segments:
         if isinstance(image, ImageSegment):
@@ -119,18 +121,25 @@ def _image_positions(schedule: ScaleSchedule, is_predicted: bool, mode: ContextM
 
 
 def _at_least(counts: Sequence[int], sampled: float) -> int:
-    """The sum over all tars, from the counts in a share of them: its estimate, less two standard errors."""
+    """Return a lower bound on the total over all tars: its estimate from `counts`, minus two standard errors.
+
+    `sampled` is the fraction of the tars that were counted.
+    """
     error = math.sqrt((1 - sampled) * sum(count**2 for count in counts))
     return max(0, int((sum(counts) - 2 * error) / sampled))
 
 
 def _without_scores(portion: Portion) -> Portion:
-    """The conditions that a document shows by itself. The scores of plug-ins are joined only in packing."""
+    """Return the portion without its score and licence conditions, which only packing can evaluate."""
     return portion.model_copy(update={"scores": {}, "licences": []})
 
 
 def _shares(settings: UsedSettings, offered: Counter[str], longest: int) -> list[Share]:
-    """One share for all portions with equal conditions, as large as if none saw a document of another."""
+    """Return the fraction of documents to encode for each distinct set of portion conditions.
+
+    Portions with equal conditions get one common fraction, which is large enough for them to share no
+    document.
+    """
     parts: dict[str, float] = defaultdict(float)
     least: dict[str, int] = {}
     for name, stage in settings.stages.items():
@@ -152,5 +161,5 @@ def _own_portions(settings: UsedSettings, stage: StageUse) -> Iterator[tuple[str
 
 
 def _contains(whole: Share, part: Share) -> bool:
-    """Whether a share adds nothing to another, so that a stage which asks for it changes no token."""
+    """Return whether `whole` already includes every document of `part`, which makes `part` redundant."""
     return not whole.of.has_conditions and whole.drops in (None, part.drops) and whole.share >= part.share

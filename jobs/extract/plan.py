@@ -1,4 +1,4 @@
-"""What to extract, from which inputs, and with which settings."""
+"""Describe an extraction for its workers, and read the documents of its input tars."""
 
 from __future__ import annotations
 
@@ -25,36 +25,39 @@ from nextscale.model.scales import ScaleSchedule
 
 @dataclass(frozen=True)
 class Plan:
-    """Everything a worker needs to know. Without pictures there is no tokenizer and no level."""
+    """The settings and inputs that an extraction worker needs.
+
+    For text-only data, there is no image tokenizer and no level.
+    """
 
     output: Output
     tokenizer: str | None
-    """Folder of the finished image tokenizer."""
+    """The output folder of the finished image tokenizer."""
     tokenizer_hash: str | None
     settings: TokensSettings
     seed: int
     session: str
-    """The session, see `jobs.runtime.attempts`."""
+    """The id of this run of the job, under which attempts are counted; see `jobs.runtime.attempts`."""
     inference: Inference = Inference()  # noqa: RUF009  (frozen)
     shares: tuple[Share, ...] | None = None
-    """Those of the documents that are encoded; None: all."""
+    """The subsets of documents to encode with `tokens.only_used`, or None to encode all documents."""
     cache: str | None = None
 
     def schedules(self) -> tuple[ScaleSchedule, ...]:
-        """The schedules of the level."""
+        """Return the scale schedules of the extraction's level, or () if it has no level."""
         return self.settings.level.schedules() if self.settings.level else ()
 
     def documents(self, tar: Tar, span: Span) -> Iterator[tuple[Document, Media]]:
-        """The documents of a span of a tar, see `iter_span`; of videos only the level's number of frames."""
+        """Yield the documents in a span of a tar with their media, with videos cut to `max_frames` frames."""
         for document, media in iter_span(tar, span):
             yield shortened(document, self.settings.max_frames), media
 
     def is_used(self, document: Document) -> bool:
-        """Whether some stage may train on a document."""
+        """Return whether any stage may train on the document, so that it must be encoded."""
         return self.shares is None or is_used(document, self.shares, self.seed)
 
     def provenance(self) -> dict[str, Any]:
-        """The provenance of the rows, for the files' metadata."""
+        """Return the tokenizers and settings that produced the token rows, for the files' metadata."""
         made_by = {
             "tokenizer": self.tokenizer_hash,
             "text_tokenizer": as_compared(self.settings)["text_tokenizer"],
@@ -75,7 +78,7 @@ class Plan:
 
 @dataclass(frozen=True)
 class Tar:
-    """A curated tar: the payload of a unit. `label` is its name on every machine."""
+    """A curated tar file, which is the payload of a work unit. `label` identifies it on every machine."""
 
     folder: str
     entry: FileEntry
@@ -83,8 +86,10 @@ class Tar:
 
 
 def tar_units(folders: Sequence[str]) -> list[Unit[Tar]]:
-    """A unit for each tar of finished curated folders; if there are several folders, its name includes the
-    folder."""
+    """Return one work unit for each tar in the finished curation outputs.
+
+    If there are several outputs, each unit's name starts with its output's asset and partition.
+    """
     units = []
     for folder in folders:
         manifest = read_manifest(folder)
@@ -99,7 +104,7 @@ def tar_units(folders: Sequence[str]) -> list[Unit[Tar]]:
 
 
 def shortened(document: Document, max_frames: int | None) -> Document:
-    """A video document up to its last frame that may be used; any other document as it is."""
+    """Truncate a video document after its first `max_frames` frames. Return other documents unchanged."""
     frames = [n for n, segment in enumerate(document.segments) if isinstance(segment, ImageSegment)]
     if document.family != "video" or max_frames is None or len(frames) <= max_frames:
         return document
@@ -107,10 +112,11 @@ def shortened(document: Document, max_frames: int | None) -> Document:
 
 
 def iter_span(tar: Tar, span: Span) -> Iterator[tuple[Document, Media]]:
-    """The documents of a span of a tar; one in memory at a time.
+    """Yield the documents in a span of a tar with their media, holding only one in memory at a time.
 
     Raises:
-        UserError: the tar cannot be read to its end. One truncated between members just looks shorter.
+        UserError: the tar cannot be read to its end. The documents are counted, because a tar that is
+            truncated between members raises no error itself.
     """
     found, why = 0, ""
     try:

@@ -1,4 +1,4 @@
-"""Prepare curated documents for encoding: decode their pictures and fit each to its scale schedule.
+"""Prepare curated documents for encoding: decode their images, and resize each to its scale schedule.
 
 Shapes: H W pixels, 3 channels.
 """
@@ -25,22 +25,22 @@ from nextscale.model.scales import ScaleSchedule, nearest
 
 @dataclass(frozen=True)
 class Refusal:
-    """Why a document has no tokens."""
+    """The record of why a document has no tokens: it was rejected, or it caused an error."""
 
     sample_id: int
     status: Literal["rejected", "errored"]
     reason: str
     detail: str
     attempts: int | None = None
-    """For errored documents: how often the document was tried."""
+    """The number of attempts to encode the document, if its status is `errored`."""
 
     def to_json(self) -> dict[str, Any]:
-        """For receipts: the id as 16 hex digits, which every JSON reader keeps exact."""
+        """Return the refusal as a JSON object for receipts, with the id in hex so that it stays exact."""
         return {**vars(self), "sample_id": format_id(self.sample_id)}
 
     @classmethod
     def of(cls, sample_id: int, error: Exception, attempts: int = 1) -> Refusal:
-        """A picture that cannot be decoded is rejected; anything else is an error."""
+        """Build a refusal from an exception: `rejected` for a decoding error, and `errored` for any other."""
         if isinstance(error, DecodeError):
             return cls(sample_id, "rejected", error.reason, error.detail)
         detail = " ".join(f"{type(error).__name__}: {error}".split())[:200]
@@ -49,7 +49,10 @@ class Refusal:
 
 @dataclass(frozen=True)
 class Picture:
-    """A picture in the size of its schedule, or of its views' canvas. Only predicted ones are corrected."""
+    """A decoded image that is ready to encode, resized to its schedule or to the canvas of its views.
+
+    Only a `predicted` image gets self-correction.
+    """
 
     schedule: ScaleSchedule
     pixels_HW3: npt.NDArray[np.uint8]
@@ -59,7 +62,7 @@ class Picture:
 
 @dataclass(frozen=True)
 class Prepared:
-    """A document with its pictures in order."""
+    """A curated document together with its decoded images, in order."""
 
     document: Document
     pictures: tuple[Picture, ...]
@@ -68,7 +71,7 @@ class Prepared:
 def prepare(
     document: Document, media: Media, schedules: Sequence[ScaleSchedule], views: Views | None = None
 ) -> Prepared | Refusal:
-    """Decode the pictures of a document; any failure is returned as a refusal."""
+    """Decode and resize the images of a document. Any failure is returned as a `Refusal`."""
     images = [segment for segment in document.segments if isinstance(segment, ImageSegment)]
     views = views_of(document, views)
     try:
@@ -81,7 +84,7 @@ def prepare(
 
 
 def load(document: Document, media: Media) -> Load:
-    """The memory that a prepared document takes: its bytes, and all pixels of its pictures."""
+    """Estimate a document's load on the prefetcher: its image count, and its encoded plus decoded bytes."""
     images = [segment for segment in document.segments if isinstance(segment, ImageSegment)]
     pixels = sum(3 * image.width * image.height for image in images)
     return Load(max(1, len(images)), pixels + sum(map(len, media.values())))
@@ -92,7 +95,7 @@ def _picture(
 ) -> Picture:
     if hashlib.sha256(data).hexdigest() != image.sha256:
         raise DecodeError("checksum", f"{image.member} is not the image that curation stored")
-    # Curation has already accepted this size, so it is the limit here.
+    # Curation has already accepted the image's pixel count, so use it as the decoding limit.
     picture = decode(data, image.width * image.height)
     schedule = nearest(schedules, *picture.size)
     if image.loss:

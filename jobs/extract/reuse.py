@@ -1,7 +1,7 @@
-"""Take the tokens of unchanged documents from earlier outputs.
+"""Reuse the tokens of unchanged documents from earlier outputs.
 
-A sample id does not cover a rewritten caption or a blurred face, so each receipt lists a key for the content
-of each document in its unit.
+A sample id does not change when a caption is rewritten or a face is blurred. Each receipt therefore lists a
+content hash for every document in its unit.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from nextscale.infra.manifest import Output, digest
 from nextscale.jobs.runtime.earlier import Earlier, Row, key_of, rows_by
 
 KEYS = "contents"
-"""In a receipt's metadata."""
+"""The key in a receipt's metadata that holds the content hashes of the unit's documents."""
 
 
 def content_key(document: Document) -> str:
-    """16 hex digits for all in a document that its tokens depend on."""
+    """Return a hash (16 hex digits) of everything in a document that its tokens depend on."""
     return digest([document.model_dump(mode="json", exclude={"metadata"}), document.origins])[:16]
 
 
 def earlier_tokens(folders: Sequence[str]) -> Earlier[Row]:
-    """Rows of tokens by `content_key`, and within a file by sample id."""
+    """Index the token rows of earlier outputs, for lookup by `content_key` and then by sample id."""
     keys = {
         storage.join(folder, receipt.files[0].path): map(key_of, receipt.metadata.get(KEYS, ()))
         for folder in folders

@@ -1,6 +1,6 @@
-"""The extraction job: converts curated documents to tokens at one level (paper 4: pre-extraction).
+"""The job that tokenises curated documents at one resolution level (paper 4: pre-extraction).
 
-Training reads the same tokens in every epoch, so they are computed once. Each curated tar is a unit of work
+Training reads the same tokens in every epoch, so they are computed once. Each curated tar is one work unit,
 and becomes one Parquet file.
 """
 
@@ -36,10 +36,12 @@ _USED = "used/"
 
 
 def run(spec: JobSpec[TokensSettings], report: Reporter) -> Manifest:
-    """Encode every curated document of the inputs; the catalogue says why if one has no tokens.
+    """Tokenise the curated documents of the inputs, and return the manifest of the output.
+
+    The catalogue records the reason for every document that has no tokens.
 
     Raises:
-        UserError: the recipe does not fit the tokenizer, or a curated shard is damaged.
+        UserError: the recipe is incompatible with the tokenizer, or a curated shard is damaged.
     """
     output = Output(spec.output)
     (tokenizer,) = spec.inputs.get(TOKENIZER, [None])
@@ -72,12 +74,12 @@ def run(spec: JobSpec[TokensSettings], report: Reporter) -> Manifest:
     manifest = commit(spec, files, counts, total_figures(receipts) | sizes | shown | plan.provenance())
     if counts.errored:
         report.log(f"{counts.errored} documents errored; the catalogue says why")
-    # Only for display, not published: it depends on what happened, not on content.
+    # The retry count is only displayed, and not stored, because it varies between runs on the same data.
     return manifest.model_copy(update={"metadata": manifest.metadata | {"units_tried_again": again}})
 
 
 def _shares(spec: JobSpec[TokensSettings]) -> tuple[Share, ...] | None:
-    """With `only_used`, the shares of the stages that read this drop."""
+    """Return the subsets of this drop to encode with `tokens.only_used`, or None to encode everything."""
     drop = (spec.partition or "").rpartition("|")[0]
     for key, (folder, *_) in spec.inputs.items():
         if key.startswith(_USED):
@@ -86,10 +88,10 @@ def _shares(spec: JobSpec[TokensSettings]) -> tuple[Share, ...] | None:
 
 
 def _check(plan: Plan) -> dict[str, Any]:
-    """Reject a recipe that does not fit its tokenizers at the start, not once per document.
+    """Validate the recipe against its tokenizers once at the start, instead of failing for every document.
 
     Returns:
-        The number of ids of each tokenizer.
+        The vocabulary size of each tokenizer.
     """
     settings = plan.settings
     sizes = {"text_vocabulary": load_text(settings.text_tokenizer).size}
@@ -109,14 +111,14 @@ _SCHEMA = pa.schema(
         ("family", pa.string()),
         ("tokens", pa.int32()),
         ("pairs", pa.int64()),
-        ("schedules", pa.list_(pa.string())),  # of its pictures, in order
+        ("schedules", pa.list_(pa.string())),  # one per image, in order
         ("unit", pa.string()),
     ]
 )
 
 
 def _catalogue(output: Output, units: Sequence[Unit[Tar]], receipts: Sequence[Receipt]) -> pa.Table:
-    """The catalogue, sorted by source, which is `<curated tar>#<document>`."""
+    """Build the catalogue with one row per input document, sorted by source (`<curated tar>#<document>`)."""
     tables = [_SCHEMA.empty_table()]
     for unit, receipt in zip(units, receipts, strict=True):
         for rows in _rows(output, receipt):
@@ -128,7 +130,7 @@ def _catalogue(output: Output, units: Sequence[Unit[Tar]], receipts: Sequence[Re
 
 
 def _rows(output: Output, receipt: Receipt) -> Iterator[list[dict[str, Any]]]:
-    """The catalogue rows of a unit: documents with tokens, a limited number at a time, then those without."""
+    """Yield a unit's catalogue rows in batches: first the documents with tokens, then the refused ones."""
     columns = ["sample_id", "family", "segments", "tokens", "pairs"]
     for entry in receipt.files:
         with storage.open_input(storage.join(output.uri, entry.path)) as stream:

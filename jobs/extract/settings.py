@@ -1,4 +1,4 @@
-"""The extraction's section of the recipe, and the settings of the job."""
+"""Define the recipe's `tokens` section, and the settings of the extraction jobs."""
 
 from __future__ import annotations
 
@@ -17,36 +17,44 @@ from nextscale.jobs.train.settings import Stage
 
 
 class SelfCorrection(Section):
-    """Self-correction: some input codes are sampled instead of nearest, and the model learns to correct them
-    (paper 2.2, 3.2.1)."""
+    """Self-correction of image codes, against exposure bias (paper 2.2, 3.2.1).
+
+    Some input codes are sampled instead of being the nearest code, and the model learns to correct them.
+    """
 
     probability: float = Field(default=1.0, ge=0, le=1)
-    """Share of the images to which it applies."""
+    """The fraction of the images that get self-correction."""
     share: float = Field(default=0.6, ge=0, le=1)
-    """Share of such an image's tokens that are sampled, on every scale but the finest."""
+    """The fraction of a self-corrected image's tokens that are sampled, on every scale but the finest."""
     top_k: int = Field(default=50, ge=1)
-    """A sampled token is one of the k nearest codes, chosen uniformly."""
+    """The number of nearest codes from which a sampled token is chosen uniformly."""
 
 
 class Views(Section):
-    """Data augmentation: several crops and flips of an image, of which training reads one in each epoch. They
-    apply to documents with a single image, and multiply the size of their tokens and packs."""
+    """Data augmentation: several crops and flips (views) of each image, of which each epoch reads one.
+
+    Views apply to documents with a single image, and multiply the size of their token files and packs.
+    """
 
     count: int = Field(default=16, ge=2, le=64)
-    """Views of an image. Each has its own self-correction."""
+    """The number of views of each image. Each view has its own self-correction."""
     crop: float = Field(default=0.875, ge=0.5, le=1)
-    """Share of each side that a view shows. Crops lie whole cells apart."""
+    """The fraction of each side of the image that a view shows. Crops are offset by whole cells."""
     flip: bool = True
-    """Also mirror images, unless their text says "left" or "right". It doubles the time of encoding. Turn it
-    off for images with writing."""
+    """Whether views also mirror the image, unless its text says "left" or "right".
+
+    Mirroring doubles the encoding time. Turn it off for images that contain writing.
+    """
 
 
 class FrameLevel(Level):
     """A resolution level: the multi-scale schedules (aspect ratio buckets) that images are fitted to."""
 
     max_frames: int = Field(default=5, ge=2)
-    """Maximum frames of a video document: 5 at 512 and 3 at 1024 in the paper (5.4). Only extraction applies
-    it, so changing it retrains no tokenizer."""
+    """The maximum number of frames of a video document: 5 at 512 pixels and 3 at 1024 in the paper (5.4).
+
+    Only extraction applies it, so changing it does not retrain the tokenizer.
+    """
 
 
 Device = Literal["cpu", "cuda"]
@@ -57,56 +65,68 @@ class Tokens(Section):
 
     self_correction: SelfCorrection = SelfCorrection()
     views: Views | None = Field(default=None, exclude_if=is_none)
-    """Crops and flips of each image, such as `{count: 16}`; null: the whole image alone."""
+    """The augmented crops and flips of each image, such as `{count: 16}`. Null: only the whole image."""
     device: Device = "cpu"
     """The device that encodes images. GPUs round floats differently, so some codes differ."""
     batch_size: int | None = Field(default=None, ge=1, le=4096, exclude_if=is_none)
-    """Images that are encoded together, such as 32 for tiny ones on a CPU; a few codes depend on it.
-    null: one on a CPU, and 32,768 tokens on a GPU. `inference.batch_size` limits it."""
+    """The number of images that are encoded together, such as 32 for tiny images on a CPU.
+
+    It affects rounding, and thus a few codes. Null: one image on a CPU, and 32,768 tokens on a GPU.
+    `inference.batch_size` limits it.
+    """
     only_used: bool = Field(default=False, exclude_if=not_)
-    """Encode only documents that some stage selects, and of those a random share that is enough for its
-    `tokens` or `steps`. The others are rejected as `unused`."""
+    """Whether to encode only as many documents as the stages will use.
+
+    These are a random sample of the documents that a stage selects, large enough for its `tokens` or `steps`.
+    The other documents are rejected as `unused`.
+    """
     min_psnr: float = Field(default=10.0, ge=0)
-    """Minimum PSNR of images decoded from their tokens, in dB; below it, a blocking check fails."""
+    """The minimum PSNR, in dB, of images decoded from their tokens. Below it, a blocking check fails."""
     max_errored: float = Field(default=0.02, ge=0, le=1)
-    """Share of documents that may end in an error before the blocking check fails; one is always allowed."""
+    """The fraction of documents that may end in an error before a blocking check fails.
+
+    One such document is always allowed.
+    """
     workers: int | None = Field(default=None, ge=1)
-    """Parallel workers; null: one per core, or as many as the GPUs allow."""
+    """The number of parallel workers. Null: one per core, or as many as the GPUs allow."""
     gpus_per_worker: float = Field(default=1.0, gt=0)
-    """GPUs per worker with `cuda`; below 1, workers share a GPU."""
+    """The number of GPUs per worker with `device: cuda`. Below 1, several workers share a GPU."""
     prefetch: int = Field(default=64, ge=0)
-    """Images that a worker decodes ahead of encoding; with 0, it alternates between the two."""
+    """The number of images that a worker decodes ahead of encoding. With 0, it alternates between the two."""
 
 
 class TokensSettings(Section):
-    """tokens/<name>, inputs curated documents (one drop, or all) and tokenizer/joint; texts need only the
-    documents, and no level."""
+    """The settings of the job that builds `tokens/<name>`.
+
+    The job's inputs are curated documents (one drop, or all) and `tokenizer/joint`. Text documents need no
+    image tokenizer and no level.
+    """
 
     tokens: Tokens
     text_tokenizer: Annotated[str, Weights("text")]
     context_mode: ContextMode
-    """How images that are only read are fed; a document's size in a pack depends on it."""
+    """The way in which conditioning images are fed to the transformer, which affects a document's length."""
     read_again: bool = False
-    """Whether predicted images are also read where their document goes on."""
+    """Whether a predicted image is repeated as a conditioning image if its document continues after it."""
     level_name: str | None = None
     level: Level | None = None
     max_frames: int | None = None
-    """For videos: the first frames of a document, and the texts before them, are all that is used."""
+    """The maximum number of frames of a video document. Everything after the last of them is dropped."""
 
 
 class StageUse(Section):
-    """What decides how much a stage takes of which documents."""
+    """The settings of a training stage that determine which documents it uses, and how many tokens."""
 
     weights: dict[str, float]
     portions: dict[str, Portion]
     tokens: float | None
-    """How many its packs must hold, with those that are held out; null: all there are."""
+    """The number of tokens that the stage's packs must hold, including held-out ones. None: all available."""
     max_tokens: int
     drops: list[str] | None
 
     @classmethod
     def of(cls, stage: Stage) -> StageUse:
-        """That of a stage."""
+        """Extract the data requirements of a training stage from its recipe section."""
         tokens = stage.tokens or stage.steps * stage.packs_per_step * stage.packing.max_tokens
         return cls(
             weights={name: stage.mixture[name] for name in stage.portions},
@@ -117,12 +137,15 @@ class StageUse(Section):
         )
 
     def tokens_of(self, portion: str) -> float:
-        """How many tokens it takes of a portion; infinity for all."""
+        """Return the number of tokens that the stage needs from a portion, or infinity if it uses all."""
         return (self.tokens or math.inf) * self.weights[portion] / sum(self.weights.values())
 
 
 class UsedSettings(Section):
-    """used/<family> at one level, inputs the family's curated documents (all drops)."""
+    """The settings of the job that builds `used/<family>` at one level.
+
+    The job's input is the family's curated documents (all drops).
+    """
 
     family: Family
     level_name: str
@@ -130,4 +153,4 @@ class UsedSettings(Section):
     max_frames: int
     context_mode: ContextMode
     stages: dict[str, StageUse]
-    """Those that train on the family at this level."""
+    """The data requirements of the stages that train on the family at this level, keyed by stage name."""

@@ -1,4 +1,4 @@
-"""Pictures decoded back from their tokens, next to the originals: what training will see of them."""
+"""Decode a few images from their tokens and show them beside the originals, as a preview of training data."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ from nextscale.jobs.runtime.attempts import Span
 from nextscale.jobs.runtime.units import Unit
 
 SAMPLES = 8
-"""Pictures shown."""
+"""The number of images in the preview."""
 
 
 def decoded_back(
     plan: Plan, units: Sequence[Unit[Tar]], receipts: Sequence[Receipt], report: Reporter
 ) -> dict[str, Any]:
-    """Publish a PNG of the first pictures that have tokens: originals above, decoded inputs below.
+    """Publish a preview of the first tokenised images: originals above, and their decoded tokens below.
 
-    The inputs are decoded, not the targets: with self-correction, the targets are corrections of the inputs
-    and do not add up to the picture on their own.
+    The input codes are decoded, not the targets. With self-correction, the targets are corrections of the
+    inputs, and do not add up to the image on their own.
 
     Returns:
-        The number of pictures and their mean PSNR in decibels; empty if there are no pictures.
+        The number of images and their mean PSNR in decibels, or an empty dict if there are no images.
     """
     samples = list(islice(_samples(plan, units, receipts), SAMPLES))
     if not samples or plan.tokenizer is None:
@@ -64,7 +64,7 @@ def decoded_back(
 def _samples(
     plan: Plan, units: Sequence[Unit[Tar]], receipts: Sequence[Receipt]
 ) -> Iterator[tuple[Image.Image, SegmentTokens]]:
-    """Pictures of the first documents of each unit that have tokens, in order."""
+    """Yield (original image, token segment) pairs from the first tokenised documents of each unit."""
     for unit, receipt in zip(units, receipts, strict=True):
         if not receipt.metadata["schedules"]:
             continue
@@ -86,11 +86,11 @@ def _samples(
 
 
 def _is_drawn(segment: SegmentTokens | None) -> bool:
-    """Whether it is a picture to draw, which `read_again` follows with a copy."""
+    """Return whether a segment is a predicted image, after which `read_again` inserts a copy."""
     return segment is not None and segment.kind == "image" and segment.loss
 
 
 def _psnr(one: Image.Image, other: Image.Image) -> float:
-    """PSNR between 8-bit pictures, in decibels; equal ones count as one grey level apart."""
+    """Return the PSNR in decibels between two 8-bit images, counting at least one grey level of error."""
     difference = np.asarray(one, np.float64) - np.asarray(other, np.float64)
     return 20 * math.log10(255) - 10 * math.log10(max(float(np.mean(difference**2)), 1.0))

@@ -1,4 +1,4 @@
-"""Convert one curated unit to one Parquet file of tokens, in a worker that loads the tokenizers once."""
+"""Convert one curated tar into one Parquet file of tokens, in a worker that loads the tokenizers once."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ from nextscale.jobs.tokenizer.latents import cache_latents
 from nextscale.model.tokenizer import Correction
 
 GROUP_DOCUMENTS = 256
-"""Documents in one Parquet row group."""
+"""The number of documents in one Parquet row group."""
 
 
 def load_encoder(plan: Plan) -> Encoder:
-    """Load both tokenizers, or only the text tokenizer if there are no pictures.
+    """Build the document `Encoder`, loading the text tokenizer and, if there are images, the image tokenizer.
 
     Raises:
-        UserError: they cannot be loaded, or the device does not exist.
+        UserError: a tokenizer cannot be loaded, or the device does not exist.
     """
     settings = plan.settings
     text = load_text(settings.text_tokenizer)
@@ -47,7 +47,7 @@ def load_encoder(plan: Plan) -> Encoder:
     runner = Runner.capped("tokens", settings.tokens.device, settings.tokens.gpus_per_worker, plan.inference)
     with runner.loading():
         tokenizer = load_tokenizer(plan.tokenizer)
-    del tokenizer.pixel_decoder, tokenizer.semantic_decoder  # they would only take memory
+    del tokenizer.pixel_decoder, tokenizer.semantic_decoder  # free the unused decoders' memory
     cache_latents(tokenizer, plan.cache)
     pictures = PictureEncoder(tokenizer, correction, settings.tokens.device, size, runner)
     return Encoder(
@@ -63,14 +63,17 @@ def load_encoder(plan: Plan) -> Encoder:
 
 
 class Extractor:
-    """A worker: built once, called with units."""
+    """An extraction worker, which loads the tokenizers once and then tokenises one curated tar per call."""
 
     def __init__(self, plan: Plan, earlier: Earlier[Row] | None = None) -> None:
         self._plan, self._earlier = plan, earlier
         self._encoder: Encoder | None = None
 
     def __call__(self, unit: Unit[Tar]) -> Receipt:
-        """Publish `data/<unit>.parquet`; documents without tokens are listed in the receipt."""
+        """Write the tokens of a unit's tar to `data/<unit>.parquet`, and return the unit's receipt.
+
+        The receipt lists the documents that have no tokens.
+        """
         output, tar = self._plan.output, unit.payload
         attempts = Attempts(output, unit.name, self._plan.session)
         encoder, whole, keys = self._load(attempts), Span(0, tar.entry.rows), dict[int, str]()
@@ -85,7 +88,10 @@ class Extractor:
         return _publish(self._plan, unit, join(pieces), sorted(keys.values()))
 
     def _encode(self, encoder: Encoder, tar: Tar, span: Span, keys: dict[int, str]) -> Piece:
-        """Also adds the `content_key` of each document to `keys`."""
+        """Encode the documents in a span of a tar, skipping unused ones and reusing earlier tokens.
+
+        The `content_key` of each document is also added to `keys`.
+        """
         others, earlier = Piece(), self._earlier
 
         def needed() -> Iterator[tuple[Document, Media]]:
@@ -102,7 +108,7 @@ class Extractor:
         return join([encoder.encode(needed(), self._plan.settings.tokens.prefetch), others])
 
     def _load(self, attempts: Attempts) -> Encoder:
-        """The encoder, loaded here and not when the worker is built, so that deaths while loading count."""
+        """Return the encoder, loading it on first use so that worker crashes during loading are counted."""
         if self._encoder is None:
             check_deaths(attempts.deaths_in_a_row("load"), "loading the tokenizers", "tokens.workers")
             attempts.begin("load")
@@ -112,7 +118,7 @@ class Extractor:
 
 
 def _given_up(tar: Tar, span: Span) -> Piece:
-    """Refuse the only document of a span, which no worker survived."""
+    """Return an `errored` refusal for a span's only document, which crashed the worker in every attempt."""
     detail = f"the worker died in all {DEATHS_OF_ONE} attempts to encode it alone"
     return Piece(
         refused=[

@@ -1,7 +1,8 @@
-"""Several views of an image, for data augmentation: crops and flips.
+"""Encode several crops and flips (views) of an image, for data augmentation.
 
-Crops are cut from the features of one larger image, so they cost only their quantisation. Flips cannot be
-made there: mirrored latents of Stable Diffusion's autoencoder decode to smears. So they cost a second pass.
+Crops are cut from the features of one larger image, so each costs only its quantisation. Flips cannot be
+applied to the features, because mirrored latents of Stable Diffusion's autoencoder decode to smears. They
+therefore cost a second encoder pass.
 
 Shapes: B batch, V views, C codebook width, H W pixels, h w cells, N tokens of an image.
 """
@@ -27,7 +28,10 @@ _SIDES = re.compile(r"\b(left|right)", re.IGNORECASE)
 
 
 def views_of(document: Document, views: Views | None) -> Views | None:
-    """The views that suit a document: none with several images, no flips if its text names a side."""
+    """Return the view settings that apply to a document.
+
+    A document needs exactly one image to have views. Flips are turned off if its text says "left" or "right".
+    """
     if views is None or sum(isinstance(one, ImageSegment) for one in document.segments) != 1:
         return None
     if any(_SIDES.search(one.text) for one in document.segments if isinstance(one, TextSegment)):
@@ -36,7 +40,7 @@ def views_of(document: Document, views: Views | None) -> Views | None:
 
 
 def canvas(schedule: ScaleSchedule, views: Views | None) -> ScaleSchedule:
-    """A schedule of the size that an image is encoded in, so that its crops have the given one's."""
+    """Return the enlarged schedule at which an image is encoded, so that its crops have `schedule`'s size."""
     if views is None:
         return schedule
     rows, columns = (round(cells / views.crop) for cells in schedule.grids[-1])
@@ -44,7 +48,7 @@ def canvas(schedule: ScaleSchedule, views: Views | None) -> ScaleSchedule:
 
 
 def first_view(image: Image.Image, schedule: ScaleSchedule) -> Image.Image:
-    """What the first view shows of an image in the size of its `canvas`: the centre."""
+    """Return the centre crop of an image that has the size of its `canvas`. This crop is the first view."""
     left, top = (
         (side - wanted) // schedule.cell // 2 * schedule.cell
         for side, wanted in zip(image.size, (schedule.width, schedule.height), strict=True)
@@ -60,10 +64,10 @@ def encode_views(
     correction: Correction,
     generators: Sequence[torch.Generator],
 ) -> tuple[Tensor, Tensor]:
-    """Targets and inputs [B, V, N] of images in the size of their `canvas`; see `encode_corrected`.
+    """Encode the views of canvas-sized images, and return their target and input codes [B, V, N].
 
-    After the centre come the other crops and flips in random order, over and over if they are fewer than the
-    views. Each view has its own self-correction.
+    The first view is the centre crop. The other crops and flips follow in random order, and repeat if there
+    are fewer of them than views. Each view has its own self-correction; see `encode_corrected`.
     """
     flips = [images_BCHW, images_BCHW.flip(-1)] if views.flip else [images_BCHW]
     features = [tokenizer.features(one_BCHW) for one_BCHW in flips]
