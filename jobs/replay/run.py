@@ -1,6 +1,7 @@
-"""t2i/replay: images that a model generates for some prompts, published like curated documents.
+"""The job `t2i/replay`: generate images with the base model, and store them as curated documents.
 
-A batch of prompts is a unit of work, and each image has a seed of its own, so a resumed run gives the same.
+Each group of prompts is one work unit. Every image has its own seed, so a resumed run produces the same
+images.
 """
 
 from __future__ import annotations
@@ -39,18 +40,18 @@ from nextscale.jobs.scenes.prompts import HELD_OUT, TAGS, random_prompts
 
 _IMAGES_PER_UNIT = 128
 _TOKENS_AT_ONCE = 8192
-"""Of the images in one batch, which bounds the memory of the attention cache."""
+"""The maximum number of image tokens in one generation batch, which bounds the size of the KV cache."""
 _SHOWN = 24
 _SCENE_PROMPTS = 2000
 _SCENES_SEED = 4_000_000
-"""Far from the seeds of evaluations."""
+"""The offset added to the seed of the random scene prompts, which keeps it far from evaluation seeds."""
 
 Numbered = Sequence[tuple[int, str]]
-"""Prompts with the numbers of their images."""
+"""A sequence of (image index, prompt) pairs."""
 
 
 def run(spec: JobSpec[ReplaySettings], report: Reporter) -> Manifest:
-    """Generate the images that earlier runs have not.
+    """Generate the replay images, skipping the units that earlier runs finished, and return the manifest.
 
     Raises:
         UserError: the model or the prompts cannot be read, or a prompt is too long.
@@ -75,10 +76,10 @@ def run(spec: JobSpec[ReplaySettings], report: Reporter) -> Manifest:
 
 
 def read_prompts(settings: ReplaySettings, seed: int) -> list[str]:
-    """The prompt of each image.
+    """Return one prompt for each replay image, repeating or subsampling the configured prompts as needed.
 
     Raises:
-        UserError: their file cannot be read, or has none.
+        UserError: the prompt file cannot be read, or there are no prompts.
     """
     given = settings.prompts
     if isinstance(given, OwnPrompts):
@@ -97,10 +98,10 @@ def read_prompts(settings: ReplaySettings, seed: int) -> list[str]:
 
 
 class _Sampler:
-    """A loaded model, which samples with its own level and settings."""
+    """A worker that loads the base model, and generates a unit's images with the model's default settings."""
 
     def __init__(self, spec: JobSpec[ReplaySettings]) -> None:
-        torch.set_num_threads(1)  # sums depend on their number
+        torch.set_num_threads(1)  # rounding depends on the number of threads
         found = require_export(spec.settings.model).trained
         models = found.transformer, found.tokenizer
         self._generator = Generator.load(
@@ -139,6 +140,6 @@ def _document(number: int, prompt: str, image: Image.Image) -> tuple[Document, M
     source, png = f"{SOURCE}/{number:09d}", png_bytes(image)
     facts = {"format": "png", "width": image.width, "height": image.height}
     facts["sha256"] = hashlib.sha256(png).hexdigest()
-    # With its name, because a prompt may give the same image twice.
+    # The id includes the source name, because a prompt may produce the same image twice.
     identifier = sample_id("t2i", [source.encode(), prompt.encode(), png])
     return drawing_document(identifier, "t2i", [facts], [png], prompt, {"source": source})

@@ -1,4 +1,4 @@
-"""The recipe's section `replay`, and the settings of its job."""
+"""Define the recipe's `replay` section, and the settings of the job that generates the replay images."""
 
 from __future__ import annotations
 
@@ -12,31 +12,36 @@ from nextscale.jobs.reinforce.settings import OwnPrompts
 from nextscale.jobs.train.settings import Stage
 
 NAME = "replay"
-"""Of its portion in every stage's mixture."""
+"""The name of the replay images' portion in every stage's data mixture."""
 
 SOURCE = "@replay"
-"""How the names of its records begin."""
+"""The prefix of the source names of replay records."""
 
 
 class Replay(Section):
-    """Images that `model.pretrained` generates before training. Every stage also trains on them."""
+    """Replay against forgetting: `model.pretrained` generates images that every stage then also trains on."""
 
     share: float = Field(default=0.5, ge=0, lt=1)
-    """Their share of each stage's tokens; with 0, nothing is generated."""
+    """The fraction of each stage's tokens that comes from replay images. With 0, nothing is generated."""
     prompts: Literal["scenes"] | Annotated[list[str], Field(min_length=1)] | OwnPrompts | None = None
-    """What the model must not forget: a list, `{path: prompts.txt}`, or `scenes` for random prompts about
-    shapes. Null: `scenes` for a model of shapes, else the prompts that its export lists; without any,
-    nothing is generated."""
+    """The prompts that the model must not forget: a list, `{path: prompts.txt}`, or `scenes`.
+
+    `scenes` means random prompts about shapes. Null: `scenes` for a model trained on shapes, and otherwise
+    the prompts that the model's export lists. If there are none, nothing is generated.
+    """
     images: int = Field(default=512, ge=1)
-    """Number of images to generate, cycling through the prompts."""
+    """The number of images to generate, cycling through the prompts."""
 
     @property
     def is_on(self) -> bool:
-        """Whether anything is generated."""
+        """Whether replay images are generated, which needs a positive `share` and some prompts."""
         return bool(self.share and self.prompts)
 
     def mixed_into(self, stage: Stage) -> Stage:
-        """The stage with a portion for these images. None of its own documents is left out for their sake."""
+        """Return the stage with the replay images added to its data mixture, or unchanged if replay is off.
+
+        Scarce data is repeated, so that none of the stage's own documents has to be left out.
+        """
         if not self.is_on:
             return stage
         weight = sum(stage.mixture.values()) * self.share / (1 - self.share)
@@ -49,7 +54,7 @@ class Replay(Section):
 
 
 class ReplaySettings(Section):
-    """t2i/replay, without inputs."""
+    """The settings of the job `t2i/replay`, which generates the replay images and has no inputs."""
 
     model: Annotated[str, Weights()]
     prompts: Literal["scenes"] | list[str] | OwnPrompts
