@@ -1,4 +1,4 @@
-"""Refuse encoders that cannot do what a recipe asks of them, before anything runs."""
+"""Check, before anything runs, that a recipe's published encoders support the tasks they are used for."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from nextscale.jobs.recipe import Recipe
 
 
 def check_encoder(recipe: Recipe, settings: EmbedSettings | TopicSettings) -> None:
-    """Check the encoder of a stage that embeds pictures, or the words of topics. Loads no weights.
+    """Validate the encoder of a stage that embeds images or topic names, without loading its weights.
 
     Raises:
-        UserError: it is unavailable or unsupported, or topics need a text tower that it lacks.
+        UserError: the encoder is unavailable or unsupported, or lacks the text tower that topics need.
     """
     name, setting, needs_text = settings.pretrained, SEMANTIC_SETTING, isinstance(settings, TopicSettings)
     if settings.embedding and isinstance(encoder := settings.embedding.encoder, TransformersEmbedder):

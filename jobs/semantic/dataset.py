@@ -1,6 +1,8 @@
-"""Captioned pictures of filtered drops, in memory, as the thumbnails that scoring stored, and their batches.
+"""Load the captioned images of filtered drops into memory, and form the semantic encoder's batches.
 
-Shapes: N pictures, B of them, H W pixels, T positions of a text.
+The images are the thumbnails that the scoring stage stored.
+
+Shapes: N images, B images of a batch, H W pixels, T positions of a text.
 """
 
 from __future__ import annotations
@@ -27,28 +29,31 @@ from nextscale.model.text import TextTokenizer
 
 @dataclass(frozen=True)
 class Drop:
-    """Folders of a finished drop: `t2i/filtered` lists the kept pictures, `t2i/scored` has the thumbnails."""
+    """The two output folders of a drop: `t2i/filtered` lists the kept images, `t2i/scored` has thumbnails."""
 
     filtered: str
     scored: str
     column: str = "caption"
-    """Of the captions; `text` if `filtered` is a folder of `t2i/captioned`."""
+    """The catalogue column that holds the captions: `text` if `filtered` is an output of `t2i/captioned`."""
 
 
 @dataclass(frozen=True)
 class Captioned:
-    """The pictures to use, one row each in order of sample id, and how many were left out."""
+    """The captioned images selected for the semantic encoder, and the counts of images left out."""
 
     rows: pa.Table
-    """Columns `sample_id`, `folder` (of the scores), `shard`, `source`, `caption`."""
+    """A table with one row per image, sorted by sample id.
+
+    Its columns are `sample_id`, `folder` (the `t2i/scored` output), `shard`, `source` and `caption`.
+    """
     no_caption: int
     beyond_limit: int
 
 
 def find_captioned(drops: Sequence[Drop], limit: int) -> Captioned:
-    """The filtered pictures with a caption; if there are more than `limit`, those with the smallest ids.
+    """Select up to `limit` kept images that have a caption, preferring the smallest sample ids.
 
-    The order of the drops does not matter.
+    The result does not depend on the order of the drops.
     """
     kept = pa.concat_tables([_catalogue(drop) for drop in drops])
     captioned = kept.filter(pc.not_equal(pc.utf8_trim_whitespace(kept["caption"]), ""))
@@ -59,28 +64,28 @@ def find_captioned(drops: Sequence[Drop], limit: int) -> Captioned:
 
 @dataclass(frozen=True)
 class Pairs:
-    """Pictures with their captions."""
+    """An in-memory dataset of images with their captions, as text and as token ids."""
 
     pixels_NCHW: Tensor
-    """8-bit values."""
+    """The images as uint8 pixels."""
     ids_NT: Tensor
     captions: Sequence[str]
 
     def images(self, numbers: Sequence[int]) -> Tensor:
-        """Some of the pictures as [B, 3, H, W] in [-1, 1]."""
+        """Return the images at the given indices as a tensor [B, 3, H, W] in [-1, 1]."""
         return self.pixels_NCHW[list(numbers)].float() / 127.5 - 1
 
     def __len__(self) -> int:
         return len(self.captions)
 
     def select(self, numbers: Sequence[int]) -> Pairs:
-        """Some of the pairs, in the given order."""
+        """Return a dataset with the pairs at the given indices, in that order."""
         captions = [self.captions[number] for number in numbers]
         return Pairs(self.pixels_NCHW[list(numbers)], self.ids_NT[list(numbers)], captions)
 
 
 def read_pairs(rows: pa.Table, side: int, text: TextTokenizer) -> Pairs:
-    """The pairs for rows of `Captioned`, with pictures scaled and cropped to squares of `side` pixels.
+    """Load the image-caption pairs for rows of `Captioned`, with images cropped to squares of `side` pixels.
 
     Raises:
         UserError: a thumbnail cannot be decoded.
@@ -98,7 +103,7 @@ def read_pairs(rows: pa.Table, side: int, text: TextTokenizer) -> Pairs:
 
 
 def _catalogue(drop: Drop) -> pa.Table:
-    """The kept rows of a drop, with the columns of `Captioned`."""
+    """Read the kept rows of a drop's catalogue, with the columns of `Captioned.rows`."""
     columns = ["sample_id", "shard", "source"]
     catalogue = read_table(storage.join(drop.filtered, CATALOGUE), [*columns, drop.column, "status"])
     kept = kept_rows(catalogue).select([*columns, drop.column]).rename_columns([*columns, "caption"])
@@ -106,14 +111,14 @@ def _catalogue(drop: Drop) -> pa.Table:
 
 
 def batches(captions: Sequence[str], size: int, seed: int) -> Iterator[list[int]]:
-    """Endless batches of picture numbers, reshuffled in each epoch: a pure function of its arguments.
+    """Yield an endless, deterministic stream of batches of image indices, with no caption twice in a batch.
 
-    The sigmoid loss treats every other caption in the batch as wrong for a picture. So a picture whose
-    caption is already in the batch waits for the next one. An epoch ends when the remaining pictures have too
-    few different captions to fill a batch.
+    The order is reshuffled in each epoch. The sigmoid loss treats every other caption in a batch as a
+    negative, so an image whose caption is already in the batch waits for the next batch. An epoch ends when
+    the remaining images have too few distinct captions to fill a batch.
 
     Raises:
-        ValueError: there are too few different captions to fill a batch.
+        ValueError: there are too few distinct captions to fill a batch.
     """
     different = len(set(captions))
     if different < size:

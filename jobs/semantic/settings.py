@@ -1,4 +1,4 @@
-"""The semantic encoder's section of the recipe, and the settings of its training job."""
+"""Define the semantic encoder's section of the recipe, and the settings of its training job."""
 
 from __future__ import annotations
 
@@ -11,38 +11,45 @@ from nextscale.jobs.curate.redaction.settings import Redacting
 
 
 class SemanticEncoder(Section):
-    """The encoder behind semantic codes and zero-shot topics.
+    """The image encoder that provides the tokenizer's semantic features and zero-shot topic classification.
 
-    Without `pretrained`, a SigLIP2 in the preset's size is trained on captioned images (sigmoid loss).
+    Without `pretrained`, a SigLIP2 of the preset's size is trained on captioned images, with the sigmoid
+    loss.
     """
 
     pretrained: Annotated[str | None, Weights()] = None
-    """Folder or hub name of SigLIP, SigLIP 2, CLIP or DINOv2. If set, no encoder is trained, and the
-    tokenizer's semantic branch has the type and size of this one."""
+    """The folder or Hugging Face name of a SigLIP, SigLIP 2, CLIP or DINOv2 model.
+
+    If it is set, no encoder is trained, and the tokenizer's semantic branch has this model's type and size.
+    """
     start_from: Annotated[str | None, Weights()] = Field(default=None, exclude_if=is_none)
-    """A folder with an encoder of the same preset to continue from, instead of new weights;
-    `builtin/semantic` comes with this package."""
+    """A folder with an encoder of the same preset to continue training from, instead of random weights.
+
+    `builtin/semantic` comes with this package.
+    """
     steps: int = Field(default=400, ge=1)
-    """Optimizer steps."""
+    """The number of optimizer steps."""
     batch_size: int = Field(default=64, ge=2)
-    """Image-caption pairs per step; each is a negative for all others."""
+    """The number of image-caption pairs per step. Each pair is a negative example for all the others."""
     learning_rate: float = Field(default=1e-3, gt=0)
-    """Peak learning rate."""
+    """The peak learning rate."""
     warmup_steps: int = Field(default=50, ge=0)
-    """Steps of linear learning rate warm-up."""
+    """The number of steps of linear learning rate warm-up."""
     checkpoint_every: int = Field(default=200, ge=1)
-    """Steps between checkpoints."""
+    """The number of steps between checkpoints."""
     threads: int = Field(default=1, ge=1)
-    """CPU threads of the single training process. Rounding depends on it."""
+    """The number of CPU threads of the single training process. It affects rounding."""
     pictures: int = Field(default=20_000, ge=2)
-    """Maximum number of training images: those with the smallest ids, which are hashes."""
+    """The maximum number of images to use. The smallest sample ids are chosen, which is a random sample."""
     side: int = Field(default=64, ge=8)
-    """Pixels per side in training, a multiple of the preset's patch size; images are cropped to squares."""
+    """The side, in pixels, of the square crops used in training. It must be a multiple of the patch size."""
 
 
 class SemanticSettings(Redacting):
-    """tokenizer/semantic, inputs t2i/filtered and t2i/scored (all drops): a small SigLIP2 in the preset's
-    size."""
+    """The settings of the job `tokenizer/semantic`, which trains a small SigLIP2 of the preset's size.
+
+    The job's inputs are `t2i/filtered` and `t2i/scored` (all drops).
+    """
 
     semantic: SemanticEncoder
     preset: str

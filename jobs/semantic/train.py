@@ -1,6 +1,6 @@
-"""The training of the semantic encoder: from the filtered, captioned pictures of all drops to a SigLIP2.
+"""The job that trains the semantic encoder, a SigLIP2, on the filtered and captioned images of all drops.
 
-Shapes: B batch, N pictures, H W pixels, T positions of a text, D width of an embedding.
+Shapes: B batch, N images, H W pixels, T positions of a text, D width of an embedding.
 """
 
 from __future__ import annotations
@@ -57,21 +57,23 @@ BETAS = (0.9, 0.95)
 WEIGHT_DECAY = 1e-4
 GRADIENT_CLIP = 1.0
 FINAL_LEARNING_RATE = 0.0
-"""After the last step, as a share of the peak."""
+"""The learning rate at the end of the training, as a fraction of the peak."""
 
 SHOWN = 24
-"""Held-out pictures on the sheet."""
+"""The number of held-out images shown on the contact sheet."""
 
 _LEAST_CAPTIONS = 2
 _TEXT_ROWS = "text_model.embeddings.token_embedding.weight"
 
 
 def run(spec: JobSpec[SemanticSettings], report: Reporter) -> Manifest:
-    """Train the encoder. A killed run resumes from its last checkpoint and ends with the same weights.
+    """Train the semantic encoder, and return the manifest of the output.
+
+    A killed run resumes from its last checkpoint, and ends with the same weights.
 
     Raises:
-        UserError: there are no captioned pictures to train on, the preset does not fit the pictures, or
-            the loss is no longer finite.
+        UserError: there are too few captioned images, the image side is not a multiple of the preset's patch
+            size, or the training diverges.
     """
     if not is_trained(Output(spec.output)):
         side, patch = spec.settings.semantic.side, preset_config(spec.settings.preset).stride
@@ -94,7 +96,7 @@ def run(spec: JobSpec[SemanticSettings], report: Reporter) -> Manifest:
 
 
 def _find(task: Task[SemanticSettings]) -> tuple[Captioned, list[int], list[int]]:
-    """The pictures to use, the numbers of those to train on, and of those held out."""
+    """Return the selected captioned images, their training indices and their held-out indices."""
     key, column = ("t2i/captioned", "text") if "t2i/captioned" in task.inputs else ("t2i/filtered", "caption")
     folders = zip(task.inputs[key], task.inputs["t2i/scored"], strict=True)
     found = find_captioned([Drop(*pair, column) for pair in folders], task.settings.semantic.pictures)
@@ -105,10 +107,10 @@ def _find(task: Task[SemanticSettings]) -> tuple[Captioned, list[int], list[int]
 
 
 def train(world: World, task: Task[SemanticSettings]) -> Ending:
-    """Train from the newest checkpoint to the end, then evaluate and publish.
+    """Train the semantic encoder from the newest checkpoint to the last step, then evaluate and publish it.
 
     Returns:
-        An error if the loss is no longer finite.
+        The loop's `Ending`, which is an error if the training diverges.
     """
     settings = task.settings.semantic
     with computing_on(settings.threads):
@@ -116,7 +118,7 @@ def train(world: World, task: Task[SemanticSettings]) -> Ending:
 
 
 class _Trainer:
-    """The whole training, in a single process."""
+    """The `Trainer` of the semantic encoder, which runs in a single process."""
 
     def __init__(self, world: World, task: Task[SemanticSettings]) -> None:
         self._world, self._task, self._settings = world, task, task.settings.semantic
@@ -128,7 +130,7 @@ class _Trainer:
         self._saved = self.checkpoints.load_newest(self._settings.steps)
         start_from = self._settings.start_from
         weights = self._saved.tensors if self._saved else _weights_of(start_from) if start_from else None
-        if weights and len(weights[_TEXT_ROWS]) < text.size:  # of release 0.1.0
+        if weights and len(weights[_TEXT_ROWS]) < text.size:  # weights of release 0.1.0 lack the chat markers
             text = without_added_markers(text)
         config = preset_config(task.settings.preset)
         self._encoder: Siglip2Model = new_semantic_encoder(config, text, task.seed).train()
@@ -145,7 +147,7 @@ class _Trainer:
         self._optimizers = _optimizers(self._encoder, self._settings.learning_rate)
 
     def resume(self) -> list[Row]:
-        """Restore the moments of the newest checkpoint, if there is one; return the measurements so far."""
+        """Restore the optimizer state from the newest checkpoint, if any, and return the metrics so far."""
         if self._saved is None:
             return []
         for optimizer in self._optimizers:
@@ -153,16 +155,16 @@ class _Trainer:
         return to_rows(self._saved.metrics)
 
     def _batches(self, steps: range) -> Iterator[list[int]]:
-        """The pictures of each step, by number."""
+        """Return an iterator over the image indices of each step's batch."""
         every = batches(self._trained.captions, self._size, self._task.seed)
         return islice(every, steps.start, steps.stop)
 
     def load(self, steps: range) -> Generator[tuple[Tensor, Tensor], None, None]:
-        """Pictures and texts for each step."""
+        """Yield the images and the caption token ids for each step."""
         return ((self._trained.images(n), self._trained.ids_NT[n]) for n in self._batches(steps))
 
     def step(self, step: int, data: tuple[Tensor, Tensor], most_norm: float) -> Row:
-        """Run one update; return its measurements."""
+        """Run one training step with the sigmoid loss, and return its metrics."""
         s, (images_B3HW, ids_BT) = self._settings, data
         rate = learning_rate(step, s.steps, s.learning_rate, s.warmup_steps, FINAL_LEARNING_RATE)
         for group in (group for optimizer in self._optimizers for group in optimizer.param_groups):
@@ -180,21 +182,21 @@ class _Trainer:
         return {"step": step + 1, "learning_rate": rate, "gradient_norm": norm, "loss": loss.item()}
 
     def speed(self, _row: Row, seconds: float) -> Row:
-        """Pictures per second."""
+        """Return a step's throughput in images per second."""
         return {"pictures_per_second": self._size / seconds}
 
     def diverged(self, step: int, what: str) -> UserError:
-        """The error for a training that no longer learns."""
+        """Build the error which reports that the semantic encoder's training diverged at `step`."""
         return UserError(f"{what} at step {step + 1}", "semantic encoder training", "Lower learning_rate")
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
-        """The encoder, and what its optimizers remember."""
+        """Yield the tensors to checkpoint: the encoder's weights and the state of its optimizers."""
         yield from self._encoder.state_dict().items()
         for optimizer in self._optimizers:
             yield from moments(self._encoder, optimizer)
 
     def publish(self, rows: list[Row]) -> None:
-        """Evaluate and publish; the receipt comes last."""
+        """Evaluate the encoder on the held-out pairs, and publish it followed by the receipt."""
         output = Output(self._task.output)
         self._encoder.eval()
         first = {caption: n for n, caption in reversed(list(enumerate(self._held_out.captions)))}
@@ -215,14 +217,17 @@ class _Trainer:
 
 
 def _weights_of(name: str) -> dict[str, Tensor]:
-    """The weights of the encoder to start from."""
+    """Load the state dict of the semantic encoder called `name`, which the training starts from."""
     with _naming(name), published_folder(name) as folder:
         return dict(load_semantic_encoder(folder).state_dict())
 
 
 @contextmanager
 def _naming(name: str | None) -> Iterator[None]:
-    """One line if the encoder to start from is missing, or has another preset or text tokenizer."""
+    """Report a failure to load the initial encoder as a one-line `UserError` about `start_from`.
+
+    The encoder may be missing, or may have a different preset or text tokenizer.
+    """
     try:
         yield
     except (ValueError, RuntimeError) as error:
@@ -232,10 +237,11 @@ def _naming(name: str | None) -> Iterator[None]:
 
 
 def _optimizers(encoder: Siglip2Model, rate: float) -> list[torch.optim.Optimizer]:
-    """Muon for matrices, with updates scaled like AdamW's; AdamW for embedding tables, vectors and scalars.
+    """Create the encoder's two optimizers: Muon for matrices, and AdamW for embeddings, vectors and scalars.
 
-    Colours alone tell apart most pairs of a small batch, so other features rarely matter. Muon updates rarely
-    used directions as strongly as the others, and learns them several times sooner.
+    Muon's updates are scaled like AdamW's. Colour alone distinguishes most pairs in a small batch, so other
+    features rarely get a gradient. Muon updates such rare directions as strongly as the others, and learns
+    them several times sooner.
     """
     tables = {id(module.weight) for module in encoder.modules() if isinstance(module, nn.Embedding)}
     matrices = [p for p in encoder.parameters() if p.ndim == 2 and id(p) not in tables]
@@ -248,9 +254,9 @@ def _optimizers(encoder: Siglip2Model, rate: float) -> list[torch.optim.Optimize
 
 
 def sigmoid_loss(encoder: Siglip2Model, images_ND: Tensor, texts_ND: Tensor) -> Tensor:
-    """SigLIP's loss (arXiv 2303.15343, algorithm 1): each of the N * N pairs either matches or not.
+    """Return SigLIP's sigmoid loss over all N * N image-text pairs (arXiv 2303.15343, algorithm 1).
 
-    Summed over the pairs, divided by N.
+    Each pair is classified as matching or not. The loss is summed over the pairs and divided by N.
     """
     loss: Tensor = SigLipLoss()(images_ND, texts_ND, encoder.logit_scale.exp(), encoder.logit_bias)
     return loss
@@ -258,11 +264,13 @@ def sigmoid_loss(encoder: Siglip2Model, images_ND: Tensor, texts_ND: Tensor) -> 
 
 @torch.no_grad()
 def evaluate(encoder: Siglip2Model, pairs: Pairs, output: Output) -> dict[str, float]:
-    """Measure on held-out pairs whose captions all differ, and publish the nearest captions of pictures.
+    """Measure image-to-text retrieval on held-out pairs, and publish images with their nearest captions.
+
+    The captions of the pairs must all be different.
 
     Returns:
-        `retrieval`, the share of pictures whose own caption is the nearest; `retrieval_chance`, the same for
-        random guesses; `held_out_loss`; `compared`, the number of pairs.
+        The fraction of images whose own caption is the nearest (`retrieval`), that fraction for random
+        guessing (`retrieval_chance`), the loss (`held_out_loss`), and the number of pairs (`compared`).
     """
     device = encoder.device
     every = range(len(pairs))
