@@ -1,1 +1,13 @@
-"""The transformer's section of the recipe, and loading of published models."""
+"""Find, load and export nextscale models, and define the recipe's `model` and `card` sections.
+
+Read `resolve.py` first, which turns a model's name into its files, and then `load.py`, which loads them. The
+subfolders hold the weights of the models that ship with the package.
+
+Terms:
+
+- An *output* is the folder that a finished job wrote in a home, with a manifest that lists its files.
+- An *export* is a self-contained model folder for sharing; `exported.py` describes its layout.
+- A *part* is one network of an export, in its own subfolder, such as `transformer` or `joint`.
+- A *shipped* model is an export that comes with the package, such as `builtin`.
+- A *base* is the model that a LoRA was trained on.
+"""

@@ -1,4 +1,4 @@
-"""How the recipe's section `model` changes a transformer's configuration, and a transformer that exists."""
+"""Apply the recipe's `model` section to a transformer's configuration, or to an existing transformer."""
 
 from __future__ import annotations
 
@@ -17,12 +17,13 @@ UNFIT_EXPERTS = ("model.active_experts", "Use another number, such as 2")
 
 
 def configured(start: TransformerConfig, model: Model, *, is_trained: bool) -> TransformerConfig:
-    """A configuration with the options that the recipe sets; it keeps those that are null.
+    """Return the configuration `start` with the recipe's options applied. Null options are left unchanged.
 
-    One of our models that `is_trained` also keeps the inputs that its weights have learnt to read.
+    If `is_trained` is true, the model also keeps the input features and extra inputs that it was trained
+    with.
 
     Raises:
-        UserError: the configuration refuses a value.
+        UserError: an option has a value that the configuration rejects.
     """
     options = model.options()
     if is_trained:
@@ -33,10 +34,12 @@ def configured(start: TransformerConfig, model: Model, *, is_trained: bool) -> T
 
 
 def reconfigured(transformer: NextScaleTransformer, model: Model, seed: int) -> NextScaleTransformer:
-    """A transformer with the recipe's KV heads, experts and options. New weights change nothing at first.
+    """Convert an existing transformer to the recipe's KV heads, experts and other options.
+
+    Added weights are initialised so that they do not change the model's output.
 
     Raises:
-        UserError: its weights do not allow one of them.
+        UserError: the transformer's weights are incompatible with one of the settings.
     """
     if (kv_heads := model.sizes and model.sizes.kv_heads) and kv_heads != transformer.config.kv_heads:
         with blaming("model.sizes.kv_heads", "Set it to null to keep those of the model to start from"):
@@ -48,10 +51,12 @@ def reconfigured(transformer: NextScaleTransformer, model: Model, seed: int) -> 
 
 
 def with_experts_of(model: Model, transformer: NextScaleTransformer, seed: int) -> NextScaleTransformer:
-    """A transformer with the recipe's experts, if it names any: a dense one gets them, and computes the same.
+    """Upcycle a dense transformer to the recipe's mixture of experts, without changing its output.
+
+    The transformer is returned unchanged if the recipe has no experts, or if it already has the same experts.
 
     Raises:
-        UserError: it has other experts, or its widths do not fit them.
+        UserError: the transformer has different experts, or its widths cannot be divided among the experts.
     """
     own = transformer.config.experts, transformer.config.active_experts
     if not (model.experts and model.active_experts) or own == (model.experts, model.active_experts):

@@ -1,4 +1,4 @@
-"""Report a model that cannot be used as one line that names its setting."""
+"""Report an unusable model as a one-line error that names the responsible recipe setting."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from nextscale.model.hub import PIN, UnavailableError
 
 @contextmanager
 def blaming(setting: str, fix: str) -> Iterator[None]:
-    """Turn a loader's `ValueError` into a `UserError`. One about missing files brings its own fix."""
+    """Convert a `ValueError` in the block into a `UserError` that names `setting` and suggests `fix`.
+
+    An `UnavailableError`, which reports missing files, keeps its own suggested fix.
+    """
     try:
         yield
     except UnavailableError as error:

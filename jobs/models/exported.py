@@ -1,15 +1,15 @@
-"""A model as a folder to share: everything that generates pictures and text, and how to sample from it.
+"""Define the layout of an export: a folder to share, with all that is needed to generate images and text.
 
     transformer/  joint/  decoder/  semantic/    config.json and model.safetensors, in fp16
-    diffusion/                                   the same, if there is one; without its frozen backbone
+    diffusion/                                   the optional diffusion decoder, without its frozen backbone
     text/                                        the text tokenizer, unless it is the builtin one
-    generate.json                                levels, text tokenizer, sampling
+    generate.json                                the levels, text tokenizer and sampling settings
     README.md                                    the model card
-    data_cards/                                  those of its trainings, as Markdown and JSON
+    data_cards/                                  the data cards of the trainings, as Markdown and JSON
 
-`joint` and `decoder` are the image tokenizer after the two trainings with these names. `semantic` is missing
-if the recipe names a published encoder. A tokenizer with the pixel branch alone and no separate decoder
-has only `joint`. For an export that is a LoRA alone, see `lora_export`.
+`joint` and `decoder` are the image tokenizer after the training stages with these names. `semantic` is
+missing if the recipe uses a published semantic encoder. A tokenizer that has only the pixel branch and no
+separate decoder is stored only as `joint`. For an export that holds only a LoRA, see `lora_export`.
 """
 
 from __future__ import annotations
@@ -33,51 +33,54 @@ from nextscale.jobs.fingerprints.shipped_models import SETTINGS as SETTINGS
 from nextscale.jobs.media.words import fold, words
 
 LORA_CONFIG = "adapter_config.json"
-"""The file by which an export is a LoRA alone."""
+"""The name of the LoRA configuration file, whose presence marks an export as holding only a LoRA."""
 LORA_WEIGHTS = "adapter_model.safetensors"
 
 _FORMAT = 1
-"""Not written while it is 1: release 0.1.1 refuses keys that it does not know."""
+"""The format version of `generate.json`.
+
+It is not written to the file while it is 1, because release 0.1.1 rejects unknown keys.
+"""
 
 OWN_TEXT = "text"
-"""The folder with the text tokenizer. Release 0.1.1 wrote it only for a local one."""
+"""The subfolder of an export that holds the text tokenizer. Release 0.1.1 wrote it only for a local one."""
 
 
 class Training(Section):
-    """A finished training, as the model card tells of it."""
+    """The summary of a finished training stage, as shown in the model card."""
 
     stage: str
     steps: int
     pictures: int
-    """How many it drew, counted each time."""
+    """The number of images that the stage trained on, counting each repetition."""
     tokens: int
     hours: float | None
     loss: float | None
-    """Of held-out documents, at the end."""
+    """The loss on held-out documents at the end of the training."""
     commit: str | None = None
-    """Of the code that trained it."""
+    """The git commit of the code that ran the training."""
 
 
 class Exported(Section):
-    """How to generate with an exported model, and what it was trained on."""
+    """The contents of an export's `generate.json`: its generation settings and its training history."""
 
     level: str
-    """Of the pictures that it draws by default."""
+    """The name of the resolution level at which the model generates images by default."""
     levels: dict[str, FrameLevel]
     text_tokenizer: Annotated[str, Weights("text")]
     sampling: Sampling
     words: list[str] | None = None
-    """Those that it was trained on, if all its data was generated."""
+    """The words in the model's training texts, or None if the export does not list them."""
     trainings: list[Training] = Field(default=[])
-    """In order, with those of the model that the first one started from."""
+    """The model's trainings in order, beginning with those of the model that it was fine-tuned from."""
     refinement: Refinement | None = Field(default=None, exclude_if=is_none)
-    """Of its diffusion decoder, if it has one."""
+    """The sampling settings of the model's diffusion decoder, or None if it has no diffusion decoder."""
     credits: list[str] = Field(default=[], exclude_if=not_)
-    """For its data, with those of the model that it started from."""
+    """The credits for the training data, including those of the model that this one was fine-tuned from."""
     families: list[str] | None = Field(default=None, exclude_if=is_none)
-    """The families (task types) that it was trained on; null: unknown."""
+    """The families (task types) that the model was trained on, or None if they are unknown."""
     prompts: list[str] | None = Field(default=None, exclude_if=is_none)
-    """Some that it knows, from its recipe's `card`. Fine-tuning replays them."""
+    """Example prompts that the model knows, from its recipe's `card` section. Fine-tuning replays them."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -87,10 +90,10 @@ class Exported(Section):
 
 
 def read_exported(folder: str) -> Exported:
-    """The settings of an exported model, with its own text tokenizer as a path.
+    """Read an export's `generate.json`. A text tokenizer stored in the export is resolved to its path.
 
     Raises:
-        UserError: they are damaged, or from a newer release.
+        UserError: the file is damaged, or was written by a newer release.
     """
     try:
         data = decode_text((Path(folder) / SETTINGS).read_bytes()).encode()
@@ -106,12 +109,12 @@ def read_exported(folder: str) -> Exported:
 
 
 def words_in(texts: Iterable[str]) -> list[str]:
-    """The different words of texts, sorted."""
+    """Return the distinct words of the texts, normalised and sorted."""
     return sorted({word for text in texts for word in _words(text)})
 
 
 def unknown_words(prompt: str, known: Collection[str] | None) -> list[str]:
-    """The words of a prompt that a model has never read, in order; none if it is not known what it read."""
+    """Return the words of a prompt that are not in `known`, in order. Return [] if `known` is None."""
     return [] if known is None else [word for word in _words(prompt) if word not in known]
 
 

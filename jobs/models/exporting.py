@@ -1,4 +1,4 @@
-"""Write an export from the outputs of trainings; `exported` describes its files."""
+"""Write an export from the outputs of finished trainings. The module `exported` describes its files."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from nextscale.model.tokenizer import TokenizerConfig
 
 
 def write_exported(folder: Path, settings: Exported, card: str, parts: Mapping[str, str]) -> None:
-    """Write an exported model into a new folder.
+    """Write an exported model, with fp16 weights, its settings and its model card, into a new folder.
 
     Args:
-        parts: finished outputs of trainings, by the name of the part: `{"transformer": ...}`.
+        parts: the output folder of the finished training for each part, such as `{"transformer": ...}`.
 
     Raises:
-        UserError: an output holds no model.
+        UserError: one of the outputs holds no model.
     """
     for part, output in parts.items():
         with model_folder(output) as source:
@@ -47,7 +47,10 @@ def write_exported(folder: Path, settings: Exported, card: str, parts: Mapping[s
 
 
 def _drop_copied_decoder(folder: Path) -> None:
-    """Store a tokenizer of the pixel branch alone once. Release 0.1.1 needs both parts of the others."""
+    """Remove an export's `decoder` folder if it duplicates `joint` and the tokenizer has no semantic branch.
+
+    Tokenizers with a semantic branch keep both folders, because release 0.1.1 needs both to load them.
+    """
     joint, decoder = folder / "joint", export_part(folder, "decoder")
     if joint == decoder or not joint.exists() or TokenizerConfig.load(joint).semantic_width:
         return

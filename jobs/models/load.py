@@ -1,4 +1,7 @@
-"""Load published models: an output has exactly one folder with weights and a config."""
+"""Load transformers and tokenizers from finished outputs, local folders or Hugging Face, or create new ones.
+
+A finished output must contain exactly one folder with weights and a `config.json`.
+"""
 
 from __future__ import annotations
 
@@ -35,12 +38,13 @@ NAME_A_BACKBONE = "Use another language model, `builtin`, or a folder that `next
 
 @contextmanager
 def model_folder(output: str, suffix: str = "") -> Iterator[Path]:
-    """A local folder with the model of a finished output; for a remote one, in this node's cache.
+    """Yield a local folder with the verified model files of a finished output.
 
-    With a `suffix`, only the model's files that end in it are checked and downloaded.
+    The files of a remote output are downloaded to this node's cache. If `suffix` is given, only the files
+    with that suffix are verified and downloaded.
 
     Raises:
-        UserError: the output has no model or several, or files of the model are missing or damaged.
+        UserError: the output does not have exactly one model, or model files are missing or damaged.
     """
     published = read_manifest(output).files
     paths = [PurePosixPath(file.path) for file in published]
@@ -60,10 +64,12 @@ def model_folder(output: str, suffix: str = "") -> Iterator[Path]:
 
 
 def require_model_format(folder: Path, name: str) -> None:
-    """Refuse a model of a newer release, before a loader takes it for damaged; `name` is for the error.
+    """Reject a model saved by a newer release, which a loader would otherwise report as damaged.
+
+    `name` identifies the model in the error message.
 
     Raises:
-        UserError: says to upgrade.
+        UserError: the model's format is too new. The message says to upgrade.
     """
     for path in (folder / _CONFIG, folder / "text.json"):
         if path.is_file():
@@ -72,7 +78,10 @@ def require_model_format(folder: Path, name: str) -> None:
 
 @contextmanager
 def published_folder(name: str) -> Iterator[str]:
-    """Where libraries find a published model: in the `model_folder` of an output, else by its own name."""
+    """Yield the path or name from which a library can load the model called `name`.
+
+    For a shipped model or a finished output, this is a local folder. Any other name is yielded unchanged.
+    """
     if shipped := find_shipped(name):
         yield str(shipped)
     elif find_manifest(name) is None:
@@ -84,16 +93,16 @@ def published_folder(name: str) -> Iterator[str]:
 
 
 def model_hash(name: str) -> str:
-    """Identifies the content of a published model."""
+    """Return a hash that identifies the contents of the model called `name`."""
     made = find_manifest(name)
     return made.hash if made else content_of(name)
 
 
 def preset_config(name: str) -> TokenizerConfig:
-    """The configuration of the tokenizer's preset that a recipe names.
+    """Return the configuration of the image tokenizer preset called `name`.
 
     Raises:
-        UserError: there is none.
+        UserError: there is no such preset.
     """
     try:
         return TokenizerConfig.preset(name)
@@ -102,7 +111,7 @@ def preset_config(name: str) -> TokenizerConfig:
 
 
 def tokenizer_config(output: str) -> TokenizerConfig:
-    """The configuration of the image tokenizer from a finished tokenizer training."""
+    """Read the image tokenizer's configuration from the output of a finished tokenizer training."""
     with model_folder(output, ".json") as folder:
         return TokenizerConfig.load(folder)
 
@@ -110,14 +119,14 @@ def tokenizer_config(output: str) -> TokenizerConfig:
 def load_tokenizer(
     name: str, device: str | torch.device = "cpu", dtype: torch.dtype = torch.float32
 ) -> ImageTokenizer:
-    """An image tokenizer, ready to encode. Its weights are read straight to the device.
+    """Load an image tokenizer in eval mode, reading its weights directly onto the device.
 
     Args:
-        name: a finished `tokenizer/<stage>`, a folder with a tokenizer, or its name on Hugging Face.
-        dtype: of its networks; the quantiser always has fp32.
+        name: a finished `tokenizer/<stage>` output, a folder with a tokenizer, or a Hugging Face name.
+        dtype: the dtype of the tokenizer's networks. The quantiser always uses fp32.
 
     Raises:
-        UserError: there is none, or its files are damaged.
+        UserError: the tokenizer does not exist, or its files are damaged.
     """
     with published_folder(name) as folder, _damage_named(name):
         return ImageTokenizer.from_pretrained(_downloaded(folder), device, dtype).eval()
@@ -126,23 +135,23 @@ def load_tokenizer(
 def load_transformer(
     name: str, device: str | torch.device = "cpu", dtype: torch.dtype = torch.float32
 ) -> NextScaleTransformer:
-    """A transformer of ours, ready to sample. Its weights are read straight to the device and the dtype.
+    """Load a nextscale transformer in eval mode, reading its weights directly onto the device in `dtype`.
 
     Args:
-        name: a finished `training/<stage>`, a folder with a model, or its name on Hugging Face.
+        name: a finished `training/<stage>` output, a folder with a model, or a Hugging Face name.
 
     Raises:
-        UserError: there is no such model, or its files are damaged.
+        UserError: the model does not exist, or its files are damaged.
     """
     with published_folder(name) as folder, _damage_named(name):
         return NextScaleTransformer.from_pretrained(_downloaded(folder), device, dtype).eval()
 
 
 def _downloaded(name: str) -> str:
-    """The folder with a model that is a folder already, or has this name on Hugging Face.
+    """Return the local folder of a model, downloading it from Hugging Face unless `name` is a folder already.
 
     Raises:
-        UserError: there is no such model.
+        UserError: the model does not exist.
     """
     if Path(name).is_dir():
         return name
@@ -155,16 +164,18 @@ def _downloaded(name: str) -> str:
 
 
 MOST_PADDED = 1.1
-"""How much larger a model's vocabulary may be than its text tokenizer's."""
+"""The maximum ratio of a model's text vocabulary size to its text tokenizer's, which allows for padding."""
 
 
 def require_match(
     name: str, config: TransformerConfig, text: TextTokenizer, codes: int, most_padded: float = MOST_PADDED
 ) -> None:
-    """Refuse a transformer of other tokenizers.
+    """Check that a transformer's vocabulary sizes match the text tokenizer and a codebook of `codes` entries.
+
+    The text vocabulary may be up to `most_padded` times as large, because published models pad theirs.
 
     Raises:
-        UserError: its vocabularies do not fit them. Published models have a little more room for text.
+        UserError: a vocabulary size does not match.
     """
     needed = text.size if config.dialogue else without_added_markers(text).size
     fits_text = needed <= config.text_vocabulary <= text.size * most_padded
@@ -178,10 +189,10 @@ def require_match(
 
 @contextmanager
 def _damage_named(output: str) -> Iterator[None]:
-    """Report files that changed after they were published as a `UserError`."""
+    """Convert errors from loading missing or damaged model files into a `UserError` that names `output`."""
     try:
         yield
-    except UnavailableError as error:  # of an autoencoder that it names
+    except UnavailableError as error:  # the model refers to an autoencoder that is unavailable
         raise UserError(error.what, output, error.fix) from error
     except (OSError, ValueError) as error:
         fix = REBUILD if find_manifest(output) else "Export or download the model again"
@@ -189,20 +200,20 @@ def _damage_named(output: str) -> Iterator[None]:
 
 
 def load_text(name: str) -> TextTokenizer:
-    """The text tokenizer that a recipe names; the name of a model stands for that model's.
+    """Load the text tokenizer called `name`. The name of an exported model selects that model's tokenizer.
 
     Raises:
-        UserError: it cannot be loaded.
+        UserError: the tokenizer cannot be loaded.
     """
     with blaming("model.text_tokenizer", "Use builtin, a local folder or a hub name"):
         return load_text_tokenizer(text_tokenizer_of(name))
 
 
 def require_markers(text: TextTokenizer, name: str) -> None:
-    """Refuse a text tokenizer that cannot mark the turns of a dialogue.
+    """Check that a text tokenizer has the chat markers that delimit the turns of a dialogue.
 
     Raises:
-        UserError: it has no chat template, or one without special tokens.
+        UserError: the tokenizer has no chat template, or its template has no special tokens.
     """
     if text.markers is None:
         what = "this text tokenizer has no chat format for dialogues"
@@ -211,11 +222,11 @@ def require_markers(text: TextTokenizer, name: str) -> None:
 
 
 def transformer_config(model: Model, text: TextTokenizer, tokenizer: TokenizerConfig) -> TransformerConfig:
-    """The configuration of a recipe's transformer, with the vocabularies of its two tokenizers.
+    """Build the configuration of a recipe's transformer, with the vocabularies of its two tokenizers.
 
     Raises:
-        UserError: the preset or pretrained model is unknown, or cannot read the text tokenizer's ids, or
-            its widths do not fit the experts.
+        UserError: the preset or pretrained model is unknown, the model cannot read the text tokenizer's ids,
+            or its widths cannot be divided among the experts.
     """
     config = _dense_config(model, text, tokenizer)
     if not (model.experts and model.active_experts):
@@ -232,7 +243,10 @@ def _dense_config(model: Model, text: TextTokenizer, tokenizer: TokenizerConfig)
 def sized_config(
     model: Model, text: TextTokenizer, codebook_size: int, codebook_width: int
 ) -> TransformerConfig:
-    """`transformer_config` without the recipe's experts. One of our models keeps its sizes and its inputs."""
+    """Build the configuration of a recipe's transformer for the given vocabularies, ignoring `model.experts`.
+
+    A pretrained nextscale model keeps its own sizes and inputs.
+    """
     sizes = {
         "text_vocabulary": text.size,
         "codebook_size": codebook_size,
@@ -257,10 +271,11 @@ def sized_config(
 def new_transformer(
     model: Model, tokenizer: ImageTokenizer, text: TextTokenizer | None = None
 ) -> NextScaleTransformer:
-    """The initial transformer of a recipe, with the tokenizer's codebook. Uses torch's global generator.
+    """Create a recipe's initial transformer, whose code embeddings are copied from the tokenizer's codebook.
 
-    A pretrained one is as it was published: see `reconfigured`. If it is one of ours, it keeps its own
-    codebook. `text` replaces the recipe's text tokenizer.
+    Random weights come from torch's global generator. A pretrained model is returned as published, and
+    `reconfigured` applies the recipe's other options. A pretrained nextscale model keeps its own codebook. If
+    `text` is given, it replaces the recipe's text tokenizer.
 
     Raises:
         UserError: the recipe names an unknown model or text tokenizer.

@@ -1,10 +1,10 @@
-"""An export that holds only what a model has beyond its base, and the whole export that it stands for.
+"""Reduce an export to a LoRA on top of a base model, and merge such an export back into a full one.
 
     adapter_config.json          as in PEFT; `nextscale.base_sha256` identifies the base's weights
-    adapter_model.safetensors    LoRA's factors by PEFT's names, and whole weights that were trained or added
+    adapter_model.safetensors    the LoRA factors under PEFT's names, and fully trained or added weights
 
-The rest is as in any export, but a part has no weights if they are the base's. The base is another export or
-a language model.
+The other files are the same as in any export, except that a part has no weight files if its weights equal the
+base's. The base is another export or a language model.
 
 Shapes: E inputs, O outputs, R rank.
 """
@@ -43,46 +43,47 @@ from nextscale.model.transformer.model import NextScaleTransformer
 
 _FORMAT = 1
 _PREFIX = "base_model.model."
-"""Before every name in PEFT's files."""
+"""The prefix of every tensor name in PEFT's files."""
 _TRANSFORMER = "transformer"
 _PARTS = ("joint", "decoder", "semantic", "diffusion")
 _WEIGHTS = "model*.safetensors"
 _MOST_BASES = 16
-"""A base may be a LoRA itself, and so on up to this depth, which ends a cycle."""
+"""The maximum depth of LoRAs whose base is itself a LoRA. The limit also ends cyclic references."""
 _ROUNDING = 2**-10
-"""The relative distance of neighbours in fp16."""
+"""The relative spacing of adjacent fp16 numbers."""
 
 
 class _Identity(BaseModel):
     format: int = _FORMAT
     base_sha256: str
     borrowed: list[str]
-    """The parts whose weights are the base's."""
+    """The parts of the export that have no weight files, because they use the base's weights."""
 
 
 class _Config(BaseModel):
-    """What is read of `adapter_config.json`."""
+    """The fields of `adapter_config.json` that nextscale reads."""
 
     base_model_name_or_path: str
-    """A shipped model, a hub name, or a path, which may be relative to the export."""
+    """The base model: a shipped model, a Hugging Face name, or a path, possibly relative to the export."""
     revision: str | None = None
     r: int = Field(ge=1)
     lora_alpha: FiniteFloat
-    """Written as `r`, because each training's scale is a part of its factors."""
+    """PEFT's LoRA alpha. Exports set it equal to `r`, because the factors already include the scale."""
     nextscale: _Identity
 
 
 def reduce_to_lora(folder: Path, base: str, factors: Sequence[Mapping[str, Tensor]], target: Path) -> None:
-    """Remove from a whole export what its base has, and add the LoRA that makes up the difference.
+    """Convert a full export in place into a LoRA export, removing the weights that the base model provides.
 
     Args:
-        folder: the export.
-        base: the name of an export or a language model.
-        factors: of each training with LoRA, in order. Those that the base has already are left out.
-        target: where the export will be; a base on disk is named relative to it.
+        folder: the folder of the full export.
+        base: the name of the base model, which is an export or a language model.
+        factors: the LoRA factors of each LoRA training, in order. Factors that are already merged into the
+            base are left out of the result.
+        target: the export's final location. A base on disk is recorded relative to it.
 
     Raises:
-        UserError: there is no such base, or the model is not the base with these factors.
+        UserError: the base does not exist, or the model does not equal the base plus these factors.
     """
     with blaming("--base", "Specify the export or the language model that the LoRA was trained on"):
         stored = _folder_of(base)
@@ -118,10 +119,12 @@ def reduce_to_lora(folder: Path, base: str, factors: Sequence[Mapping[str, Tenso
 
 
 def whole_export(folder: Path, depth: int = 0) -> Path:
-    """The folder itself, or for a LoRA alone, its merger with its base, which is kept in the user's cache.
+    """Return the folder of a full export: `folder` itself, or for a LoRA export, a copy merged with its base.
+
+    The merged copy is kept in the user's cache.
 
     Raises:
-        UserError: the base is missing or has other weights, or the LoRA is damaged.
+        UserError: the base is missing or has different weights, or the LoRA is damaged.
     """
     if not ((folder / LORA_CONFIG).is_file() and (folder / SETTINGS).is_file()):
         return folder
@@ -142,14 +145,14 @@ def whole_export(folder: Path, depth: int = 0) -> Path:
                 _merge(folder, lora, base, Path(temporary, "export"))
             Path(temporary, "export").rename(place)
     except OSError as error:
-        if not (place / SETTINGS).is_file():  # or another process was faster
+        if not (place / SETTINGS).is_file():  # if it exists, another process finished the merge first
             fix = f"Check its files and {caches}, or set XDG_CACHE_HOME"
             raise UserError(f"the LoRA cannot be merged ({error})", str(folder), fix) from error
     return place
 
 
 def _merge(folder: Path, lora: _Config, base: Path, place: Path) -> None:
-    """Write the whole export into a new folder."""
+    """Merge the LoRA export in `folder` with its base, and write the full export to the folder `place`."""
     stored = load_file(local_folder(folder) / LORA_WEIGHTS)
     tensors = {name.removeprefix(_PREFIX): tensor for name, tensor in stored.items()}
     config = TransformerConfig.load(folder / _TRANSFORMER)
@@ -192,7 +195,7 @@ def _read_config(folder: Path) -> _Config:
 
 
 def _verified_base(folder: Path, config: _Config) -> Path:
-    """The folder of a LoRA's base, which has the weights that it was exported with."""
+    """Return the folder of a LoRA's base model, after checking its weights against the recorded checksum."""
     name, where = config.base_model_name_or_path, str(folder / LORA_CONFIG)
     fix = "Set base_model_name_or_path to the model that the LoRA was trained on"
     if name.startswith("."):
@@ -210,13 +213,14 @@ def _verified_base(folder: Path, config: _Config) -> Path:
 
 
 def _named(base: str, target: Path) -> dict[str, Any]:
-    """The keys by which a LoRA names its base."""
+    """Return the entries of `adapter_config.json` that identify the base model."""
     if is_shipped_model(base):
         return {"base_model_name_or_path": base}
     if is_hub_name(base):
         name = "/".join(filter(None, split_name(base)[:2]))
         return {"base_model_name_or_path": name, "revision": commit_of(base)}
-    return {"base_model_name_or_path": os.path.relpath(find_weights(base).resolve(), target)}  # as ../name
+    # A base on disk is recorded as a relative path, such as ../name.
+    return {"base_model_name_or_path": os.path.relpath(find_weights(base).resolve(), target)}
 
 
 def _folder_of(base: str) -> Path:
@@ -224,14 +228,17 @@ def _folder_of(base: str) -> Path:
 
 
 def _checksum(base: Path) -> str:
-    """Of all weights of an export or a language model."""
+    """Return one checksum over all weight files of an export or a language model."""
     patterns = [_WEIGHTS, LORA_WEIGHTS, *(f"{part}/{_WEIGHTS}" for part in (_TRANSFORMER, *_PARTS))]
     files = sorted(file for pattern in patterns for file in base.glob(pattern))
     return digest([(file.relative_to(base).as_posix(), checksum(file)) for file in files])
 
 
 def _weights_of(base: Path, config: TransformerConfig) -> Mapping[str, Tensor]:
-    """The transformer's weights in a whole export, or the text weights of a language model, by our names."""
+    """Return a base's weights under nextscale's names: an export's transformer, or a language model's layers.
+
+    For a language model, only the text weights are returned.
+    """
     if (base / SETTINGS).is_file():
         return _read(base / _TRANSFORMER)
     plain = replace(config, experts=0, active_experts=0, prefix_scales=0, prefix_rank=0)
@@ -247,12 +254,14 @@ def _read(part: Path) -> StoredTensors:
 def _explaining(
     factors: Sequence[Mapping[str, Tensor]], start: Mapping[str, Tensor], changed: Mapping[str, Tensor]
 ) -> dict[str, Update]:
-    """The joined factors of the fewest last trainings that turn the base's text weights into the model's.
+    """Find the LoRA updates that turn the base's text weights (`start`) into the model's (`changed`).
+
+    The updates combine the factors of the last trainings, using as few trainings as possible.
 
     Raises:
-        ValueError: none do.
+        ValueError: no such combination reproduces the model's weights.
     """
-    # Weights for images, and those of reinforcement's adapter, are stored whole.
+    # The weights for images and the reinforcement learning adapter are stored in full, not as a LoRA.
     needed = [
         n for n in changed if n in start and not n.startswith("visual") and not n.endswith(("_RE", "_OR"))
     ]
@@ -268,7 +277,7 @@ def _explaining(
 
 
 def _joined(factors: Sequence[Mapping[str, Tensor]]) -> dict[str, Update]:
-    """The updates of several trainings as one, whose rank is the sum of theirs."""
+    """Concatenate the LoRA factors of several trainings into one update per weight, adding up their ranks."""
     found: dict[str, list[Update]] = {}
     for tensors in factors:
         for name in adapted_weights(tensors):
@@ -284,13 +293,13 @@ def _fits(b_OR: Tensor, a_RE: Tensor, weight_OE: Tensor) -> bool:
 
 
 def _is_near(found: Tensor, wanted: Tensor, start: Tensor) -> bool:
-    """Whether two weights differ only by rounding to fp16, of themselves and of the one they started as."""
+    """Return whether `found` equals `wanted`, within the fp16 rounding error of `wanted` and of `start`."""
     limit = _ROUNDING * (start.float().abs() + wanted.float().abs()) + 1e-7
     return bool(((found - wanted.float()).abs() <= limit).all())
 
 
 def _is_same(start: Tensor, end: Tensor) -> bool:
-    """Whether an exported weight is the base's, rounded."""
+    """Return whether the exported weight `end` equals the base's weight `start`, rounded to its dtype."""
     return start.to(end.dtype).equal(end)
 
 

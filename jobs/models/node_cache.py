@@ -1,11 +1,11 @@
-"""Local copies of models in a store, shared by all processes of a node.
+"""Cache models from remote storage on the local disk, shared by all processes of a node.
 
     <key>/            a model's files; the key is a hash of their checksums
-    <key>.turn        held while they are verified, downloaded or removed
-    users/<key>-*     one for each process that reads them
+    <key>.turn        a lock, held while the files are verified, downloaded or removed
+    users/<key>-*     one marker for each process that is reading the files
 
-A copy is never trusted for being there: each use compares its checksums with the manifest's. So whatever a
-kill or a failing disk leaves behind is simply downloaded again, file by file.
+Every use compares the checksums of the cached files with those in the manifest. Files that a killed process
+or a failing disk has damaged are therefore simply downloaded again, one by one.
 """
 
 from __future__ import annotations
@@ -32,25 +32,29 @@ FOLDER_VARIABLE, LIMIT_VARIABLE = "NEXTSCALE_MODEL_CACHE", "NEXTSCALE_MODEL_CACH
 REBUILD = "Remove this folder and run again to rebuild it"
 
 _DEFAULT_GB = 40
-"""Room for a 7B model in fp32 with its tokenizers."""
+"""The default cache size limit in GB, which is enough for a 7B model in fp32 with its tokenizers."""
 _KEY_DIGITS = 32
 _BLOCK_BYTES, _READERS = 32 << 20, 8
-"""A store sends several ranges much faster than one stream. No more than these are in memory."""
+"""The size of a downloaded byte range, and the number of ranges that are fetched and held in memory at once.
+
+Object stores serve parallel ranges much faster than one stream.
+"""
 
 
 def damaged(output: str, paths: Sequence[str]) -> UserError:
-    """The error for files of a model that are not those in its manifest."""
+    """Build the error for model files that are missing or do not match the manifest."""
     return UserError(f"the model cannot be read ({', '.join(paths)} missing or damaged)", output, REBUILD)
 
 
 @contextmanager
 def cached_copy(output: str, files: Sequence[FileEntry]) -> Iterator[Path]:
-    """A folder with these files of a remote output, by their names. It stays until the block ends.
+    """Yield a folder in the node's cache with these files of a remote output, downloading them if necessary.
 
-    If the cache cannot be written, the copy is a temporary one.
+    The folder is protected from eviction until the block ends. If the cache cannot be written, the files are
+    downloaded to a temporary folder instead.
 
     Raises:
-        UserError: a file is missing or damaged in the store, or no disk has room.
+        UserError: a file is missing or damaged in the remote storage, or no disk has enough space.
     """
     caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     root = Path(os.environ.get(FOLDER_VARIABLE) or caches / "nextscale" / "models").expanduser()
@@ -66,7 +70,7 @@ def cached_copy(output: str, files: Sequence[FileEntry]) -> Iterator[Path]:
 
 @contextmanager
 def temporary_copy(output: str, files: Sequence[FileEntry]) -> Iterator[Path]:
-    """As `cached_copy`, for this process alone."""
+    """Download these files of a remote output to a temporary folder, and yield that folder."""
     with TemporaryDirectory() as folder:
         try:
             _download(output, files, Path(folder))
@@ -77,15 +81,16 @@ def temporary_copy(output: str, files: Sequence[FileEntry]) -> Iterator[Path]:
 
 
 def _use(root: Path, output: str, files: Sequence[FileEntry], using: ExitStack) -> Path:
-    """Complete a model's folder, and protect it from removal for as long as `using` lasts."""
+    """Download a model's missing files into the cache, and protect its folder until `using` is closed."""
     key = digest([[_name(file), file.sha256] for file in files])[:_KEY_DIGITS]
     folder, limit = root / key, _limit_bytes()
-    root.mkdir(mode=0o700, parents=True, exist_ok=True)  # the store may be private
+    root.mkdir(mode=0o700, parents=True, exist_ok=True)  # the cached models may be private
     with in_turn(folder.with_suffix(".turn")):
         folder.mkdir(exist_ok=True)
-        folder.touch()  # the time of its last use
+        folder.touch()  # record the time of last use, for eviction
         if missing := [file for file in files if not _is_whole(folder, file)]:
-            for file in missing:  # a reader may have it mapped, so it must not be overwritten
+            # Unlink instead of overwriting, because another process may have the file memory-mapped.
+            for file in missing:
                 (folder / _name(file)).unlink(missing_ok=True)
             _make_room(root, sum(file.bytes for file in missing), limit)
             _download(output, missing, folder)
@@ -102,7 +107,7 @@ def _limit_bytes() -> float:
 
 
 def _make_room(root: Path, needed: int, limit: float) -> None:
-    """Remove the models that were unused longest, until more bytes fit both the limit and the disk."""
+    """Evict the least recently used models until `needed` more bytes fit within the limit and on the disk."""
     found: list[tuple[int, Path, int]] = []
     for folder in root.glob("[0-9a-f]" * _KEY_DIGITS):
         with suppress(FileNotFoundError):  # another process is removing it
@@ -112,7 +117,7 @@ def _make_room(root: Path, needed: int, limit: float) -> None:
     for _, folder, size in sorted(found):
         if excess > 0 and _remove_unless_used(folder):
             excess -= size
-    if needed > shutil.disk_usage(root).free:  # or a part of the model would fill the disk for nothing
+    if needed > shutil.disk_usage(root).free:  # A partial download would only fill the disk.
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
@@ -148,7 +153,7 @@ def _fetch(uri: str, size: int, path: Path) -> None:
         for first in range(0, len(starts), _READERS):
             stream.writelines(readers.map(read, starts[first : first + _READERS]))
         stream.flush()
-        os.fsync(stream.fileno())  # its checksum is remembered, also after a power cut
+        os.fsync(stream.fileno())  # The file's checksum is cached, so the data must survive a power cut too.
 
 
 def _is_whole(folder: Path, file: FileEntry) -> bool:

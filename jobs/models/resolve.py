@@ -1,8 +1,8 @@
-"""Which model is this name? The answer for recipes and jobs, which know no home.
+"""Resolve a model's name to its files, for recipes and jobs.
 
-A name is that of a shipped model, a folder, a finished output, or a repository on Hugging Face. Commands,
-pages and the server also know the models of a home: `pipelines/workspace/resolve.py` adds those.
-Nothing here loads torch, or downloads weights unless it is asked to.
+A name refers to a shipped model, a folder, a finished output, or a Hugging Face repository. Commands, the web
+UI and the server also accept the names of a home's models, which `pipelines/workspace/resolve.py` resolves.
+This module imports torch and downloads weights only when weights are requested.
 """
 
 from __future__ import annotations
@@ -31,43 +31,49 @@ _NAME_AN_EXPORT = "Use a folder that `nextscale export` wrote, its name on Huggi
 
 
 class Description(Protocol):
-    """A whole model of ours: an `Export`, or the `StoredModel` of a home."""
+    """The interface of a complete nextscale model: an `Export`, or the `StoredModel` of a home."""
 
     @property
     def name(self) -> str:
-        """What commands call it."""
+        """The name by which commands refer to the model."""
 
     @property
     def parts(self) -> dict[str, str]:
-        """The folders of its `transformer`, `joint` and `decoder`, and any `semantic` and `diffusion`."""
+        """The folder of each of the model's parts, keyed by the part's name.
+
+        The parts are `transformer`, `joint` and `decoder`, and optionally `semantic` and `diffusion`.
+        """
 
     @property
     def settings(self) -> Exported:
-        """Its levels, text tokenizer and sampling, and its trainings and credits after those of its base."""
+        """The model's levels, text tokenizer, sampling settings, training history and credits.
+
+        The history and the credits begin with those of the model's base.
+        """
 
     @property
     def trained(self) -> Trained:
-        """What generating needs of all that, as values that can be sent to another process."""
+        """The paths and settings that generation needs, in a form that can be sent to another process."""
 
 
 @dataclass(frozen=True)
 class Found:
-    """The files of any model: a language model, a transformer or a tokenizer alone, or an `Export`."""
+    """The location of any model: a language model, a bare transformer or tokenizer, or an `Export`."""
 
     name: str
     folder: str
-    """A local folder, or a finished output."""
+    """The location of the model's files: a local folder, or a finished output."""
 
     @property
     def transformer(self) -> str:
-        """Where its transformer is, if it has one."""
+        """The folder of the model's transformer, if the model has one."""
         return self.folder
 
     def with_weights(self) -> Self:
-        """The same, once its weights are here.
+        """Download the model's weights if necessary, and return a copy that points to their folder.
 
         Raises:
-            UnavailableError: they cannot be had, or are incomplete.
+            UnavailableError: the weights cannot be downloaded, or are incomplete.
         """
         if find_manifest(self.name):
             return self
@@ -76,34 +82,37 @@ class Found:
 
 @dataclass(frozen=True)
 class Export(Found):
-    """A shipped or exported model, which is a `Description`."""
+    """A shipped or exported nextscale model. It implements `Description`."""
 
     part: str = ""
-    """The one that was named, such as `transformer`, if any. `name` and `folder` are those of the whole."""
+    """The part that the resolved name pointed to, such as `transformer`, or "" if it named the whole export.
+
+    `name` and `folder` always refer to the whole export.
+    """
 
     @property
     def transformer(self) -> str:
-        """The folder of that part."""
+        """The export's `transformer` subfolder."""
         return f"{self.folder}/transformer"
 
     @property
     def parts(self) -> dict[str, str]:
-        """The folder of each part that it has."""
+        """The folder of each part that the export has, keyed by the part's name."""
         folders = {part: export_part(self.folder, part) for part in _PARTS}
         return {part: str(folder) for part, folder in folders.items() if folder.is_dir()}
 
     @cached_property
     def settings(self) -> Exported:
-        """Those in its `generate.json`.
+        """The settings in the export's `generate.json`.
 
         Raises:
-            UserError: they are damaged, or from a newer release.
+            UserError: the file is damaged, or was written by a newer release.
         """
         return read_exported(self.folder)
 
     @property
     def trained(self) -> Trained:
-        """What generating needs."""
+        """The export's paths and settings that generation needs."""
         own = self.settings
         return Trained(
             name=self.name,
@@ -119,11 +128,13 @@ class Export(Found):
         )
 
     def with_weights(self) -> Self:
-        """The same, downloaded; a LoRA alone is merged with its base.
+        """Download the export's weights if necessary, and return a copy that points to their folder.
+
+        A LoRA export is merged with its base.
 
         Raises:
             UnavailableError: the weights cannot be downloaded.
-            UserError: the base of a LoRA is missing or has other weights.
+            UserError: the base of a LoRA is missing or has different weights.
         """
         is_on_hub = is_hub_name(self.name) and not find_shipped(self.name)
         folder = local_folder(self.name) if is_on_hub else Path(self.folder)
@@ -135,7 +146,7 @@ class Export(Found):
 
 
 def resolve(name: str) -> Found:
-    """The model with a name. Of one on Hugging Face, only the small files are downloaded.
+    """Locate the model called `name`. For a Hugging Face model, download its small files but no weights.
 
     Raises:
         UnavailableError: there is no such folder or repository.
@@ -150,10 +161,10 @@ def resolve(name: str) -> Found:
 
 
 def find_export(name: str) -> Export | None:
-    """The model with a name if it is one of ours, and None if it is of another kind.
+    """Return the shipped or exported nextscale model called `name`, or None if it is another kind of model.
 
     Raises:
-        UnavailableError: there is none, or the name is that of a part.
+        UnavailableError: the model does not exist, or `name` refers to only a part of an export.
     """
     if not isinstance(found := resolve(name), Export):
         return None
@@ -163,7 +174,7 @@ def find_export(name: str) -> Export | None:
 
 
 def require_export(name: str) -> Export:
-    """The shipped or exported model with a name, with its weights.
+    """Return the shipped or exported model called `name`, with its weights downloaded.
 
     Raises:
         UserError: there is no such model.
@@ -178,15 +189,15 @@ def require_export(name: str) -> Export:
 
 
 def find_exported(name: str) -> str:
-    """The folder of `require_export(name)`."""
+    """Return the local folder of the shipped or exported model called `name`, with its weights downloaded."""
     return require_export(name).folder
 
 
 def exported_with(weights: str | None) -> Exported | None:
-    """The settings of the exported model that some weights are, or are a part of; None if they are not.
+    """Return the settings of the export that `weights` names or is a part of, or None if it is no export.
 
     Raises:
-        UserError: they are on Hugging Face, and cannot be had.
+        UserError: the weights are on Hugging Face, and cannot be downloaded.
     """
     if not weights or not _may_exist(weights):
         return None
@@ -195,17 +206,17 @@ def exported_with(weights: str | None) -> Exported | None:
 
 
 def text_tokenizer_of(name: str) -> str:
-    """The text tokenizer that a name stands for: that of an exported model, or else the name itself.
+    """Return the name of an export's text tokenizer if `name` is an export, and otherwise `name` itself.
 
     Raises:
-        UnavailableError: as `find_export`.
-        UserError: the exported model is damaged.
+        UnavailableError: the model does not exist, or `name` refers to only a part of an export.
+        UserError: the export is damaged.
     """
     return export.settings.text_tokenizer if (export := find_export(name)) else name
 
 
 def _split(name: str) -> tuple[str, str]:
-    """The name of the whole, and the part, if a name has the form of a part of an export."""
+    """Split a name such as `model/transformer` into the export's name and the part, which is "" if absent."""
     if find_shipped(name):
         whole, _, part = name.rstrip("/").partition("/")
         return whole, part
@@ -222,5 +233,8 @@ def _folder_of(name: str) -> Path:
 
 
 def _may_exist(name: str) -> bool:
-    """Whether a name is worth resolving: a word that is no folder is a mistake, not a repository."""
+    """Return whether a name could refer to a model: a shipped model, a folder or an `owner/name` repository.
+
+    A single word that is not a folder is treated as a mistake, not as a repository.
+    """
     return bool(find_shipped(name)) or isdir(expanduser(name)) or ("/" in name and is_hub_name(name))

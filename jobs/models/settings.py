@@ -1,4 +1,4 @@
-"""The transformer's section of the recipe."""
+"""Define the recipe's `model` section, which configures the transformer."""
 
 from __future__ import annotations
 
@@ -12,28 +12,33 @@ from nextscale.model.transformer.config import ContextMode as ContextMode
 
 
 class ModelSizes(Section):
-    """Sizes of the transformer that replace the preset's; null keeps one."""
+    """Overrides for the sizes of the transformer preset. A null value keeps the preset's size."""
 
     hidden: int | None = Field(default=None, ge=8, le=2**15)
-    """Hidden size."""
+    """The hidden size of the transformer."""
     layers: int | None = Field(default=None, ge=1, le=256)
-    """Number of decoder layers."""
+    """The number of decoder layers."""
     heads: int | None = Field(default=None, ge=1)
-    """Attention heads; `hidden` must be an even multiple of it."""
+    """The number of attention heads. `hidden` must be an even multiple of it."""
     kv_heads: int | None = Field(default=None, ge=1)
-    """Key-value heads, for grouped-query attention (GQA). A model to start from gets them too, as copies of
-    its own."""
+    """The number of key-value heads, for grouped-query attention (GQA).
+
+    A model that training starts from is converted to this number by copying its own heads.
+    """
     intermediate: int | None = Field(default=None, ge=1, le=2**17)
-    """Hidden size of the feed-forward layers (MLP)."""
+    """The hidden size of the feed-forward layers (MLP)."""
 
 
 def _parse_digits(value: Any) -> Any:
-    """A recipe's numbers arrive as text, which pydantic does not convert for a `Literal`."""
+    """Convert a string of digits to an int, and return any other value unchanged.
+
+    A recipe's numbers arrive as strings, which pydantic does not convert for a `Literal`.
+    """
     return int(value) if isinstance(value, str) and value.isdecimal() else value
 
 
 def _with_other_options(section: type[Section]) -> type[Section]:
-    """Add a key for each `Option` of the transformer's configuration that the section does not declare."""
+    """Extend a settings class with a nullable key for each transformer `Option` that it does not declare."""
     keys: dict[str, Any] = {
         name: (kind | None, Field(default=None, exclude_if=is_none))
         for name, kind in OPTIONS.items()
@@ -46,60 +51,95 @@ def _with_other_options(section: type[Section]) -> type[Section]:
 
 @_with_other_options
 class Model(Section):
-    """The transformer: randomly initialised in the size of a `preset`, or `pretrained`. Set exactly one."""
+    """The transformer's architecture and initial weights.
+
+    Set exactly one of `preset`, for random initialisation, and `pretrained`.
+    """
 
     preset: str | None = None
     """The size of a model that is trained from scratch: `tiny`, `small`, `2b` or `7b`."""
     sizes: ModelSizes | None = Field(default=None, exclude_if=is_none)
-    """Changes to the preset, such as `{layers: 6}`."""
+    """Overrides for the preset's sizes, such as `{layers: 6}`."""
     pretrained: Annotated[str | None, Weights()] = None
-    """Initial weights of the first stage, as a local folder or hub name: the language model of a Llama,
-    Qwen2.5, Qwen3, Qwen2.5-VL, Qwen3-VL or SmolVLM; or a whole nextscale model, `builtin` or an export."""
+    """The initial weights of the first stage, as a local folder or a Hugging Face name.
+
+    This is either the language model of a Llama, Qwen2.5, Qwen3, Qwen2.5-VL, Qwen3-VL or SmolVLM, or a whole
+    nextscale model: `builtin` or an export.
+    """
     text_tokenizer: Annotated[str, Weights("text")] = Field(
         default_factory=lambda known: known.get("pretrained") or "builtin"
     )
-    """`builtin`, a local folder, or a hub name that transformers' AutoTokenizer loads. Default: that of
-    `pretrained`, which another must equal in its ids, or else `builtin`."""
+    """The text tokenizer: `builtin`, a local folder, or a Hugging Face name that AutoTokenizer can load.
+
+    The default is the tokenizer of `pretrained`, or `builtin` if that is not set. With `pretrained`, any
+    other tokenizer must have the same token ids.
+    """
     input_features: InputFeatures = "residual"
-    """The input of a scale: only the previous scale's codes (paper 2.2), or the sum of all so far (VAR)."""
+    """The input features of each scale.
+
+    `residual` uses only the previous scale's codes (paper 2.2). `accumulated` uses the sum of all scales so
+    far, as in VAR.
+    """
     context_mode: ContextMode = "native"
-    """How a conditioning image is fed. `shifted`: like a predicted one; `native`: each scale's codes on their
-    own grid; `final`: the sum of all scales on the last grid."""
+    """The way in which a conditioning image is fed to the transformer.
+
+    `shifted` feeds it like a predicted image. `native` feeds each scale's codes on their own grid. `final`
+    feeds the sum of all scales on the last grid.
+    """
     read_again: bool = False
-    """Feed a generated image again, in `context_mode`, if its document continues, as stories and videos do.
-    Otherwise later tokens cannot attend to its finest codes, 41% of those at 1024x1024. Such documents become
-    about twice as long."""
+    """Whether to feed a generated image again, in `context_mode`, if its document continues after it.
+
+    This applies to stories and videos, and makes them about twice as long. Without it, later tokens cannot
+    attend to the image's finest codes, which are 41% of its codes at 1024x1024.
+    """
     extra_inputs: list[ExtraInput] | None = Field(default=None, exclude_if=is_none)
-    """What a cell's input holds besides its own features, unlike in the paper: its position in the image, its
-    eight neighbours, the same place in the image that is edited, and the prompt's mean embedding. Short
-    trainings learn more with them. A model to start from keeps its own, and gets the others so that it
-    computes the same at first."""
+    """Additional inputs for each image token, which the paper does not have and which help short trainings.
+
+    The choices are the token's position in the image, its eight neighbours, the same location in the image
+    being edited, and the prompt's mean embedding. A model that training starts from keeps its own extra
+    inputs. New ones are initialised so that they do not change its output.
+    """
     separate_heads: bool | None = Field(default=None, exclude_if=is_none)
-    """Whether text and codes each have their own output head and softmax in training (Figure 9), as they
-    always do in generation; that saves compute. null: as the model to start from, or else no (paper 2.2)."""
+    """Whether text and image codes each have their own output head and softmax in training (Figure 9).
+
+    Separate heads save compute, and generation always uses them. Null: the value of the model that training
+    starts from, or else false (paper 2.2).
+    """
     passes: Annotated[Passes, BeforeValidator(_parse_digits)] | None = Field(default=None, exclude_if=is_none)
-    """The most passes in which the codes of a scale are sampled, each conditioned on the earlier ones. More
-    passes give more coherent detail at the same training cost, but take more forward calls to generate. A
-    grid gets no more passes than its side. null: as the model to start from, or else 1 (the paper)."""
+    """The maximum number of passes in which a scale's codes are sampled.
+
+    Each pass is conditioned on the earlier ones. More passes give more coherent detail at the same training
+    cost, but generation takes more forward calls. A grid never has more passes than its side length. Null:
+    the value of the model that training starts from, or else 1, as in the paper.
+    """
     experts: int | None = Field(default=None, ge=4, exclude_if=is_none)
-    """Experts per feed-forward layer, for a mixture of experts (MoE), such as 8; null: dense. A dense model
-    to start from is upcycled, and computes the same at first."""
+    """The number of experts per feed-forward layer in a mixture of experts (MoE), such as 8. Null: dense.
+
+    A dense model that training starts from is upcycled, without changing its output.
+    """
     active_experts: int | None = Field(default=None, ge=2, exclude_if=is_none)
-    """Experts per token (top-k routing), such as 2. Together they are as wide as the dense layer."""
+    """The number of experts per token (top-k routing), such as 2.
+
+    Together, the active experts are as wide as the dense layer.
+    """
 
     def options(self) -> dict[str, Any]:
-        """The options of the transformer's configuration that are not null here."""
+        """Return the `TransformerConfig` options that this section sets to a non-null value, by name."""
         return {name: value for name in OPTIONS if (value := getattr(self, name)) is not None}
 
     def without_options_that_are_off(self) -> Self:
-        """As if those options were not stated that are off both here and in a new model."""
+        """Return a copy with every option reset to its default that is off both here and in a new model."""
         off = (name for name in OPTIONS if not (getattr(self, name) or getattr(TransformerConfig, name)))
         return self.model_copy(update={name: type(self).model_fields[name].default for name in off})
 
     @model_validator(mode="before")
     @classmethod
     def _replace_the_files_model(cls, values: Any, info: ValidationInfo) -> Any:
-        """`--set model.pretrained=NAME` replaces the model of a file, with that model's text tokenizer."""
+        """Let `--set model.pretrained=NAME` replace the recipe file's model, including its text tokenizer.
+
+        The file's `preset` and `sizes` are dropped. Its `text_tokenizer` is dropped if it was the replaced
+        model's default.
+        """
         context = info.context or {}
         overridden, written = context.get("overridden", ()), context.get("written", {}).get("model")
         if "model.pretrained" not in overridden or "model" in overridden or not isinstance(written, dict):

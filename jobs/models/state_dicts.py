@@ -1,4 +1,4 @@
-"""Load the published weights of networks that rate pictures: from a file, torch's cache or a download."""
+"""Load the published weights of image-scoring networks from a file, from torch's cache or by download."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ _NOT_WEIGHTS = (
     *(OSError, RuntimeError, ValueError, LookupError, EOFError, TypeError, AttributeError),
     pickle.UnpicklingError,
 )
-"""What torch raises for files that are damaged, or hold more than tensors."""
+"""The exceptions that torch raises for files that are damaged or contain objects other than tensors."""
 
 
 def load_weights(file: str | None, url: str, where: str, fix: str) -> StateDict:
-    """Load a state dict as plain data: nothing in the file is executed.
+    """Load a state dict from a local file or a URL, without executing any code in the file.
 
     Args:
-        file: a local file written by `torch.save`; None loads the file published at `url`, whose name ends
-            in its checksum, through torch's cache (`TORCH_HOME`).
-        url: of the published file.
-        where: the setting that names the file, for errors.
-        fix: what else can be done, for errors.
+        file: a local file written by `torch.save`. If None, the file at `url` is loaded through torch's cache
+            (`TORCH_HOME`).
+        url: the URL of the published file, whose name must end in its checksum.
+        where: the recipe setting that names the file, for error messages.
+        fix: the advice to include in error messages.
 
     Raises:
         UserError: the file cannot be read or downloaded, or is not a state dict.
