@@ -42,11 +42,11 @@ def reconfigured(transformer: NextScaleTransformer, model: Model, seed: int) -> 
         UserError: the transformer's weights are incompatible with one of the settings.
     """
     if (kv_heads := model.sizes and model.sizes.kv_heads) and kv_heads != transformer.config.kv_heads:
-        with blaming("model.sizes.kv_heads", "Set it to null to keep those of the model to start from"):
+        with blaming("model.sizes.kv_heads", "Set it to null to keep the initial model's KV heads"):
             transformer = transformer.with_kv_heads(kv_heads)
     transformer = with_experts_of(model, transformer, seed).with_extra_inputs(model.extra_inputs or (), seed)
     transformer = transformer.with_passes(model.passes or transformer.config.passes, seed)
-    with blaming("model", "Set it to null to keep that of the model to start from"):
+    with blaming("model", "Set the option to null to keep the initial model's value"):
         return transformer.with_config(configured(transformer.config, model, is_trained=True))
 
 

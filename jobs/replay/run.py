@@ -92,7 +92,7 @@ def read_prompts(settings: ReplaySettings, seed: int) -> list[str]:
         found = [one.text for one in random_prompts(_SCENES_SEED + seed, count, tags)]
     prompts = [normalise(text) for text in found if isinstance(text, str) and text.strip()]
     if not prompts:
-        raise UserError("there are no prompts", "replay.prompts", "Give some, or set replay.share=0")
+        raise UserError("there are no prompts", "replay.prompts", "Add prompts, or set replay.share=0")
     # A long file is sampled evenly, as it may be sorted by topic.
     return list(islice(cycle(prompts[:: max(1, len(prompts) // settings.images)]), settings.images))
 

@@ -46,7 +46,7 @@ def require_level(config: TokenizerConfig, name: str, level: Level) -> None:
         what = f"{level.cell} pixels, but the tokenizer has a stride of {config.stride}"
         raise UserError(what, f"levels.{name}.cell", "Set it to the tokenizer's stride")
     if level.margin and config.autoencoder:
-        what = f"it makes sides that the autoencoder's stride of {config.stride} pixels does not divide"
+        what = f"it gives image sides that the autoencoder's stride of {config.stride} pixels does not divide"
         raise UserError(what, f"levels.{name}.margin", "Set it to 0")
     try:
         level.schedules()
@@ -94,7 +94,7 @@ def _require_dictionary(recipe: Recipe, config: TokenizerConfig) -> None:
             what = f"a dictionary needs {SCALES} scales"
             raise UserError(what, f"levels.{name}.schedule", "Use one such as [1, 6]")
     if recipe.image_levels and recipe.tokens.self_correction.probability:
-        what = "a dictionary has no other code for the first scale"
+        what = "self-correction needs alternative codes, but a dictionary has only one for the first scale"
         raise UserError(what, "tokens.self_correction.probability", "Set it to 0")
 
 

@@ -381,7 +381,9 @@ def factors_at(run: str, steps: Sequence[int]) -> dict[str, Tensor]:
     found = {name: saved.tensors[name] for name in saved.tensors if is_lora(name)} if saved else {}
     if found and len(steps) > 1:
         raise UserError(
-            "the mean of several checkpoints is no LoRA", "--lora", "Leave it out, or name one step"
+            "the mean of several checkpoints cannot be stored as a LoRA",
+            "--lora",
+            "Omit this flag, or name a single step",
         )
     return found
 

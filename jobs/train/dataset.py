@@ -45,7 +45,9 @@ class PackDataset(Dataset[Pack]):
         seed: int = 0,
     ) -> None:
         if not 0 <= caption_dropout <= 1:
-            raise UserError(f"cannot be {caption_dropout}", "caption_dropout", "Give a share from 0 to 1")
+            raise UserError(
+                f"cannot be {caption_dropout}", "caption_dropout", "Use a probability from 0 to 1"
+            )
         self.config = config
         """The configuration of the transformer that the batches are laid out for."""
         self.epoch = 0

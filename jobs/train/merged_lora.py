@@ -38,7 +38,9 @@ def as_merged(
         uris = [storage.join(run, file.path) for file in receipt.files if file.path.endswith(".safetensors")]
         return _merged(checkpoint, StoredTensors(uris))
     if start is None:
-        raise UserError("its checkpoints hold only a LoRA, and it has not finished", run, "Finish it first")
+        raise UserError(
+            "the checkpoints of this unfinished training hold only a LoRA", run, "Finish the training first"
+        )
     return _merged(checkpoint, start)
 
 

@@ -224,7 +224,7 @@ class _Trainer:
         self._sampler = task.sampler if world.rank == 0 else None
         if self._sampler and zero_stage == 3:
             world.log(
-                "there are no samples before the end, since with zero_stage 3 no worker has all weights"
+                "no samples are generated during training, since with zero_stage 3 no worker has all weights"
             )
             self._sampler = None
         self.checkpoints = shared_checkpoints(

@@ -193,7 +193,7 @@ def _dialogue_warning(name: str, stage: Stage, had_dialogue: bool) -> str | None
     if not had_dialogue or stage.dialogue or "dialogue" in stage.model_fields_set or not stage.learning_rate:
         return None
     what = "the model to start from was trained on dialogues, but will get its prompts without chat markers"
-    return f"stages.{name}.dialogue: {what}. Set it to true, or to false if you mean that"
+    return f"stages.{name}.dialogue: {what}. Set it to true, or to false if this is intended"
 
 
 @torch.no_grad()
