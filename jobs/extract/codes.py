@@ -122,9 +122,11 @@ class PictureEncoder:
         except UserError:
             raise
         except Exception:
-            return [(self._alone(picture, seed), 2) for picture, seed in zip(pictures, seeds, strict=True)]
+            return [
+                (self._encode_alone(picture, seed), 2) for picture, seed in zip(pictures, seeds, strict=True)
+            ]
 
-    def _alone(self, picture: Picture, seed: int) -> Codes | Exception:
+    def _encode_alone(self, picture: Picture, seed: int) -> Codes | Exception:
         try:
             return self._encode([picture], [seed])[0]
         except UserError:

@@ -72,13 +72,13 @@ def join(pieces: Sequence[Piece]) -> Piece:
     )
 
 
-def described(row: dict[str, Any], document: Document) -> dict[str, Any]:
+def with_selection_columns(row: dict[str, Any], document: Document) -> dict[str, Any]:
     """Return the row with the document's `source`, `topic` and `aesthetic`, by which stages select data."""
     return row | {name: document.metadata.get(name) for name in ("source", "topic", "aesthetic")}
 
 
 @dataclass(frozen=True)
-class _Place(Picture):
+class _DocumentImage(Picture):
     """An image with its document and its index in that document.
 
     All images of a document share the dictionary `codes`, which collects their codes as they are encoded.
@@ -122,7 +122,7 @@ class Encoder:
             prefetch,
             threads,
         )
-        places = self._places(prepared, piece)
+        places = self._iter_images(prepared, piece)
         if self.pictures is None:
             left = list(places)
             assert not left, "without schedules, a document with images is refused"
@@ -139,7 +139,7 @@ class Encoder:
             advance_to(len(piece.rows) + len(piece.refused))
         return join([piece])
 
-    def _places(self, prepared: Iterable[Prepared | Refusal], piece: Piece) -> Iterator[_Place]:
+    def _iter_images(self, prepared: Iterable[Prepared | Refusal], piece: Piece) -> Iterator[_DocumentImage]:
         """Yield the documents' images. Refused and text-only documents are added to `piece` directly."""
         for one in prepared:
             if isinstance(one, Refusal):
@@ -147,7 +147,7 @@ class Encoder:
                 continue
             codes: dict[int, Codes] = {}
             for number, picture in enumerate(one.pictures):
-                yield _Place(**vars(picture), owner=one, number=number, codes=codes)
+                yield _DocumentImage(**vars(picture), owner=one, number=number, codes=codes)
             if not one.pictures:
                 self._finish(one, codes, piece)
                 advance_to(len(piece.rows) + len(piece.refused))
@@ -186,7 +186,7 @@ class Encoder:
         if self.text.markers:
             dialogue = as_dialogue(made, self.text)  # text-only documents are returned unchanged
             row["dialogue_tokens"], row["dialogue_pairs"] = size if dialogue is made else self._size(dialogue)
-        return described(row, document)
+        return with_selection_columns(row, document)
 
     def _text(self, text: str, loss: bool) -> SegmentTokens:
         return SegmentTokens("text", loss, np.array(self.text.encode(text), np.uint32))
@@ -196,7 +196,7 @@ class Encoder:
         parts = to_parts(document, {schedule.name: schedule for schedule in self.schedules})
         return position_count(parts, self.context_mode), allowed_pairs(parts, self.context_mode)
 
-    def _seed(self, place: _Place) -> int:
+    def _seed(self, place: _DocumentImage) -> int:
         """Return an image's self-correction seed: a hash of its document, index, base seed and level."""
         sample_id = place.owner.document.sample_id
         key = f"{sample_id}/{place.number}/{self.seed}/{self.level}".encode()

@@ -48,14 +48,16 @@ def run(spec: JobSpec[UsedSettings], report: Reporter) -> Manifest:
     output, settings = Output(spec.output), spec.settings
     samples = [_sample(key, folders, settings) for key, folders in sorted(spec.inputs.items())]
     units = [unit for some, _ in samples for unit in some]
-    count = partial(_count, settings=settings, seed=spec.seed)
+    count = partial(_count_tokens, settings=settings, seed=spec.seed)
     receipts = iter(run_units(output, units, count, report, spec.resources, noun="documents"))
     offered, longest = Counter[str](), 1
     for some, sampled in samples:
         counted = list(islice(receipts, len(some)))
         longest = max(longest, *(one.metadata["longest"] for one in counted), 1)
         for name in {name for one in counted for name in one.metadata["tokens"]}:
-            offered[name] += _at_least([one.metadata["tokens"].get(name, 0) for one in counted], sampled)
+            offered[name] += _estimate_lower_bound(
+                [one.metadata["tokens"].get(name, 0) for one in counted], sampled
+            )
     shares = _shares(settings, offered, longest)
     file = output.publish(FILE, Used(shares=shares).model_dump_json().encode(), len(shares))
     figures = {
@@ -81,7 +83,7 @@ def _sample(key: str, folders: Sequence[str], settings: UsedSettings) -> tuple[l
     return units, len(drawn) / max(1, len(tars))
 
 
-def _count(unit: Unit[Tar], settings: UsedSettings, seed: int) -> Receipt:
+def _count_tokens(unit: Unit[Tar], settings: UsedSettings, seed: int) -> Receipt:
     """Count the image tokens that a tar provides to each `<stage>/<portion>`. The tar's label is its drop."""
     tar, schedules = unit.payload, settings.level.schedules()
     documents = (shortened(one, settings.max_frames) for one, _ in iter_span(tar, Span(0, tar.entry.rows)))
@@ -120,7 +122,7 @@ def _image_positions(schedule: ScaleSchedule, is_predicted: bool, mode: ContextM
     return position_count([ImagePart(schedule, codes_N, codes_N, is_predicted)], mode)
 
 
-def _at_least(counts: Sequence[int], sampled: float) -> int:
+def _estimate_lower_bound(counts: Sequence[int], sampled: float) -> int:
     """Return a lower bound on the total over all tars: its estimate from `counts`, minus two standard errors.
 
     `sampled` is the fraction of the tars that were counted.

@@ -77,7 +77,8 @@ def _samples(
                 found = [
                     segment
                     for before, segment in zip((None, *tokens.segments), tokens.segments, strict=False)
-                    if segment.kind == "image" and not (plan.settings.read_again and _is_drawn(before))
+                    if segment.kind == "image"
+                    and not (plan.settings.read_again and _is_predicted_image(before))
                 ]
                 for image, segment in zip(images, found, strict=True):
                     yield decode(media[image.member], image.width * image.height), segment
@@ -85,7 +86,7 @@ def _samples(
                 break
 
 
-def _is_drawn(segment: SegmentTokens | None) -> bool:
+def _is_predicted_image(segment: SegmentTokens | None) -> bool:
     """Return whether a segment is a predicted image, after which `read_again` inserts a copy."""
     return segment is not None and segment.kind == "image" and segment.loss
 

@@ -11,7 +11,7 @@ from nextscale.infra.catalogue import count
 from nextscale.infra.document import Document
 from nextscale.infra.manifest import Receipt
 from nextscale.jobs.extract.codes import PictureEncoder
-from nextscale.jobs.extract.encode import Encoder, Piece, described, join
+from nextscale.jobs.extract.encode import Encoder, Piece, join, with_selection_columns
 from nextscale.jobs.extract.figures import unit_figures
 from nextscale.jobs.extract.plan import Plan, Tar, iter_span
 from nextscale.jobs.extract.prepare import Refusal
@@ -81,7 +81,7 @@ class Extractor:
             whole,
             Parts(output, unit.name, Piece.to_table, Piece.from_table),
             lambda span: self._encode(encoder, tar, span, keys),
-            lambda span: _given_up(tar, span),
+            lambda span: _refuse_after_crashes(tar, span),
         )
         if len(keys) < tar.entry.rows:  # an earlier attempt did some of the work
             keys = {one.sample_id: content_key(one) for one, _ in self._plan.documents(tar, whole)}
@@ -101,7 +101,7 @@ class Extractor:
                     why = f"no stage will train on it at level {self._plan.settings.level_name}"
                     others.refused.append(Refusal(document.sample_id, "rejected", UNUSED, why))
                 elif earlier and (row := earlier.get(key_of(key), document.sample_id)):
-                    others.rows.append(described(row, document))
+                    others.rows.append(with_selection_columns(row, document))
                 else:
                     yield document, media
 
@@ -117,7 +117,7 @@ class Extractor:
         return self._encoder
 
 
-def _given_up(tar: Tar, span: Span) -> Piece:
+def _refuse_after_crashes(tar: Tar, span: Span) -> Piece:
     """Return an `errored` refusal for a span's only document, which crashed the worker in every attempt."""
     detail = f"the worker died in all {DEATHS_OF_ONE} attempts to encode it alone"
     return Piece(

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 UNFIT_EXPERTS = ("model.active_experts", "Use another number, such as 2")
 
 
-def configured(start: TransformerConfig, model: Model, *, is_trained: bool) -> TransformerConfig:
+def apply_options(start: TransformerConfig, model: Model, *, is_trained: bool) -> TransformerConfig:
     """Return the configuration `start` with the recipe's options applied. Null options are left unchanged.
 
     If `is_trained` is true, the model also keeps the input features and extra inputs that it was trained
@@ -47,7 +47,7 @@ def reconfigured(transformer: NextScaleTransformer, model: Model, seed: int) -> 
     transformer = with_experts_of(model, transformer, seed).with_extra_inputs(model.extra_inputs or (), seed)
     transformer = transformer.with_passes(model.passes or transformer.config.passes, seed)
     with blaming("model", "Set the option to null to keep the initial model's value"):
-        return transformer.with_config(configured(transformer.config, model, is_trained=True))
+        return transformer.with_config(apply_options(transformer.config, model, is_trained=True))
 
 
 def with_experts_of(model: Model, transformer: NextScaleTransformer, seed: int) -> NextScaleTransformer:

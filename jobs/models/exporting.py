@@ -14,7 +14,7 @@ from nextscale.jobs.models.errors import blaming
 from nextscale.jobs.models.exported import OWN_TEXT, SETTINGS, Exported
 from nextscale.jobs.models.load import model_folder
 from nextscale.jobs.models.resolve import text_tokenizer_of
-from nextscale.jobs.models.stored import halved
+from nextscale.jobs.models.stored import to_fp16
 from nextscale.model.text import BUILTIN, save_text_tokenizer
 from nextscale.model.tokenizer import TokenizerConfig
 
@@ -33,7 +33,7 @@ def write_exported(folder: Path, settings: Exported, card: str, parts: Mapping[s
             (folder / part).mkdir(parents=True)
             for path in source.iterdir():
                 if path.suffix == ".safetensors":
-                    (folder / part / path.name).write_bytes(save(halved(load_file(path)), {"format": "pt"}))
+                    (folder / part / path.name).write_bytes(save(to_fp16(load_file(path)), {"format": "pt"}))
                 else:
                     shutil.copyfile(path, folder / part / path.name)
     _drop_copied_decoder(folder)

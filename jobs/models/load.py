@@ -18,7 +18,7 @@ from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import Output, find_manifest, read_manifest
 from nextscale.jobs.fingerprints.places import content_of
 from nextscale.jobs.fingerprints.shipped_models import find_shipped
-from nextscale.jobs.models.configuration import UNFIT_EXPERTS, configured
+from nextscale.jobs.models.configuration import UNFIT_EXPERTS, apply_options
 from nextscale.jobs.models.errors import blaming
 from nextscale.jobs.models.node_cache import REBUILD as REBUILD
 from nextscale.jobs.models.node_cache import cached_copy, damaged, temporary_copy
@@ -128,8 +128,8 @@ def load_tokenizer(
     Raises:
         UserError: the tokenizer does not exist, or its files are damaged.
     """
-    with published_folder(name) as folder, _damage_named(name):
-        return ImageTokenizer.from_pretrained(_downloaded(folder), device, dtype).eval()
+    with published_folder(name) as folder, _report_damage(name):
+        return ImageTokenizer.from_pretrained(_download_model(folder), device, dtype).eval()
 
 
 def load_transformer(
@@ -143,11 +143,11 @@ def load_transformer(
     Raises:
         UserError: the model does not exist, or its files are damaged.
     """
-    with published_folder(name) as folder, _damage_named(name):
-        return NextScaleTransformer.from_pretrained(_downloaded(folder), device, dtype).eval()
+    with published_folder(name) as folder, _report_damage(name):
+        return NextScaleTransformer.from_pretrained(_download_model(folder), device, dtype).eval()
 
 
-def _downloaded(name: str) -> str:
+def _download_model(name: str) -> str:
     """Return the local folder of a model, downloading it from Hugging Face unless `name` is a folder already.
 
     Raises:
@@ -188,7 +188,7 @@ def require_match(
 
 
 @contextmanager
-def _damage_named(output: str) -> Iterator[None]:
+def _report_damage(output: str) -> Iterator[None]:
     """Convert errors from loading missing or damaged model files into a `UserError` that names `output`."""
     try:
         yield
@@ -262,10 +262,12 @@ def sized_config(
         with blaming("model.pretrained", NAME_A_BACKBONE):
             if own := find_export(model.pretrained):
                 require_model_format(Path(own.transformer), model.pretrained)
-                with _damage_named(own.folder):
-                    return configured(TransformerConfig.load(Path(own.transformer)), model, is_trained=True)
+                with _report_damage(own.folder):
+                    return apply_options(
+                        TransformerConfig.load(Path(own.transformer)), model, is_trained=True
+                    )
             config = backbone_config(model.pretrained, **sizes, begin_id=begin_id_of(text))
-    return configured(config, model, is_trained=False)
+    return apply_options(config, model, is_trained=False)
 
 
 def new_transformer(

@@ -33,7 +33,7 @@ from nextscale.jobs.fingerprints.places import content_of, find_weights
 from nextscale.jobs.fingerprints.shipped_models import find_shipped, is_shipped_model
 from nextscale.jobs.models.errors import blaming
 from nextscale.jobs.models.exported import LORA_CONFIG, LORA_WEIGHTS, SETTINGS
-from nextscale.jobs.models.stored import StoredTensors, halved
+from nextscale.jobs.models.stored import StoredTensors, to_fp16
 from nextscale.model.hub import UnavailableError, commit_of, is_hub_name, local_folder, split_name
 from nextscale.model.transformer.backbone import load_backbone
 from nextscale.model.transformer.checkpoint import save_model
@@ -47,7 +47,7 @@ _PREFIX = "base_model.model."
 _TRANSFORMER = "transformer"
 _PARTS = ("joint", "decoder", "semantic", "diffusion")
 _WEIGHTS = "model*.safetensors"
-_MOST_BASES = 16
+_MAX_BASE_DEPTH = 16
 """The maximum depth of LoRAs whose base is itself a LoRA. The limit also ends cyclic references."""
 _ROUNDING = 2**-10
 """The relative spacing of adjacent fp16 numbers."""
@@ -93,7 +93,7 @@ def reduce_to_lora(folder: Path, base: str, factors: Sequence[Mapping[str, Tenso
         others = {
             name: end[name] for name in end if name not in start or not _is_same(start[name], end[name])
         }
-        updates = _explaining(factors, start, others)
+        updates = _find_matching_updates(factors, start, others)
     borrowed = [
         p for p in _PARTS if (folder / p).is_dir() and _are_equal(_read(folder / p), _read(whole / p))
     ]
@@ -108,7 +108,7 @@ def reduce_to_lora(folder: Path, base: str, factors: Sequence[Mapping[str, Tenso
         tensors[f"{layer}{B}.weight"] = torch.nn.functional.pad(b_OR, (0, missing))
     data = save({_PREFIX + name: tensor for name, tensor in tensors.items()}, {"format": "pt"})
     (folder / LORA_WEIGHTS).write_bytes(data)
-    config = _named(base, target) | {
+    config = _base_reference(base, target) | {
         "peft_type": "LORA",
         "r": rank,
         "lora_alpha": rank,
@@ -128,9 +128,9 @@ def whole_export(folder: Path, depth: int = 0) -> Path:
     """
     if not ((folder / LORA_CONFIG).is_file() and (folder / SETTINGS).is_file()):
         return folder
-    if depth >= _MOST_BASES:
+    if depth >= _MAX_BASE_DEPTH:
         raise UserError(
-            f"it is stacked on more than {_MOST_BASES} other LoRAs", str(folder), "Export it merged"
+            f"it is stacked on more than {_MAX_BASE_DEPTH} other LoRAs", str(folder), "Export it merged"
         )
     lora = _read_config(folder)
     base = whole_export(_verified_base(folder, lora), depth + 1)
@@ -170,7 +170,7 @@ def _merge(folder: Path, lora: _Config, base: Path, place: Path) -> None:
             if not _fits(b_OR, a_RE, weight):
                 raise ValueError(f"the LoRA matrices of {name} do not match its shape")
             weight = plus(weight.float(), b_OR.float() * (lora.lora_alpha / lora.r) @ a_RE.float())
-        weights |= halved({name: weight})
+        weights |= to_fp16({name: weight})
     if tensors:
         raise ValueError(f"the model has no parameter for {min(tensors)}")
     save_model(weights, config, place / _TRANSFORMER)
@@ -212,7 +212,7 @@ def _verified_base(folder: Path, config: _Config) -> Path:
     return base
 
 
-def _named(base: str, target: Path) -> dict[str, Any]:
+def _base_reference(base: str, target: Path) -> dict[str, Any]:
     """Return the entries of `adapter_config.json` that identify the base model."""
     if is_shipped_model(base):
         return {"base_model_name_or_path": base}
@@ -251,7 +251,7 @@ def _read(part: Path) -> StoredTensors:
     return StoredTensors([str(file) for file in sorted(part.glob(_WEIGHTS))])
 
 
-def _explaining(
+def _find_matching_updates(
     factors: Sequence[Mapping[str, Tensor]], start: Mapping[str, Tensor], changed: Mapping[str, Tensor]
 ) -> dict[str, Update]:
     """Find the LoRA updates that turn the base's text weights (`start`) into the model's (`changed`).
@@ -266,7 +266,7 @@ def _explaining(
         n for n in changed if n in start and not n.startswith("visual") and not n.endswith(("_RE", "_OR"))
     ]
     for first in reversed(range(len(factors))):
-        updates = _joined(factors[first:])
+        updates = _concatenate_updates(factors[first:])
         if {*needed} <= updates.keys() <= start.keys() and all(
             _fits(b_OR, a_RE, start[name])
             and _is_near(start[name].float() + b_OR @ a_RE, changed.get(name, start[name]), start[name])
@@ -276,7 +276,7 @@ def _explaining(
     raise ValueError("the model differs from this base by more than its LoRA")
 
 
-def _joined(factors: Sequence[Mapping[str, Tensor]]) -> dict[str, Update]:
+def _concatenate_updates(factors: Sequence[Mapping[str, Tensor]]) -> dict[str, Update]:
     """Concatenate the LoRA factors of several trainings into one update per weight, adding up their ranks."""
     found: dict[str, list[Update]] = {}
     for tensors in factors:

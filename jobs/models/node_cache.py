@@ -60,7 +60,7 @@ def cached_copy(output: str, files: Sequence[FileEntry]) -> Iterator[Path]:
     root = Path(os.environ.get(FOLDER_VARIABLE) or caches / "nextscale" / "models").expanduser()
     with ExitStack() as using:
         try:
-            folder = _use(root, output, files, using)
+            folder = _acquire_copy(root, output, files, using)
         except OSError as error:
             fix = f"Set another folder in {FOLDER_VARIABLE}"
             storage.warn_once(f"{root}: {error.strerror}, so every process downloads its models. {fix}")
@@ -80,7 +80,7 @@ def temporary_copy(output: str, files: Sequence[FileEntry]) -> Iterator[Path]:
         yield Path(folder)
 
 
-def _use(root: Path, output: str, files: Sequence[FileEntry], using: ExitStack) -> Path:
+def _acquire_copy(root: Path, output: str, files: Sequence[FileEntry], using: ExitStack) -> Path:
     """Download a model's missing files into the cache, and protect its folder until `using` is closed."""
     key = digest([[_name(file), file.sha256] for file in files])[:_KEY_DIGITS]
     folder, limit = root / key, _limit_bytes()
@@ -88,7 +88,7 @@ def _use(root: Path, output: str, files: Sequence[FileEntry], using: ExitStack) 
     with in_turn(folder.with_suffix(".turn")):
         folder.mkdir(exist_ok=True)
         folder.touch()  # record the time of last use, for eviction
-        if missing := [file for file in files if not _is_whole(folder, file)]:
+        if missing := [file for file in files if not _is_intact(folder, file)]:
             # Unlink instead of overwriting, because another process may have the file memory-mapped.
             for file in missing:
                 (folder / _name(file)).unlink(missing_ok=True)
@@ -139,7 +139,7 @@ def _download(output: str, files: Sequence[FileEntry], folder: Path) -> None:
             raise damaged(output, [file.path])
         try:
             _fetch(uri, file.bytes, path)
-            if not _is_whole(folder, file):
+            if not _is_intact(folder, file):
                 raise damaged(output, [file.path])
         except BaseException:
             path.unlink(missing_ok=True)
@@ -156,7 +156,7 @@ def _fetch(uri: str, size: int, path: Path) -> None:
         os.fsync(stream.fileno())  # The file's checksum is cached, so the data must survive a power cut too.
 
 
-def _is_whole(folder: Path, file: FileEntry) -> bool:
+def _is_intact(folder: Path, file: FileEntry) -> bool:
     path = folder / _name(file)
     return path.is_file() and path.stat().st_size == file.bytes and checksum(path) == file.sha256
 

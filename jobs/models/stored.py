@@ -53,7 +53,7 @@ def read_many(read: Callable[[T], R], items: Iterable[T]) -> list[R]:
         return list(readers.map(read, items))
 
 
-def halved(weights: Mapping[str, Tensor]) -> dict[str, Tensor]:
+def to_fp16(weights: Mapping[str, Tensor]) -> dict[str, Tensor]:
     """Convert floating-point weights to fp16 for an export, except for tensors that would overflow."""
     halves = {name: weight.half() for name, weight in weights.items() if weight.is_floating_point()}
     return {**weights, **{name: half for name, half in halves.items() if half.isfinite().all()}}

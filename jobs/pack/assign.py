@@ -49,7 +49,7 @@ FILES = "files.parquet"
 FORGOTTEN = "forgotten"
 """The name of the intermediate file with the forgotten sample ids, which no pack may contain."""
 
-_FATES = tuple(map(np.dtype, ("<i4", "u1", "<i4", "<i4")))
+_OUTCOME_DTYPES = tuple(map(np.dtype, ("<i4", "u1", "<i4", "<i4")))
 """The dtypes of the four arrays that store the outcome for a window's documents.
 
 The arrays are the documents' order by source, their rejection reasons, the number of packs that hold each
@@ -81,7 +81,7 @@ def assign(
     pack = np.concatenate([trained.pack, packs + held_out.pack])
     chosen = documents.take(document)
     forgotten = read_records(output, FORGOTTEN, 0, 1, 1, np.dtype("<u8"))
-    reason, stays = _leave_out(documents, document, forgotten)
+    reason, stays = _remove_forgotten(documents, document, forgotten)
     summary = _summary(context.cost.columns(chosen), pack, stays)
     places = _places(chosen, repeat, pack, stays, len(summary))
     files = read_table(storage.join(output.uri, work_file(FILES)), ["group"])
@@ -119,7 +119,7 @@ def read_fates(context: Context, window: int) -> tuple[Records, Ints, Ints]:
         document; and the concatenated numbers of those packs within the window.
     """
     order, reason, times, packs = (
-        _read(context, window, context.splits + n, dtype) for n, dtype in enumerate(_FATES)
+        _read(context, window, context.splits + n, dtype) for n, dtype in enumerate(_OUTCOME_DTYPES)
     )
     documents = read_window(context, window).take(order)
     documents["reason"] = reason
@@ -128,7 +128,7 @@ def read_fates(context: Context, window: int) -> tuple[Records, Ints, Ints]:
 
 def read_summary(context: Context, window: int) -> Records:
     """Read the `SUMMARY` records of a planned window's non-empty training packs, in order."""
-    packs = _read(context, window, context.splits + len(_FATES), SUMMARY)
+    packs = _read(context, window, context.splits + len(_OUTCOME_DTYPES), SUMMARY)
     return packs[packs["documents"] > 0]
 
 
@@ -142,7 +142,7 @@ def pack_window(documents: Columns, limits: Limits, packer: str) -> Ints:
 
 
 def _read(context: Context, window: int, chunk: int, dtype: np.dtype[Any]) -> Records:
-    count = context.splits + len(_FATES) + 1
+    count = context.splits + len(_OUTCOME_DTYPES) + 1
     return read_records(context.output, unit_name(_STEP, window), chunk, chunk + 1, count, dtype)
 
 
@@ -187,7 +187,7 @@ def _renumber(pack: Ints, key: Keys, seed: int) -> Ints:
     return number[pack]
 
 
-def _leave_out(
+def _remove_forgotten(
     documents: Records, document: Ints, forgotten: Keys
 ) -> tuple[npt.NDArray[np.uint8], npt.NDArray[np.bool_]]:
     """Return each document's rejection reason, and a mask of the packed copies that are not forgotten.

@@ -176,8 +176,8 @@ def _limits(request: Request, scattered: Sequence[Receipt]) -> Limits:
             found = np.array([more["documents"], more["tokens"], more["pairs"]])
             totals[name] = totals.get(name, 0) + found
     if empty := sorted(request.mixture.weights.keys() - totals.keys()):
-        raise _nothing_in(request, empty)
-    _require(request, [name for name, (_, tokens, _) in totals.items() if tokens])
+        raise _empty_portions_error(request, empty)
+    _require_packable(request, [name for name, (_, tokens, _) in totals.items() if tokens])
     sums = {
         name: {"tokens": float(tokens), "cost": float(request.cost.of(tokens, pairs))}
         for name, (_, tokens, pairs) in totals.items()
@@ -194,7 +194,7 @@ def _cuts(request: Request, context: Context, report: Reporter) -> tuple[Cut, ..
     """
     tokens = available_tokens(context)
     sums = {name: int(ranges.sum()) for name, ranges in tokens.items()}
-    _require(request, [name for name, total in sums.items() if total])
+    _require_packable(request, [name for name, total in sums.items() if total])
     weights, packing = request.mixture.weights, request.packing
     wanted = wanted_tokens(
         sums, weights, needed_repeats(sums, weights) if packing.repeat_scarce else packing.repeats
@@ -220,7 +220,7 @@ def _held_out_windows(share: float, scattered: Sequence[Receipt], windows: int) 
     return math.ceil(HELD_OUT_DOCUMENTS / max(1, in_each))
 
 
-def _nothing_in(request: Request, names: Sequence[str]) -> UserError:
+def _empty_portions_error(request: Request, names: Sequence[str]) -> UserError:
     """Build the error for portions of the mixture that contain no documents."""
     families = sorted({str(request.mixture[name].family) for name in names})
     if absent := [family for family in families if not request.documents.get(family)]:
@@ -231,7 +231,7 @@ def _nothing_in(request: Request, names: Sequence[str]) -> UserError:
     return UserError(what, request.place, "Loosen its conditions in `select`, or remove it from the mixture")
 
 
-def _require(request: Request, found: Sequence[str]) -> None:
+def _require_packable(request: Request, found: Sequence[str]) -> None:
     """Check that every portion of the mixture is in `found`, the portions that have packable documents.
 
     Raises:

@@ -81,7 +81,7 @@ def run(spec: JobSpec[SemanticSettings], report: Reporter) -> Manifest:
             what = f"{side} pixels are not a multiple of the preset's patch size, {patch}"
             raise UserError(what, "recipe, tokenizer.semantic.side", "Set it to a multiple")
         task = task_of(spec)
-        found, trained, _ = _find(task)
+        found, trained, _ = _find_and_split(task)
         captions = found.rows["caption"].to_pylist()
         different = len({captions[number] for number in trained})
         if different < _LEAST_CAPTIONS:
@@ -95,7 +95,7 @@ def run(spec: JobSpec[SemanticSettings], report: Reporter) -> Manifest:
     return commit_training(spec, report, "Sigmoid loss of the semantic encoder", "loss")
 
 
-def _find(task: Task[SemanticSettings]) -> tuple[Captioned, list[int], list[int]]:
+def _find_and_split(task: Task[SemanticSettings]) -> tuple[Captioned, list[int], list[int]]:
     """Return the selected captioned images, their training indices and their held-out indices."""
     key, column = ("t2i/captioned", "text") if "t2i/captioned" in task.inputs else ("t2i/filtered", "caption")
     folders = zip(task.inputs[key], task.inputs["t2i/scored"], strict=True)
@@ -122,7 +122,7 @@ class _Trainer:
 
     def __init__(self, world: World, task: Task[SemanticSettings]) -> None:
         self._world, self._task, self._settings = world, task, task.settings.semantic
-        self._found, trained, held_out = _find(task)
+        self._found, trained, held_out = _find_and_split(task)
         text = load_text(task.settings.text_tokenizer)
         pairs = read_pairs(self._found.rows, self._settings.side, text)
         self._trained, self._held_out = pairs.select(trained), pairs.select(held_out)
@@ -141,7 +141,7 @@ class _Trainer:
         elif self._saved:
             self._encoder.load_state_dict({name: weights[name] for name in self._encoder.state_dict()})
         else:
-            with _naming(start_from):
+            with _blame_start_from(start_from):
                 self._encoder.load_state_dict(weights)
         self._encoder.to(world.device)
         self._optimizers = _optimizers(self._encoder, self._settings.learning_rate)
@@ -218,12 +218,12 @@ class _Trainer:
 
 def _weights_of(name: str) -> dict[str, Tensor]:
     """Load the state dict of the semantic encoder called `name`, which the training starts from."""
-    with _naming(name), published_folder(name) as folder:
+    with _blame_start_from(name), published_folder(name) as folder:
         return dict(load_semantic_encoder(folder).state_dict())
 
 
 @contextmanager
-def _naming(name: str | None) -> Iterator[None]:
+def _blame_start_from(name: str | None) -> Iterator[None]:
     """Report a failure to load the initial encoder as a one-line `UserError` about `start_from`.
 
     The encoder may be missing, or may have a different preset or text tokenizer.

@@ -121,11 +121,11 @@ class _Assessment:
             before = number * len(self._chosen)
             self._report.progress(before, total, "images")
             if name not in finished:
-                finished[name] = self._do(name, level, stage, before, total)
+                finished[name] = self._measure_unit(name, level, stage, before, total)
         self._report.progress(total, total, "images")
         return {name: finished[name] for name in units}
 
-    def _do(self, name: str, level: str, stage: str, before: int, total: int) -> Receipt:
+    def _measure_unit(self, name: str, level: str, stage: str, before: int, total: int) -> Receipt:
         """Measure one tokenizer stage at one level, and publish a few reconstructions for the preview."""
         (folder,) = self._spec.inputs[f"tokenizer/{stage}"]
         tokenizer = load_tokenizer(folder)
@@ -167,10 +167,12 @@ class _Assessment:
         for level, schedules in self._levels.items():
             shown = (self._pictures.one(number, schedules)[0] for number in self._chosen[:SHOWN])
             originals = [to_images(original_13HW)[0] for original_13HW in shown]
-            decoded = {stage: self._published(receipts[f"{level}-{stage}"]) for stage in self.stages}
+            decoded = {
+                stage: self._read_reconstructions(receipts[f"{level}-{stage}"]) for stage in self.stages
+            }
             grid = reconstruction_grid(originals, decoded, title=f"Held-out images, level {level}")
             self._output.picture(f"reconstructions-{level}", grid)
 
-    def _published(self, receipt: Receipt) -> list[Image.Image]:
+    def _read_reconstructions(self, receipt: Receipt) -> list[Image.Image]:
         places = (storage.join(self._output.uri, file.path) for file in receipt.files)
         return [Image.open(io.BytesIO(storage.read_bytes(place))) for place in places]

@@ -44,7 +44,7 @@ SHEET_PICTURES = 24
 
 _SIDE = 512
 """The maximum length, in pixels, of the longer side of the downscaled copy that is searched for faces."""
-_LEAST_FACE = 24
+_MIN_FACE_SIDE = 24
 """The minimum face size in pixels of that copy. Smaller detections are mostly texture or barely visible."""
 _PROPOSE = ("frontalface_alt2", 5)
 _CONFIRM = ("frontalface_alt", 3)
@@ -156,7 +156,7 @@ class FaceCounter:
         """Write `data/<unit>.faces.parquet` with a row per image of the unit's tar, and return a receipt."""
         fix = "Lower it, then run again: finished work is kept"
         with enough_memory("there is too little memory to find faces", "inference.workers", fix):
-            rows = [_look(*picture) for picture in track(_pictures(self._captioned, unit.payload))]
+            rows = [_search_image(*picture) for picture in track(_iter_images(self._captioned, unit.payload))]
         table = pa.Table.from_pylist(rows, schema=_SCHEMA)
         outcomes = [("rejected", row["reason"]) if row["reason"] else ("kept", None) for row in rows]
         return Receipt(
@@ -167,7 +167,7 @@ class FaceCounter:
         )
 
 
-def _look(sample_id: int, member: str, data: bytes) -> dict[str, Any]:
+def _search_image(sample_id: int, member: str, data: bytes) -> dict[str, Any]:
     """Detect the faces in an encoded image, and return the image's row of the face table."""
     row: dict[str, Any] = dict.fromkeys(_SCHEMA.names) | {"sample_id": sample_id, "member": member}
     try:
@@ -179,7 +179,7 @@ def _look(sample_id: int, member: str, data: bytes) -> dict[str, Any]:
     return row | {"faces": len(faces), "largest": largest}
 
 
-def _pictures(folder: str, tar: FileEntry) -> Iterator[tuple[int, str, bytes]]:
+def _iter_images(folder: str, tar: FileEntry) -> Iterator[tuple[int, str, bytes]]:
     """Yield the sample id, member name and bytes of every image in a curated tar.
 
     Raises:
@@ -201,7 +201,7 @@ def _pictures(folder: str, tar: FileEntry) -> Iterator[tuple[int, str, bytes]]:
 
 
 def _detect(grey: Image.Image, cascade: str, windows: int) -> list[Box]:
-    least = (_LEAST_FACE, _LEAST_FACE)
+    least = (_MIN_FACE_SIDE, _MIN_FACE_SIDE)
     found = _load(cascade).detectMultiScale(np.asarray(grey), minNeighbors=windows, minSize=least)
     return [Box(int(x), int(y), int(x + width), int(y + height)) for x, y, width, height in found]
 
@@ -239,15 +239,15 @@ def _sheet(
     shown = []
     for path in dict.fromkeys(path for _, _, path in drawn):
         wanted = {member for _, member, place in drawn if place == path}
-        found_here = (data for _, member, data in _pictures(captioned, entries[path]) if member in wanted)
-        shown += [_framed(decode(data)) for data in islice(found_here, len(wanted))]
+        found_here = (data for _, member, data in _iter_images(captioned, entries[path]) if member in wanted)
+        shown += [_outline_faces(decode(data)) for data in islice(found_here, len(wanted))]
     if not shown:
         return None
     pictures, labels = zip(*shown, strict=True)
     return contact_sheet(pictures, labels, title="Images with faces")
 
 
-def _framed(picture: Image.Image) -> tuple[Image.Image, str]:
+def _outline_faces(picture: Image.Image) -> tuple[Image.Image, str]:
     """Outline the faces in an image, shrink it to a thumbnail, and return it with a label."""
     faces = find_faces(picture)
     pen = ImageDraw.Draw(picture)

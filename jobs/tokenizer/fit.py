@@ -50,13 +50,13 @@ def run(spec: JobSpec[CodebookSettings], report: Reporter) -> Manifest:
     training, _ = hold_out([ref.sample_id for ref in pictures.refs])
     # Sample ids are hashes, so the first images are a random sample.
     sample = training[: sample_size(config, schedule)]
-    with blamed(), runner.loading():
+    with blame_autoencoder(), runner.loading():
         tokenizer = ImageTokenizer(config).eval()
         load_networks(tokenizer, config.autoencoder_weights or settings.autoencoder)
         encoder = tokenizer.to(runner.device).pixel_encoder
     cache_latents(tokenizer, spec.cache)
     latents = []
-    with blamed(), torch.no_grad(), computing_on(threads=1), runner.one_at_a_time():
+    with blame_autoencoder(), torch.no_grad(), computing_on(threads=1), runner.one_at_a_time():
         for done, number in enumerate(sample, 1):
             latents.append(tokenizer.features(pictures.batch(Batch(schedule, [number]))))
             report.progress(done, len(sample), "images")
@@ -79,7 +79,7 @@ def autoencoder_config(name: str, codebook_size: int | None) -> TokenizerConfig:
     Raises:
         UserError: the autoencoder is unavailable or unsupported.
     """
-    with blamed():
+    with blame_autoencoder():
         return config_for(name, codebook_size or CODES)
 
 
@@ -103,6 +103,6 @@ def require_images(images: int, config: TokenizerConfig, schedule: ScaleSchedule
         raise UserError(what, "tokenizer.autoencoder", fix)
 
 
-def blamed() -> AbstractContextManager[None]:
+def blame_autoencoder() -> AbstractContextManager[None]:
     """Return a context that reports bad autoencoder files as an error of `tokenizer.autoencoder`."""
     return blaming("tokenizer.autoencoder", "Download or copy it again")

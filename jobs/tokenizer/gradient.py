@@ -60,7 +60,7 @@ class Gradient:
         if discriminator is not None:
             with mixed_precision(device):
                 first_pass = [self._losses.reconstruct(one, schedule, generator()) for one in batches]
-            adversarial, pull_BCHW = self._judge(discriminator, torch.cat(first_pass))
+            adversarial, pull_BCHW = self._adversarial_gradient(discriminator, torch.cat(first_pass))
             del first_pass
             sums = {"loss": self._adversarial * adversarial, "adversarial": adversarial}
         decoded = []
@@ -77,7 +77,9 @@ class Gradient:
             sums |= {name: sums.get(name, 0) + share * loss.detach() for name, loss in losses.items()}
         return {name: sums[name] for name in [*losses, *sums]}, torch.cat(decoded)
 
-    def _judge(self, discriminator: PatchDiscriminator, decoded_BCHW: Tensor) -> tuple[Tensor, Tensor]:
+    def _adversarial_gradient(
+        self, discriminator: PatchDiscriminator, decoded_BCHW: Tensor
+    ) -> tuple[Tensor, Tensor]:
         """Return the adversarial loss, and its weighted gradient with respect to the reconstructions.
 
         The discriminator uses batch normalisation, so it must see all images at once.

@@ -29,11 +29,11 @@ def cache_latents(tokenizer: ImageTokenizer, cache: str | None) -> None:
     """
     if cache and tokenizer.config.autoencoder:
         folder = storage.join(cache, "latents-1")
-        cached = _Cached(tokenizer.pixel_encoder, tokenizer.config.autoencoder, folder)
+        cached = _CachedEncoder(tokenizer.pixel_encoder, tokenizer.config.autoencoder, folder)
         tokenizer.set_submodule("pixel_encoder", cached)
 
 
-class _Cached(nn.Module):
+class _CachedEncoder(nn.Module):
     """An encoder wrapper that caches latents on disk.
 
     The cache key covers everything that affects rounding, so a cached result equals a fresh one exactly.

@@ -172,7 +172,7 @@ def to_8_bits(images_BCHW: Tensor) -> Tensor:
 
 def psnr(original_BCHW: Tensor, decoded_BCHW: Tensor) -> list[float]:
     """Return the PSNR in decibels of each pair of 8-bit images, capped at PSNR_MOST."""
-    pair = _unit(decoded_BCHW), _unit(original_BCHW)
+    pair = _to_unit_range(decoded_BCHW), _to_unit_range(original_BCHW)
     ratios_B = peak_signal_noise_ratio(*pair, data_range=1.0, reduction="none", dim=(1, 2, 3))
     return [float(ratio) for ratio in ratios_B.clamp(max=PSNR_MOST)]
 
@@ -185,7 +185,7 @@ def ssim(original_BCHW: Tensor, decoded_BCHW: Tensor) -> list[float]:
     """
     if min(original_BCHW.shape[2:]) < SSIM_WINDOW:
         return []
-    pair = _unit(decoded_BCHW), _unit(original_BCHW)
+    pair = _to_unit_range(decoded_BCHW), _to_unit_range(original_BCHW)
     _, map_BCHW = structural_similarity_index_measure(*pair, data_range=1.0, return_full_image=True)
     border = SSIM_WINDOW // 2
     means_B = map_BCHW[..., border:-border, border:-border].mean(dim=(1, 2, 3))
@@ -233,6 +233,6 @@ class _Inception(NoTrainInceptionV3):
     num_features = 2048
 
 
-def _unit(pixels_BCHW: Tensor) -> Tensor:
+def _to_unit_range(pixels_BCHW: Tensor) -> Tensor:
     """Scale 8-bit pixels to 0..1 in fp64, because SSIM's variances are small differences of large numbers."""
     return pixels_BCHW.double() / 255

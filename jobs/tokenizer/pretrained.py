@@ -22,7 +22,7 @@ from nextscale.jobs.models.errors import blaming
 from nextscale.jobs.models.exported import LORA_CONFIG
 from nextscale.jobs.models.load import load_tokenizer, model_folder, published_folder
 from nextscale.jobs.models.resolve import Export, resolve
-from nextscale.jobs.tokenizer.fit import autoencoder_config, blamed
+from nextscale.jobs.tokenizer.fit import autoencoder_config, blame_autoencoder
 from nextscale.jobs.tokenizer.pretrained_names import ImportSettings, is_file, located
 from nextscale.jobs.tokenizer.settings import Tokenizer
 from nextscale.jobs.tokenizer.sizes import sized_preset
@@ -52,7 +52,7 @@ def run(spec: JobSpec[ImportSettings], _report: Reporter) -> Manifest:
     """
     output = Output(spec.output)
     with _blamed(), _files(spec) as folder:
-        figures = {} if spec.settings.part == "semantic" else _verified(folder, spec)
+        figures = {} if spec.settings.part == "semantic" else _verify_tokenizer(folder, spec)
         paths = sorted(path for path in folder.iterdir() if path.suffix in _MODEL_FILES)
         files = [output.publish(f"model/{path.name}", path.read_bytes()) for path in paths]
     return commit(spec, files, Counts(), figures)
@@ -91,7 +91,7 @@ def fetch_autoencoder(tokenizer: Tokenizer) -> None:
         return
     own = None if tokenizer.pretrained else tokenizer.autoencoder
     if name := config_of(tokenizer).autoencoder_weights or own:
-        with blamed() if own else _blamed():
+        with blame_autoencoder() if own else _blamed():
             list_tensors([weights_file(name)])
 
 
@@ -136,13 +136,13 @@ def _source(name: str, part: str, weights: bool = True) -> Iterator[Path]:
             if not (folder / part / CONFIG_FILE).is_file():
                 fix = _NAME_AN_ENCODER if part == "semantic" else "Export or copy it again"
                 raise UserError(f"the exported model has no {part}/", _SETTING, fix)
-            yield local_folder(_below(place, part), weights)
+            yield local_folder(_join_path(place, part), weights)
         elif part == "semantic" and not find_shipped(name):
             raise UserError("it has no semantic encoder, which curation needs", _SETTING, _NAME_AN_ENCODER)
         elif part == "semantic" or _is_tokenizer(folder):
             yield local_folder(place, weights)
         else:
-            yield local_file(_below(place, WEIGHTS_FILE))
+            yield local_file(_join_path(place, WEIGHTS_FILE))
 
 
 def _is_tokenizer(folder: Path) -> bool:
@@ -150,13 +150,13 @@ def _is_tokenizer(folder: Path) -> bool:
     return (folder / CONFIG_FILE).is_file() and "multipliers" in read_config(folder / CONFIG_FILE)
 
 
-def _below(name: str, path: str) -> str:
+def _join_path(name: str, path: str) -> str:
     """Append `path` to a folder or a Hugging Face repository name, keeping any `@revision` at the end."""
     root, at, revision = name.partition("@") if is_hub_name(name) else (name, "", "")
     return f"{root}/{path}{at}{revision}"
 
 
-def _verified(folder: Path, spec: JobSpec[ImportSettings]) -> dict[str, int]:
+def _verify_tokenizer(folder: Path, spec: JobSpec[ImportSettings]) -> dict[str, int]:
     """Verify a tokenizer by loading all its weights, and return its codebook size and stride."""
     tokenizer = ImageTokenizer.from_pretrained(folder)
     for joint in spec.inputs.get(_JOINT, ()):

@@ -107,7 +107,7 @@ def start(
     """
     stage, name = task.settings.stage_name, task.settings.stage.start_from
     if name:
-        _continue(tokenizer, name, "pixel_decoder." if stage == "decoder" else "")
+        _load_initial_weights(tokenizer, name, "pixel_decoder." if stage == "decoder" else "")
     elif stage == "pixel" and task.settings.tokenizer.codebook_fit == "dictionary":
         fit_dictionary(tokenizer, chain([images_BCHW], all_images), generator)
     elif stage == "pixel":
@@ -121,7 +121,7 @@ def start(
             start_joint(tokenizer, pixel, images_BCHW, schedule, generator)
 
 
-def _continue(tokenizer: ImageTokenizer, name: str, part: str) -> None:
+def _load_initial_weights(tokenizer: ImageTokenizer, name: str, part: str) -> None:
     """Load the weights whose names start with `part` from the tokenizer called `name`.
 
     That tokenizer may have additional weights, such as a semantic branch.
@@ -146,7 +146,7 @@ def require_start(settings: TokenizerSettings, seed: int) -> None:
         config = configure(settings, seed)
         alone = settings.stage_name == "decoder"
         tokenizer = ImageTokenizer(config.enhanced() if alone else config)
-        _continue(tokenizer, name, "pixel_decoder." if alone else "")
+        _load_initial_weights(tokenizer, name, "pixel_decoder." if alone else "")
 
 
 def load_semantics(encoder: VisionTower, name: str | None) -> nn.Module:

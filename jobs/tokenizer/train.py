@@ -132,7 +132,7 @@ def train(world: World, task: Task[TokenizerSettings]) -> Ending:
         )
 
 
-class _Judge:
+class _DiscriminatorTrainer:
     """The GAN discriminator together with its loss and its optimizer."""
 
     def __init__(self, world: World, seed: int, rate: float) -> None:
@@ -174,9 +174,9 @@ class _Trainer:
         self._optimizer = torch.optim.Adam(self._parameters, self._stage.learning_rate, BETAS, fused=fused)
         self._learning = nn.ModuleDict({"tokenizer": self._tokenizer})  # all modules that are checkpointed
         self._optimizers: list[torch.optim.Optimizer] = [self._optimizer]
-        self._judge: _Judge | None = None
+        self._judge: _DiscriminatorTrainer | None = None
         if self._stage.adversarial_start is not None:
-            self._judge = _Judge(world, task.seed, self._stage.learning_rate)
+            self._judge = _DiscriminatorTrainer(world, task.seed, self._stage.learning_rate)
             self._learning["discriminator"] = self._judge.discriminator
             self._optimizers.append(self._judge.optimizer)
         self._average: AveragedModel | None = None
@@ -202,7 +202,7 @@ class _Trainer:
             for bucket in to_buckets(refs, shown, level.schedules(), size)
         ]
 
-    def _share(self, step: int) -> Batch:
+    def _local_batch(self, step: int) -> Batch:
         """Return this process's slice of a step's global batch."""
         schedule, numbers = self._order.batch(step)
         share = len(numbers) // self._world.size
@@ -210,7 +210,7 @@ class _Trainer:
 
     def load(self, steps: range) -> Generator[Tensor, None, None]:
         """Yield this process's images for each step."""
-        return self._pictures.batches(map(self._share, steps), decoding_workers(self._order.buckets))
+        return self._pictures.batches(map(self._local_batch, steps), decoding_workers(self._order.buckets))
 
     def resume(self) -> list[Row]:
         """Restore the newest checkpoint, or else initialise the stage. Return the metrics so far."""

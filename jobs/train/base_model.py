@@ -161,13 +161,13 @@ class Base:
         recorded = (
             self._manifest.metadata.get(INPUTS, {}).get("tokenizer/joint", ()) if self._manifest else ()
         )
-        made, ours_VC = find_manifest(tokenizer), _codebook(tokenizer)
+        made, ours_VC = find_manifest(tokenizer), _read_codebook(tokenizer)
         if ours_VC is None or (made and made.hash in recorded):
             return True
-        if self.export and (theirs_VC := _codebook(f"{self.export.folder}/joint")) is not None:
-            return _likeness(ours_VC, theirs_VC) >= MIN_CODEBOOK_LIKENESS
-        embeddings_VC = _tensors(self.transformer).get("visual.codebook.weight")
-        return embeddings_VC is None or _likeness(ours_VC, embeddings_VC) >= MIN_LIKENESS
+        if self.export and (theirs_VC := _read_codebook(f"{self.export.folder}/joint")) is not None:
+            return _mean_cosine(ours_VC, theirs_VC) >= MIN_CODEBOOK_LIKENESS
+        embeddings_VC = _open_weights(self.transformer).get("visual.codebook.weight")
+        return embeddings_VC is None or _mean_cosine(ours_VC, embeddings_VC) >= MIN_LIKENESS
 
 
 def find_base(setting: str, name: str, weights: bool = True) -> Base:
@@ -208,7 +208,7 @@ def base_of(stage_name: str, start_from: str | None, model: Model, weights: bool
     return find_base("model.pretrained", str(model.pretrained), weights) if is_ours else None
 
 
-def _likeness(one_VC: Tensor, other_VC: Tensor) -> float:
+def _mean_cosine(one_VC: Tensor, other_VC: Tensor) -> float:
     """Return the mean cosine similarity of corresponding rows of two codebooks, after centring each codebook.
 
     If `other_VC` has wider rows, only its last columns are compared: the pixel half of [semantic | pixel].
@@ -222,9 +222,9 @@ def _likeness(one_VC: Tensor, other_VC: Tensor) -> float:
 
 
 @torch.no_grad()
-def _codebook(tokenizer: str) -> Tensor | None:
+def _read_codebook(tokenizer: str) -> Tensor | None:
     """Return the codebook [V, C] of a stored tokenizer, or None if its weights have not been downloaded."""
-    if not (tensors := _tensors(tokenizer)):
+    if not (tensors := _open_weights(tokenizer)):
         return None
     with torch.device("meta"):
         quantizer = SharedQuantizer(_read_config(tokenizer, TokenizerConfig.load))
@@ -247,7 +247,7 @@ def _read_config(place: str, load: Callable[[Path], C]) -> C:
         raise ValueError(f"{place} has no readable config.json") from error
 
 
-def _tensors(place: str) -> StoredTensors:
+def _open_weights(place: str) -> StoredTensors:
     """Open the weights in a local folder or finished output. The result is empty if none were downloaded."""
     if made := find_manifest(place):
         return StoredTensors([storage.join(place, path) for path in made.paths(".safetensors")])

@@ -18,7 +18,7 @@ _BLOCK = 50
 """The number of steps over which the loss is averaged to find the best loss so far."""
 
 
-class Ceiling:
+class LossCeiling:
     """The loss threshold above which a training counts as diverging.
 
     The threshold is the lower of two values. The first is clearly above both the loss of uniform guessing and

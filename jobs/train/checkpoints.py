@@ -168,7 +168,9 @@ class Checkpoints:
             UserError: this run has a checkpoint from a newer release, or an unreadable one from release
                 0.1.0.
         """
-        if error := self._world.from_first(_newer(self._output) if self._world.rank == 0 else None):
+        if error := self._world.from_first(
+            _newer_format_error(self._output) if self._world.rank == 0 else None
+        ):
             raise error
         places = self._candidates(steps) if self._world.rank == 0 else iter(())
         while place := self._world.from_first(next(places, None)):
@@ -178,10 +180,10 @@ class Checkpoints:
                     self._world.log(f"continuing from step {place.step} of {place.run}, identical so far")
                 return saved
             if own and self._world.rank == 0 and _remove(place.folder):
-                self._say_removed(place.step)
+                self._log_removal(place.step)
         return None
 
-    def _candidates(self, steps: int) -> Iterator[_Place]:
+    def _candidates(self, steps: int) -> Iterator[_CheckpointRef]:
         """Yield the checkpoints of any sibling run that have this run's history, newest first.
 
         This run's own checkpoints are yielded even if they are incomplete. Checkpoints of release 0.1.0
@@ -196,21 +198,21 @@ class Checkpoints:
                 continue
             histories = {self._history(step), *self._earlier_histories(step)} if first else set()
             if own if first is None else first.history in histories:
-                place = _place(run, step)
+                place = _locate_checkpoint(run, step)
                 yield place if own else replace(place, has_pt=False)
             elif own and PT_MARKER in found[run, step]:
-                yield _Place(run, step, (), has_pt=True)
+                yield _CheckpointRef(run, step, (), has_pt=True)
 
     def _write(self, step: int, tensors: list[tuple[str, Tensor]], metrics: pa.Table, interim: bool) -> None:
         """Write this process's part of a checkpoint. Rank 0 then removes the checkpoints no longer needed."""
-        with self._training_goes_on(f"the checkpoint of step {step} could not be written"):
+        with self._log_failures(f"the checkpoint of step {step} could not be written"):
             self._publish(step, tensors, metrics, interim)
         if self._world.rank == 0 and not interim:
-            with self._training_goes_on("old checkpoints could not be removed"):
+            with self._log_failures("old checkpoints could not be removed"):
                 self._remove_old(step, metrics)
 
     @contextmanager
-    def _training_goes_on(self, what: str) -> Iterator[None]:
+    def _log_failures(self, what: str) -> Iterator[None]:
         """Log and suppress any exception, such as a full disk, a closed connection or expired credentials."""
         try:
             yield
@@ -230,7 +232,7 @@ class Checkpoints:
         try:
             # An earlier attempt may have left a receipt.
             storage.remove(storage.join(folder, receipt_name(rank)))
-            for number, part in enumerate(_parts(tensors)):
+            for number, part in enumerate(_split_into_files(tensors)):
                 name = f"rank-{rank:05d}-{number:03d}.safetensors"
                 written[name] = storage.publish_bytes(storage.join(folder, name), save(dict(part)))
             if rank == 0 and interim:
@@ -256,7 +258,7 @@ class Checkpoints:
         If the checkpoint of step `last` could not be written, only one recent checkpoint is kept, to free
         space for the next.
         """
-        found = _steps(self._output)
+        found = _completion_by_step(self._output)
         # Checkpoints after `last` were left by a training that this run could not resume from.
         steps = [step for step, finished in found.items() if finished and step <= last]
         if storage.exists(storage.join(folder_of(self._output, last), receipt_name(0))):
@@ -275,9 +277,9 @@ class Checkpoints:
             kept |= set(sorted(measured, key=judged.__getitem__)[:1])
         for step in found.keys() - kept:
             if _remove(folder_of(self._output, step)) and not found[step] and step != last:
-                self._say_removed(step)
+                self._log_removal(step)
 
-    def _say_removed(self, step: int) -> None:
+    def _log_removal(self, step: int) -> None:
         self._world.log(f"removed the checkpoint of step {step}: it is incomplete or damaged")
 
     def _wait(self) -> None:
@@ -287,7 +289,7 @@ class Checkpoints:
 
 
 @dataclass(frozen=True)
-class _Place:
+class _CheckpointRef:
     """A reference to one checkpoint of a run, with the receipts of all its processes.
 
     `receipts` is empty if the checkpoint is incomplete.
@@ -332,7 +334,7 @@ def finished_steps(run: str) -> list[int]:
     Raises:
         UserError: a newer release wrote one of the checkpoints.
     """
-    return [step for step, finished in _steps(run).items() if finished]
+    return [step for step, finished in _completion_by_step(run).items() if finished]
 
 
 def read_checkpoint(
@@ -388,10 +390,10 @@ def factors_at(run: str, steps: Sequence[int]) -> dict[str, Tensor]:
     return found
 
 
-def _find_step(run: str, step: int) -> _Place | None:
+def _find_step(run: str, step: int) -> _CheckpointRef | None:
     """Find a run's complete checkpoint of a step, or else another run's with identical metrics up to it."""
-    place = _place(run, step)
-    return place if place.is_finished else next(_same_so_far(run, step), None)
+    place = _locate_checkpoint(run, step)
+    return place if place.is_finished else next(_find_shared_checkpoints(run, step), None)
 
 
 def continued_runs(run: str) -> set[str]:
@@ -399,10 +401,10 @@ def continued_runs(run: str) -> set[str]:
 
     A run resumes from another, for example, after `steps` was raised.
     """
-    return {run.rstrip("/"), *(place.run for place in _same_so_far(run))}
+    return {run.rstrip("/"), *(place.run for place in _find_shared_checkpoints(run))}
 
 
-def _same_so_far(run: str, step: int | None = None) -> Iterator[_Place]:
+def _find_shared_checkpoints(run: str, step: int | None = None) -> Iterator[_CheckpointRef]:
     """Yield the checkpoints of sibling runs whose metrics equal those of the finished `run` up to their step.
 
     If `step` is given, yield only checkpoints of that step.
@@ -414,7 +416,7 @@ def _same_so_far(run: str, step: int | None = None) -> Iterator[_Place]:
     for other, at in find_files(run.rpartition("/")[0]):
         if other != run and step in (None, at):
             with suppress(NewerFormatError):
-                place = _place(other, at)
+                place = _locate_checkpoint(other, at)
                 if place.receipts and to_rows(_read_metrics(place)) == rows[:at]:
                     yield place
 
@@ -438,13 +440,13 @@ def read_checkpoints(
     return found[0] if len(found) == 1 else Saved(found[-1].metrics, _mean([one.tensors for one in found]))
 
 
-def _open(place: _Place, world: World, config: TransformerConfig | None) -> Saved | None:
+def _open(place: _CheckpointRef, world: World, config: TransformerConfig | None) -> Saved | None:
     """Verify and open a checkpoint. Return None if it is incomplete or damaged.
 
     Each process verifies a subset of the files. Only rank 0 reads the metrics and the file headers, and
     broadcasts them.
     """
-    if not place.receipts or not world.all(_is_whole(place, world)):
+    if not place.receipts or not world.all(_is_intact(place, world)):
         if not place.has_pt:
             return None
         from nextscale.jobs.compat.pt_checkpoints import read_pt  # imports transformers, which takes seconds
@@ -455,7 +457,7 @@ def _open(place: _Place, world: World, config: TransformerConfig | None) -> Save
     return world.from_first(Saved(_read_metrics(place), StoredTensors(uris)) if world.rank == 0 else None)
 
 
-def _is_whole(place: _Place, world: World) -> bool:
+def _is_intact(place: _CheckpointRef, world: World) -> bool:
     """Return whether the checkpoint files assigned to this process exist and match their checksums."""
     files = [file for receipt in place.receipts for file in receipt.sha256.items()]
     return all(
@@ -473,7 +475,7 @@ def _mean(checkpoints: Sequence[Mapping[str, Tensor]]) -> Mapping[str, Tensor]:
     )
 
 
-def _parts(tensors: Iterable[tuple[str, Tensor]]) -> Iterator[list[tuple[str, Tensor]]]:
+def _split_into_files(tensors: Iterable[tuple[str, Tensor]]) -> Iterator[list[tuple[str, Tensor]]]:
     """Split named tensors into groups of about `_FILE_BYTES`, one group per checkpoint file."""
     part: list[tuple[str, Tensor]] = []
     for name, tensor in tensors:
@@ -485,15 +487,15 @@ def _parts(tensors: Iterable[tuple[str, Tensor]]) -> Iterator[list[tuple[str, Te
         yield part
 
 
-def _steps(run: str) -> dict[int, bool]:
+def _completion_by_step(run: str) -> dict[int, bool]:
     """Map each step of a run's checkpoints, in ascending order, to whether that checkpoint is complete."""
     return {step: is_finished(run, step, names) for step, names in files_by_step(run).items()}
 
 
-def _newer(run: str) -> SharedError | None:
+def _newer_format_error(run: str) -> SharedError | None:
     """Return an error for all processes to raise if a newer release wrote one of a run's checkpoints."""
     try:
-        _steps(run)
+        _completion_by_step(run)
     except NewerFormatError as error:
         return SharedError(*error.args)
     return None
@@ -511,10 +513,10 @@ def _remove(folder: str) -> bool:
     return bool(own)
 
 
-def _place(run: str, step: int) -> _Place:
+def _locate_checkpoint(run: str, step: int) -> _CheckpointRef:
     """Return a reference to a run's checkpoint of a step, which may be incomplete or missing."""
     folder = folder_of(run, step)
-    return _Place(run, step, _read_receipts(folder), storage.exists(storage.join(folder, PT_MARKER)))
+    return _CheckpointRef(run, step, _read_receipts(folder), storage.exists(storage.join(folder, PT_MARKER)))
 
 
 def _read_receipts(folder: str) -> tuple[Receipt, ...]:
@@ -531,6 +533,6 @@ def _read_receipts(folder: str) -> tuple[Receipt, ...]:
     return tuple(receipts) if len(receipts) == first.processes else ()
 
 
-def _read_metrics(place: _Place) -> pa.Table:
+def _read_metrics(place: _CheckpointRef) -> pa.Table:
     data = storage.read_bytes(storage.join(place.folder, _METRICS))
     return pq.read_table(pa.BufferReader(data), use_threads=False)

@@ -12,7 +12,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.train.checkpoint_files import files_by_step
 from nextscale.jobs.train.curves import curves
 from nextscale.jobs.train.progress import shown_progress
-from nextscale.jobs.train.world import Past, Samples
+from nextscale.jobs.train.world import PastMetrics, Samples
 
 
 @dataclass
@@ -34,7 +34,7 @@ class Display:
         self._report.figures(done, figures)
         self._draw(done, figures)
 
-    def show(self, news: Past | Samples) -> None:
+    def show(self, news: PastMetrics | Samples) -> None:
         """Log generated samples, or the metrics of the steps that precede the current attempt."""
         if isinstance(news, Samples):
             self._draw(news.step, {}, news.images)
@@ -50,7 +50,7 @@ class Display:
 
 
 @contextmanager
-def displayed(output: str, report: Reporter, settings: BaseModel | None) -> Iterator[Display]:
+def open_display(output: str, report: Reporter, settings: BaseModel | None) -> Iterator[Display]:
     """Yield a `Display` for the training in `output`, and mark it as running until the block ends."""
     with curves(output, report.log, settings) as draw, shown_progress(output) as note:
         yield Display(output, report, draw, note)

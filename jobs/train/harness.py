@@ -28,10 +28,10 @@ from nextscale.infra.local_ray import ensure_ray, has_lost_own_ray
 from nextscale.infra.out_of_memory import OutOfMemoryError, is_out_of_memory, oom_kills
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.train.display import displayed
-from nextscale.jobs.train.out_of_memory import Advice, explained, more_memory
-from nextscale.jobs.train.stopping import StopRequest, stoppable
-from nextscale.jobs.train.world import Ending, Log, Past, Pause, Samples, World
+from nextscale.jobs.train.display import open_display
+from nextscale.jobs.train.out_of_memory import Advice, explain_out_of_memory, more_memory
+from nextscale.jobs.train.stopping import StopRequest, stop_on_signals
+from nextscale.jobs.train.world import Ending, Log, PastMetrics, Pause, Samples, World
 
 if TYPE_CHECKING:
     from ray.actor import ActorHandle
@@ -66,7 +66,7 @@ _RECENT_POLLS = 600
 
 An older kill is assumed to have hit an unrelated process.
 """
-_ASK_AGAIN = 25
+_POLLS_PER_REQUEST = 25
 """The number of polls between resource requests to Ray's autoscaler.
 
 The request must be repeated, because other parts of Ray overwrite it with their own every 20 seconds.
@@ -134,8 +134,8 @@ def run_loop(
     if team.most < workers:
         report.log(f"there are {found} GPUs for {workers} workers; {team.most} workers share each step")
     with (
-        displayed(output, report, getattr(task, "settings", None)) as display,
-        stoppable(output, lambda: display.reached > 0, report.log) as install_handlers,
+        open_display(output, report, getattr(task, "settings", None)) as display,
+        stop_on_signals(output, lambda: display.reached > 0, report.log) as install_handlers,
     ):
 
         def tell(done: int, steps: int, figures: dict[str, float]) -> None:
@@ -150,7 +150,9 @@ def run_loop(
             # An OutOfMemoryError, such as one from a reward model, already carries its own advice.
             if isinstance(error, OutOfMemoryError) or not is_out_of_memory(error):
                 raise
-            raise explained(error, bool(team.gpus), team.most, display.reached, less_memory) from error
+            raise explain_out_of_memory(
+                error, bool(team.gpus), team.most, display.reached, less_memory
+            ) from error
         if isinstance(ending, StoppedError):
             report.log(ending.what)  # After a signal, this is the only line that names the step.
     if isinstance(ending, UserError):
@@ -228,7 +230,7 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
             if scaling.num_workers < team.most:
                 config["needs"] = scaling.resources_per_worker
             trainer = TorchTrainer(
-                _enter,
+                _run_worker,
                 train_loop_config=config,
                 torch_config=LoopbackConfig(),
                 scaling_config=scaling,
@@ -240,14 +242,16 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
             except (TrainingFailedError, RayActorError) as error:
                 if StopRequest(output)():
                     raise StoppedError("stopped on request, without a new checkpoint", "training") from error
-                if shortage := _shortage(error, was_killed=relay.saw_oom_kill and not relay.standstill):
+                if shortage := _find_memory_error(
+                    error, was_killed=relay.saw_oom_kill and not relay.standstill
+                ):
                     raise shortage from shortage.__cause__  # a restart would run out of memory again
                 failures = failures + 1 if relay.reached == before else 1
-                reason = relay.standstill or _reason(error)
+                reason = relay.standstill or _describe_failure(error)
                 if failures > RESTARTS:
                     what = f"{RESTARTS} restarts did not help: {reason}"
                     fix = "The same command continues from the last checkpoint; --debug shows the traceback"
-                    raise _user_error(error) or UserError(what, "training", fix) from error
+                    raise _find_user_error(error) or UserError(what, "training", fix) from error
                 log(f"{reason}; training continues from its last checkpoint")
             else:
                 if not isinstance(ending, Pause):
@@ -275,12 +279,14 @@ def find_room(team: Team, log: Log, is_asked_to_stop: Callable[[], bool] = lambd
             cluster, free = ray.cluster_resources(), ray.available_resources()
             scaling = team.scaling(cluster.get("CPU", 1))
             needs = scaling.resources_per_worker
-            possible, room = (min(team.most, _count_room(there, needs)) for there in (cluster, free))
+            possible, room = (
+                min(team.most, _count_fitting_workers(there, needs)) for there in (cluster, free)
+            )
             if room >= team.least and (room == possible or polls >= patience):
                 return replace(scaling, num_workers=room)
             if is_asked_to_stop():
                 raise StoppedError("stopped on request, while waiting for workers", "training")
-            if polls % _ASK_AGAIN == 0:
+            if polls % _POLLS_PER_REQUEST == 0:
                 request_resources(bundles=[needs] * team.most)
             if polls == patience:
                 each = " and ".join(f"{number:g} {name}" for name, number in needs.items())
@@ -292,7 +298,7 @@ def find_room(team: Team, log: Log, is_asked_to_stop: Callable[[], bool] = lambd
             request_resources(bundles=[])  # otherwise the autoscaler keeps the nodes even when they are idle
 
 
-def _count_room(there: Mapping[str, float], needs: Mapping[str, float]) -> int:
+def _count_fitting_workers(there: Mapping[str, float], needs: Mapping[str, float]) -> int:
     """Return the number of workers that fit into the resources `there`, if each worker requires `needs`."""
     return min(int(there.get(name, 0.0) / need + 1e-3) for name, need in needs.items())
 
@@ -335,11 +341,11 @@ class _Relay:
             self._oom_kills.append(oom_kills())
             messages = self._listen()
             for message in messages:
-                self._take(*message)
+                self._handle_message(*message)
             # Count polls instead of time, because the clock keeps running while a machine is busy or paused.
             polls = 0 if messages else polls + 1
             if polls * _POLL_SECONDS > SILENCE_SECONDS:
-                self._end()
+                self._kill_workers()
                 polls = 0
         return future.result()
 
@@ -374,19 +380,19 @@ class _Relay:
         fix = "The same command continues from the last checkpoint"
         raise UserError("Ray's processes were stopped", "training", fix)
 
-    def _take(self, first: ActorHandle | str | int | Past | Samples, *progress: Any) -> None:
+    def _handle_message(self, first: ActorHandle | str | int | PastMetrics | Samples, *progress: Any) -> None:
         """Handle one worker message: a new worker's handle, a log line, progress, past metrics or samples."""
         if isinstance(first, int):
             self.reached = max(self.reached, first)
             self._here.tell(first, *progress)
         elif isinstance(first, str):
             self._here.log(first)
-        elif isinstance(first, Past | Samples):
+        elif isinstance(first, PastMetrics | Samples):
             self._here.show(first)
         else:
             self._workers.append(first)
 
-    def _end(self) -> None:
+    def _kill_workers(self) -> None:
         """Kill the hung workers so that `fit` fails. Ray Train itself may be blocked on one of them."""
         import ray
 
@@ -400,7 +406,7 @@ class _Relay:
         self._workers = []
 
 
-def _enter(config: dict[str, Any]) -> Ending:
+def _run_worker(config: dict[str, Any]) -> Ending:
     """Build this worker's `World` and run the training loop. This is the entry point of each Ray worker."""
     import ray
     import ray.train
@@ -415,7 +421,7 @@ def _enter(config: dict[str, Any]) -> Ending:
             queue.put(message)
 
     def has_room() -> bool:
-        return _count_room(ray.available_resources(), needs) > 0
+        return _count_fitting_workers(ray.available_resources(), needs) > 0
 
     queue.put((ray.get_runtime_context().current_actor,))
     stop = StopRequest(config["output"])
@@ -429,7 +435,7 @@ def _enter(config: dict[str, Any]) -> Ending:
     return ending
 
 
-def _shortage(error: Exception, was_killed: bool) -> BaseException | None:
+def _find_memory_error(error: Exception, was_killed: bool) -> BaseException | None:
     """Return the out-of-memory error behind a failed training, or None if the failure had another cause.
 
     A worker may have raised the error itself, or Ray or this machine's kernel may have killed the worker.
@@ -444,7 +450,7 @@ def _shortage(error: Exception, was_killed: bool) -> BaseException | None:
     return None
 
 
-def _reason(error: Exception) -> str:
+def _describe_failure(error: Exception) -> str:
     """Return a one-line description of why the workers failed."""
     failures: dict[int, Exception] = getattr(error, "worker_failures", {})
     for rank, failure in failures.items():
@@ -459,7 +465,7 @@ def _in_one_line(error: Exception) -> str:
     return f"{type(error).__name__}: {str(error).strip().partition(chr(10))[0]}".rstrip(".")
 
 
-def _user_error(error: Exception) -> UserError | None:
+def _find_user_error(error: Exception) -> UserError | None:
     """Return the `UserError` that caused a worker's failure, or None if there is none."""
     for failure in getattr(error, "worker_failures", {}).values():
         cause: BaseException | None = failure

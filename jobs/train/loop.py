@@ -25,11 +25,11 @@ from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import digest, input_hashes
 from nextscale.jobs.train.allocator import keep_freed_memory
-from nextscale.jobs.train.ceiling import Ceiling
+from nextscale.jobs.train.ceiling import LossCeiling
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.publish import Row, loss_names, to_table
 from nextscale.jobs.train.so_far import name_of
-from nextscale.jobs.train.world import Ending, Past, Pause, SharedError, World
+from nextscale.jobs.train.world import Ending, PastMetrics, Pause, SharedError, World
 
 S = TypeVar("S", bound=BaseModel)
 D = TypeVar("D")
@@ -153,7 +153,7 @@ def train_to_end(
     trainer: Trainer[D],
     steps: int,
     checkpoint_every: int,
-    ceiling: Ceiling | None = None,
+    ceiling: LossCeiling | None = None,
     other_way: str = "",
 ) -> Ending:
     """Train from the newest checkpoint to the last step, and then publish the model.
@@ -173,17 +173,17 @@ def train_to_end(
             rows = trainer.resume()
         except SharedError as error:  # the checkpoint is unreadable, and a restart would not help
             return error
-        world.show(Past(rows.copy()))
+        world.show(PastMetrics(rows.copy()))
         if not rows and world.rank == 0:
-            _say_if_starting_over(world, checkpoints, other_way)
+            _log_if_starting_over(world, checkpoints, other_way)
         with closing(trainer.load(range(len(rows), steps))) as loaded:
             for step in range(len(rows), steps):
                 start = time.monotonic()
                 data = next(loaded)
                 waited = time.monotonic() - start
                 most_norm = largest_norm(rows)
-                rows.append(_checked(world, trainer.step(step, data, most_norm), most_norm))
-                if what := _divergence(rows, steps) or (ceiling and ceiling.broken(rows, steps)):
+                rows.append(_mark_if_skipped(world, trainer.step(step, data, most_norm), most_norm))
+                if what := _describe_divergence(rows, steps) or (ceiling and ceiling.broken(rows, steps)):
                     return trainer.diverged(step, what)
                 seconds = time.monotonic() - start
                 live = {"data_wait": waited / seconds} | trainer.speed(rows[-1], seconds)
@@ -206,7 +206,7 @@ def train_to_end(
         return None
 
 
-def _say_if_starting_over(world: World, checkpoints: Checkpoints, other_way: str) -> None:
+def _log_if_starting_over(world: World, checkpoints: Checkpoints, other_way: str) -> None:
     with suppress(OSError, UserError):  # the other run may be removing its checkpoints
         if other := checkpoints.latest_other():
             line = "starting over at step 1, since {model} had other settings or data, or another schedule. "
@@ -237,7 +237,7 @@ def is_sound(norm: float, most_norm: float) -> bool:
     return math.isfinite(norm) and norm <= most_norm
 
 
-def _checked(world: World, row: Row, most_norm: float) -> Row:
+def _mark_if_skipped(world: World, row: Row, most_norm: float) -> Row:
     """Return a step's metrics, marked as `skipped` and without non-finite values if its update was skipped.
 
     A skipped step is also logged.
@@ -251,7 +251,7 @@ def _checked(world: World, row: Row, most_norm: float) -> Row:
     return finite | {"skipped": 1.0}
 
 
-def _divergence(rows: Sequence[Row], steps: int) -> str | None:
+def _describe_divergence(rows: Sequence[Row], steps: int) -> str | None:
     """Describe the symptom if the recent gradients show that training has diverged, or else return None."""
     # At the last step one non-finite gradient is enough, because no later step can show that the weights are
     # sound.

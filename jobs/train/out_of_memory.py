@@ -10,7 +10,7 @@ from typing import Literal
 from nextscale.infra.out_of_memory import OutOfMemoryError
 from nextscale.jobs.train.settings import Stage
 
-_OF_A_GPU = re.compile(r"CUDA|HIP|CUBLAS|CUDNN|NCCL")
+_GPU_ERROR = re.compile(r"CUDA|HIP|CUBLAS|CUDNN|NCCL")
 _RESUMES = "and run again: it continues from the last checkpoint"
 
 
@@ -30,7 +30,7 @@ Advice = Callable[[Shortage], str]
 """A function that returns the advice (the `fix` of the error) for an out-of-memory failure."""
 
 
-def explained(
+def explain_out_of_memory(
     error: BaseException, has_gpus: bool, workers: int, done: int, advice: Advice
 ) -> OutOfMemoryError:
     """Convert an out-of-memory exception into a one-line `OutOfMemoryError` with advice.
@@ -38,7 +38,7 @@ def explained(
     `done` is the number of completed steps, which the message mentions unless it is 0.
     """
     cause: BaseException | None = error
-    while cause is not None and not _OF_A_GPU.search(str(cause)):
+    while cause is not None and not _GPU_ERROR.search(str(cause)):
         cause = cause.__cause__
     shortage = Shortage("cpu" if not has_gpus else "host" if cause is None else "gpu", workers)
     what = f"{'a GPU' if shortage.of == 'gpu' else 'the machine'} ran out of memory"
@@ -55,17 +55,19 @@ def for_stage(name: str, stage: Stage, shortage: Shortage) -> str:
     section, is_sharded = f"stages.{name}", stage.optimizer != "muon"
     if shortage.of == "host":
         return (
-            _set(section, "offload_optimizer", "false") if stage.offload_optimizer else more_memory(shortage)
+            _advise_setting(section, "offload_optimizer", "false")
+            if stage.offload_optimizer
+            else more_memory(shortage)
         )
     if not stage.gradient_checkpointing:
-        return _set(section, "gradient_checkpointing", "true")
+        return _advise_setting(section, "gradient_checkpointing", "true")
     if shortage.of == "cpu" and shortage.workers > 1:  # the workers may all share one machine's RAM
-        return _set(section, "workers", shortage.workers // 2)
+        return _advise_setting(section, "workers", shortage.workers // 2)
     if shortage.of == "gpu" and is_sharded and shortage.workers > 1 and stage.zero_stage < 3:
-        return _set(section, "zero_stage", 3)
+        return _advise_setting(section, "zero_stage", 3)
     if shortage.of == "gpu" and is_sharded and not stage.offload_optimizer:
-        return _set(section, "offload_optimizer", "true")
-    return _anew(f"{section}.packing.max_tokens", shortage)
+        return _advise_setting(section, "offload_optimizer", "true")
+    return _advise_restart(f"{section}.packing.max_tokens", shortage)
 
 
 def for_batches(section: str, key: str, at_once: int, checkpointing: bool, shortage: Shortage) -> str:
@@ -77,18 +79,20 @@ def for_batches(section: str, key: str, at_once: int, checkpointing: bool, short
     if shortage.of == "host":
         return more_memory(shortage)
     if at_once > 1:
-        return _set(section, key, at_once // 2)
-    return more_memory(shortage) if checkpointing else _set(section, "gradient_checkpointing", "true")
+        return _advise_setting(section, key, at_once // 2)
+    return (
+        more_memory(shortage) if checkpointing else _advise_setting(section, "gradient_checkpointing", "true")
+    )
 
 
 def for_whole_batch(setting: str, shortage: Shortage) -> str:
     """Return the out-of-memory advice for a training that cannot split its batch, whose size is `setting`."""
-    return more_memory(shortage) if shortage.of == "host" else _anew(setting, shortage)
+    return more_memory(shortage) if shortage.of == "host" else _advise_restart(setting, shortage)
 
 
-def _set(section: str, key: str, value: str | int) -> str:
+def _advise_setting(section: str, key: str, value: str | int) -> str:
     return f"Set `{section}.{key}: {value}`, {_RESUMES}"
 
 
-def _anew(setting: str, shortage: Shortage) -> str:
+def _advise_restart(setting: str, shortage: Shortage) -> str:
     return f"{more_memory(shortage)}. Or lower `{setting}`, which restarts training"

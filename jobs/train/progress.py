@@ -116,7 +116,7 @@ def shown_progress(output: str) -> Iterator[Callable[..., None]]:
             write(time.time())
 
     thread = threading.Thread(target=keep_writing, name="progress", daemon=True)
-    with _locked(output):
+    with _lock_folder(output):
         write(time.time())
         thread.start()
         try:
@@ -141,13 +141,13 @@ def running_trainings(home: str) -> list[str]:
     """Return the output folders of all trainings that are running in a home, from any user and recipe."""
     files = storage.list_files(storage.join(home, "checkpoints"))
     begun = (file.uri.removesuffix(f"/{FILE}") for file in files if file.uri.endswith(f"/{FILE}"))
-    return [output for output in begun if (progress := read_progress(output)) and _lives(output, progress)]
+    return [output for output in begun if (progress := read_progress(output)) and _is_alive(output, progress)]
 
 
 def read_standing(output: str) -> Standing | None:
     """Return the status of an unfinished training, or None if it never started."""
     progress = read_progress(output)
-    if progress and _lives(output, progress):
+    if progress and _is_alive(output, progress):
         left = progress.seconds and progress.seconds * ((progress.steps or 0) - progress.step)
         return Standing(True, progress.step, progress.steps, left)
     step = _last_checkpoint(output)
@@ -180,7 +180,7 @@ def _commit() -> str | None:
 
 
 @contextmanager
-def _locked(output: str) -> Iterator[None]:
+def _lock_folder(output: str) -> Iterator[None]:
     """Hold a shared lock on the output folder, if the folder is local and its file system supports locks."""
     with ExitStack() as held:
         if not storage.is_remote(output):
@@ -192,7 +192,7 @@ def _locked(output: str) -> Iterator[None]:
         yield
 
 
-def _lives(output: str, progress: Progress) -> bool:
+def _is_alive(output: str, progress: Progress) -> bool:
     """Return whether the process that wrote a training's progress file is still running."""
     if progress.machine == machine_id() and not storage.is_remote(output):
         descriptor = os.open(output, os.O_RDONLY)

@@ -28,7 +28,7 @@ from nextscale.jobs.formats.token_readers import PackReader
 from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.pack.records import FAMILIES
 from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
-from nextscale.jobs.train.ceiling import Ceiling
+from nextscale.jobs.train.ceiling import LossCeiling
 from nextscale.jobs.train.checkpoints import KEPT
 from nextscale.jobs.train.engine import original_linear, start_engine
 from nextscale.jobs.train.harness import run_loop
@@ -64,7 +64,7 @@ from nextscale.jobs.train.settings import (
 )
 from nextscale.jobs.train.so_far import measurements, name_of, publish_samples, training_of
 from nextscale.jobs.train.start import first_checkpoint, start_model
-from nextscale.jobs.train.world import Ending, Past, Samples, SharedError, World
+from nextscale.jobs.train.world import Ending, PastMetrics, Samples, SharedError, World
 from nextscale.model.hub import PIN
 from nextscale.model.transformer.experts import load_figures
 from nextscale.model.transformer.layout import IGNORED
@@ -219,7 +219,7 @@ class _Trainer:
         if count := min(len(held_out), MOST_HELD_OUT):
             self._held_out = PackOrder(len(held_out), count, world.size, task.seed).slots(0, world.rank)
         self._held_out_loader = replace(self._loader, reader=held_out, caption_dropout=0.0)
-        self.ceiling = Ceiling(config.text_vocabulary + config.codebook_size)
+        self.ceiling = LossCeiling(config.text_vocabulary + config.codebook_size)
         self._rows: list[Row] = []
         self._sampler = task.sampler if world.rank == 0 else None
         if self._sampler and zero_stage == 3:
@@ -243,8 +243,8 @@ class _Trainer:
             # The optimizer's step count excludes skipped steps.
             updates = sum("skipped" not in row for row in before + rows)
             self._engine.restore(found.tensors, updates)
-        if self._world.rank == 0 and (earlier := before or _rows_of(self._stage.start_from)):
-            self._world.show(Past([row | {"step": row["step"] - len(earlier)} for row in earlier]))
+        if self._world.rank == 0 and (earlier := before or _read_earlier_metrics(self._stage.start_from)):
+            self._world.show(PastMetrics([row | {"step": row["step"] - len(earlier)} for row in earlier]))
         self._rows = rows  # the loop appends to this list
         return rows
 
@@ -268,7 +268,7 @@ class _Trainer:
         limit = most_norm if stage.learning_rate else -1.0
         reports, norm = self._engine.update(packed, total_weight, rate, limit)
         row = {"step": step + 1, "weight": total_weight, "learning_rate": rate, "gradient_norm": norm}
-        row |= self._losses(data, reports) | self._loads(reports)
+        row |= self._losses(data, reports) | self._expert_loads(reports)
         if not is_saved(step, stage.steps, stage.checkpoint_every, self.checkpoints):
             return row
         self._sample(step + 1)
@@ -315,9 +315,9 @@ class _Trainer:
                 sums_FS.view(-1).index_add_(0, group_P, values_P)
             loss = float(report.loss_sum.detach())
             total += torch.tensor([loss, weight, packed.spans[-1][1], batch.flops], dtype=torch.float64)
-        return _means(self._world.sum(sums_NFS), self._world.sum(total))
+        return _mean_losses(self._world.sum(sums_NFS), self._world.sum(total))
 
-    def _loads(self, reports: Sequence[LossReport]) -> Row:
+    def _expert_loads(self, reports: Sequence[LossReport]) -> Row:
         """Return the experts' load-balance metrics over all processes, if any, ignoring spare batches."""
         loads = [one.loads_LX * (one.weight_sum > 0) for one in reports if one.loads_LX is not None]
         return load_figures(self._world.sum(torch.stack(loads).sum(0))) if loads else {}
@@ -385,14 +385,14 @@ def learning_rate_of(stage: Stage, step: int) -> float:
     return learning_rate(step - cycle.start, len(cycle), peak, warmup, final, stage.decay)
 
 
-def _rows_of(start_from: str | None) -> list[Row]:
+def _read_earlier_metrics(start_from: str | None) -> list[Row]:
     """Return the per-step metrics of the training that produced `start_from`, if it is in a home."""
     run, steps = training_of(start_from)
     table = measurements(run) if run else None
     return to_rows(table)[: max(steps, default=None)] if table else []
 
 
-def _means(sums_NFS: Tensor, total: Tensor) -> Row:
+def _mean_losses(sums_NFS: Tensor, total: Tensor) -> Row:
     loss, weight, positions, flops = total.tolist()
     # The backward pass takes twice the FLOPs of the forward pass.
     row = {"loss": loss / weight, "tokens": positions, "flops": 3 * flops}

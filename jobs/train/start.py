@@ -79,8 +79,8 @@ def start_model(
     """
     name, stage, own = task.settings.stage_name, task.settings.stage, task.settings.model
     previous = next((folders[0] for key, folders in task.inputs.items() if key.startswith("training/")), None)
-    base = None if previous else _fitting_base(task, world)
-    built = partial(_built_by_first, ALONE if everywhere else world)
+    base = None if previous else _find_compatible_base(task, world)
+    built = partial(_build_on_rank_zero, ALONE if everywhere else world)
     if source := base.transformer if base else previous:
         if find_manifest(source) is None:
             model = built(partial(load_transformer, source))
@@ -96,7 +96,7 @@ def start_model(
         fix = "Set it to false, or train the model again from new tokens"
         raise UserError(what, f"stages.{name}.dialogue", fix)
     had = model.config
-    model = built(partial(_as_the_recipe_says, model, base, task))
+    model = built(partial(_adapt_to_recipe, model, base, task))
     config = model.config
     inputs = ("extra_inputs", "codebook_width", "passes")
     has_new_inputs = any(getattr(had, name) != getattr(config, name) for name in inputs)
@@ -119,7 +119,7 @@ def start_model(
     return model.train()
 
 
-def _built_by_first(world: World, build: Callable[[], NextScaleTransformer]) -> NextScaleTransformer:
+def _build_on_rank_zero(world: World, build: Callable[[], NextScaleTransformer]) -> NextScaleTransformer:
     """Call `build` on rank 0 only. Other ranks get a model of the same configuration on the meta device."""
     if world.size == 1:
         return build()
@@ -138,7 +138,7 @@ def _without_weights(config: TransformerConfig) -> NextScaleTransformer:
         return NextScaleTransformer(config)
 
 
-def _as_the_recipe_says(
+def _adapt_to_recipe(
     model: NextScaleTransformer, base: Base | None, task: Task[TrainSettings]
 ) -> NextScaleTransformer:
     """Adapt the initial model to the recipe's image codebook and model configuration."""
@@ -149,7 +149,7 @@ def _as_the_recipe_says(
     return reconfigured(model, task.settings.model, task.seed)
 
 
-def _fitting_base(task: Task[TrainSettings], world: World) -> Base | None:
+def _find_compatible_base(task: Task[TrainSettings], world: World) -> Base | None:
     """Return the base model that a stage starts from, if any, after rank 0 has checked its compatibility."""
     settings, tokenizer = task.settings, task.inputs["tokenizer/joint"][0]
     find = partial(base_of, settings.stage_name, settings.stage.start_from, settings.model)
@@ -205,7 +205,7 @@ def _read_together(output: str, world: World, keeps: bool) -> NextScaleTransform
     Raises:
         UserError: the model's files are damaged, or were written by another version.
     """
-    found = world.from_first(_look(output) if world.rank == 0 else None)
+    found = world.from_first(_read_model_index(output) if world.rank == 0 else None)
     assert found is not None
     files, config, tensors = found
     if not world.all(not Output(output).changed(files[world.rank :: world.size])):
@@ -224,7 +224,7 @@ def _read_together(output: str, world: World, keeps: bool) -> NextScaleTransform
     return model
 
 
-def _look(output: str) -> tuple[list[FileEntry], TransformerConfig, StoredTensors]:
+def _read_model_index(output: str) -> tuple[list[FileEntry], TransformerConfig, StoredTensors]:
     """Return the weight files, the configuration and the lazy tensors of a finished training's model."""
     with model_folder(output, ".json") as folder:
         config = TransformerConfig.load(folder)

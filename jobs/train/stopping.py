@@ -42,7 +42,7 @@ class StopRequest:
 
 
 @contextmanager
-def stoppable(
+def stop_on_signals(
     output: str, has_begun: Callable[[], bool], log: Callable[[str], None]
 ) -> Iterator[Callable[[], None]]:
     """Turn Ctrl-C, SIGTERM and SIGHUP into a stop request, which is removed when the block ends.
@@ -79,7 +79,7 @@ def stoppable(
 
 
 class _SignalHandlers:
-    """The signal handlers of `stoppable`. They start the thread `asking`, which writes the stop request."""
+    """The signal handlers of `stop_on_signals`. They start the thread `asking`, which requests the stop."""
 
     def __init__(self, asking: threading.Thread, has_begun: Callable[[], bool]) -> None:
         self._asking, self._has_begun = asking, has_begun

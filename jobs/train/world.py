@@ -28,7 +28,7 @@ _LOG: Log = logging.getLogger(__name__).warning
 
 
 @dataclass(frozen=True)
-class Past:
+class PastMetrics:
     """A message with the per-step metrics from before a training loop started or resumed.
 
     The steps of an earlier training that supplied the initial weights are renumbered to end at step 0.
@@ -77,7 +77,7 @@ class World:
     log: Log = _LOG
     has_room: Callable[[], bool] | None = None
     """A function that returns whether more workers could join now, or None if the world may not grow."""
-    show: Callable[[Past | Samples], None] = lambda _: None
+    show: Callable[[PastMetrics | Samples], None] = lambda _: None
     is_asked_to_stop: Callable[[], bool] | None = None
 
     def should_stop(self) -> bool:

@@ -34,7 +34,7 @@ folder, path = pathlib.Path(sys.argv[1]), sys.argv[2]
 nextscale.model.transformer.__path__.insert(0, str(folder))
 
 from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.models.configuration import configured
+from nextscale.jobs.models.configuration import apply_options
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.recipe.schema import recipe_schema
 from nextscale.model.transformer.config import TransformerConfig
@@ -43,7 +43,7 @@ found = {"keys": recipe_schema()["$defs"]["Model"]["properties"]}
 start = TransformerConfig.preset("tiny", text_vocabulary=9, codebook_size=4, codebook_width=2, end_id=0)
 for number, value in enumerate(["null", "30", "null", "0"]):  # each starts from the one before
     model = read_recipe(path, [f"model.cap={value}"]).model
-    configured(start, model, is_trained=number > 0).save(folder / str(number))
+    apply_options(start, model, is_trained=number > 0).save(folder / str(number))
     start = TransformerConfig.load(folder / str(number))
     found[number] = as_compared(model)
 print(json.dumps(found | {"has_torch": "torch" in sys.modules}))

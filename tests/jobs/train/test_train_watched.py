@@ -14,7 +14,7 @@ from tests.waiting import wait_until
 from nextscale.infra.errors import StoppedError
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.pack.settings import Packing
-from nextscale.jobs.train.ceiling import Ceiling
+from nextscale.jobs.train.ceiling import LossCeiling
 from nextscale.jobs.train.checkpoints import finished_steps
 from nextscale.jobs.train.progress import read_progress
 from nextscale.jobs.train.run import learning_rate_of, run
@@ -163,6 +163,6 @@ def test_the_last_checkpoint_before_the_decay_stays_for_a_longer_training(make_s
     ],
 )
 def test_a_loss_that_climbs_and_stays_is_a_divergence(losses, at):
-    ceiling, rows = Ceiling(round(math.exp(7.2))), [{"loss": one} for one in losses]
+    ceiling, rows = LossCeiling(round(math.exp(7.2))), [{"loss": one} for one in losses]
     broken = (done for done in range(1, len(rows) + 1) if ceiling.broken(rows[:done], len(rows)))
     assert next(broken, None) == at
