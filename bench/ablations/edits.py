@@ -1,10 +1,11 @@
-"""Why `builtin` cannot edit: how fast a new model learns to copy an image, by tokenizer and inputs.
+"""Investigate why `builtin` cannot edit images, by measuring how fast a new model learns to copy one.
 
     python -m bench.ablations.edits [--seeds 2]
 
-Each training gets a scene and an instruction, which it may ignore, and has to draw the same scene again. A
-copy is right if everything about the scene is still true of it, judged from the pixels. It also measures how
-many of `builtin`'s edits would be right if it copied perfectly.
+The trials differ in their tokenizer and in the transformer's inputs. Each model gets a synthetic scene and an
+instruction, which it may ignore, and must generate the same scene again. A copy is correct if the pixel-based
+verifier finds every fact about the scene in it. The script also measures how many of `builtin`'s edits would
+be correct if it copied the unedited regions perfectly.
 
 Shapes: B images, N codes of an image, C channels of a code, h w cells of the finest grid, H W pixels.
 """
@@ -53,7 +54,7 @@ TEXT = load_text("builtin")
 
 @dataclass(frozen=True)
 class Trial:
-    """How a training differs from `builtin`'s."""
+    """The tokenizer and transformer inputs of one training run. The defaults match the `builtin` model."""
 
     semantic: bool = True
     """Whether the tokenizer keeps its semantic branch."""
@@ -72,7 +73,7 @@ TRIALS = {
 
 
 def main() -> None:
-    """Train every variant on one thread, and write the result."""
+    """Train every variant on one thread, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--seeds", type=int, default=1, help="trainings of each variant")
     seeds = range(parser.parse_args().seeds)
@@ -97,7 +98,10 @@ def main() -> None:
 
 
 def pixel_branch(whole: ImageTokenizer) -> ImageTokenizer:
-    """The same encoder, pixel codes and decoder; the pixel distance alone chooses the index."""
+    """Build a copy of a tokenizer without its semantic branch.
+
+    The copy has the same pixel encoder, pixel codes and decoder. It chooses codes by pixel distance alone.
+    """
     tokenizer = ImageTokenizer(whole.config.pixel_branch()).eval()
     tokenizer.load_state_dict({name: whole.state_dict()[name] for name in tokenizer.state_dict()})
     return tokenizer
@@ -105,9 +109,13 @@ def pixel_branch(whole: ImageTokenizer) -> ImageTokenizer:
 
 @torch.no_grad()
 def change_far_from_the_edit(tokenizer: ImageTokenizer, edits: Sequence[SceneEdit]) -> dict[str, float]:
-    """How far each branch's features move in cells that, like their neighbours, keep their pixels.
+    """Measure how much an edit changes each tokenizer branch's features in cells far from the edit.
 
-    In mean squared distances, weighted as when the index is chosen.
+    A cell counts if neither its own pixels nor those of its neighbours change.
+
+    Returns:
+        The mean squared distance between the features before and after the edit, for the `semantic` and the
+        `pixel` branch. The distances are weighted as in the codebook lookup.
     """
     before_BCHW = to_tensor([edit.picture_before(SIZE) for edit in edits])
     after_BCHW = to_tensor([edit.picture_after(SIZE) for edit in edits])
@@ -122,9 +130,10 @@ def change_far_from_the_edit(tokenizer: ImageTokenizer, edits: Sequence[SceneEdi
 
 
 def with_perfect_copying(task: EditTask) -> dict[str, float]:
-    """The share of `builtin`'s edits that are right, also once the cells that should stay are restored.
+    """Measure the accuracy of `builtin`'s edits, both as generated and as if it copied perfectly.
 
-    Only for tasks that have one right result.
+    Perfect copying is simulated by restoring the source image in every cell that the edit should not change.
+    This only makes sense for tasks that have a single correct result.
     """
     folder = find_exported("builtin")
     settings = read_exported(folder)
@@ -147,7 +156,10 @@ def with_perfect_copying(task: EditTask) -> dict[str, float]:
 def learn_to_copy(
     trial: Trial, tokenizer: ImageTokenizer, codes_BN: Tensor, edits: Sequence[SceneEdit], seed: int
 ) -> dict[str, float]:
-    """Train a new model on all scenes but the first, each once, and let it copy the first."""
+    """Train a new model to copy images, and return its accuracy and the CPU seconds of the training.
+
+    The first `TESTED` scenes are held out to measure the accuracy. Each other scene is trained on once.
+    """
     torch.manual_seed(seed)
     codes, width = tokenizer.codebook().shape
     config = TransformerConfig.preset(
@@ -175,14 +187,17 @@ def learn_to_copy(
 
 
 def copies(codes_BN: Tensor, edits: Sequence[SceneEdit]) -> Iterator[list[Part]]:
-    """Documents like edits, whose result is their source."""
+    """Yield editing documents (source image, instruction, target image) whose target equals the source."""
     for codes_N, edit in zip(codes_BN.numpy(), edits, strict=True):
         image = ImagePart(SCHEDULE, codes_N, codes_N)
         yield [replace(image, loss=False), TextPart(TEXT.encode(edit.instruction), loss=False), image]
 
 
 def train(model: NextScaleTransformer, documents: Sequence[Sequence[Part]]) -> None:
-    """One pass, at a rate that rises, stays, and falls linearly over the last 60% of the steps."""
+    """Train the model for one pass over the documents.
+
+    The learning rate warms up, stays constant, and then decays linearly over the last 60% of the steps.
+    """
     optimizer = torch.optim.AdamW(model.parameters(), betas=(0.9, 0.95), weight_decay=0, fused=True)
     for step in range(STEPS):
         optimizer.param_groups[0]["lr"] = RATE * min((step + 1) / WARMUP, 1, (STEPS - step) / (0.6 * STEPS))

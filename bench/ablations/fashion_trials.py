@@ -1,7 +1,8 @@
-"""Short trainings of `examples/train_minimal.py` on Fashion-MNIST, each with one change.
+"""Run short trainings of `examples/train_minimal.py` on Fashion-MNIST, each with one setting changed.
 
-Steps are fixed, so that scores do not depend on the machine, and chosen so that the trials of a table take
-about equal CPU time. No test image is used. The same command resumes after the last finished trial.
+The step counts are fixed, so that the scores do not depend on the machine. They are chosen so that the trials
+in one table take about equal CPU time. No test image is used. Running the same command again resumes after
+the last finished trial.
 
 Shapes: I images, B batch, C channels, H W 28 pixels, h w cells of a feature map, N codes of an image.
 """
@@ -41,7 +42,11 @@ import train_minimal as minimal
 
 SCHEDULE = square([1, 2, 4, 7], 4)
 UNSEEN, DOCUMENTS = 2000, 10_000
-"""The first images are not trained on: the judges' reference, then those to score. The next are encoded."""
+"""The number of leading images that are held out, and the number of images that the transformers train on.
+
+The held-out images supply first the judges' reference set and then the images to score. The transformers'
+images follow them.
+"""
 
 TOKENIZERS: dict[str, dict[str, Any]] = {
     "defaults": {},
@@ -67,7 +72,7 @@ CONDITIONING: dict[str, list[ExtraInput]] = {"attention": [], "prompt": ["prompt
 
 
 def main() -> None:
-    """Run the trials and write the result."""
+    """Run all trials, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("idx_folder", type=Path, help="the four idx files of Fashion-MNIST")
     parser.add_argument("work_folder", type=Path)
@@ -94,7 +99,10 @@ def main() -> None:
 
 
 class Trials:
-    """Trainings and their scores. Transformers learn the codes of the tokenizer `defaults`."""
+    """A runner that trains and scores small tokenizers and transformers on Fashion-MNIST.
+
+    All transformers train on the codes of the tokenizer trial named `defaults`.
+    """
 
     def __init__(self, idx_folder: Path, folder: Path) -> None:
         data = load("fashion-mnist", idx_folder, folder)
@@ -114,7 +122,7 @@ class Trials:
         perceptual: float = 0,
         **config: Any,
     ) -> dict[str, float]:
-        """Train and save a tokenizer; return the scores of its reconstructions."""
+        """Train and save a tokenizer, and return the scores of its reconstructions of held-out images."""
         losses = TokenizerLoss(
             ImageTokenizer(replace(minimal.TOKENIZER, **config)),
             LossWeights(l1=l1, margin=margin, perceptual=perceptual, clamp=True),
@@ -139,7 +147,7 @@ class Trials:
         heads: int = 2,
         seed: int = 0,
     ) -> dict[str, float]:
-        """Train a transformer; return its held-out loss."""
+        """Train a transformer, and return its step count, CPU seconds and held-out loss in nats per code."""
         tokenizer, held_out, training = self._encoded
         random.seed(seed)
         torch.manual_seed(seed)
@@ -150,7 +158,7 @@ class Trials:
         return {"steps": steps, "cpu_seconds": round(seconds, 3), "nats_per_code": round(loss, 3)}
 
     def conditioning(self, seed: int, *extra: ExtraInput) -> dict[str, float]:
-        """Train the transformer `defaults` with more inputs; return the scores of its samples."""
+        """Train the default transformer with extra inputs, and return the scores of its generated images."""
         tokenizer, _, training = self._encoded
         random.seed(seed)
         torch.manual_seed(seed)
@@ -187,8 +195,9 @@ class ResNetDistance:
         self._layers = [stem, first, net.layer1[1], net.layer2[0]]
 
     def __call__(self, images_BCHW: Tensor, reconstructions_BCHW: Tensor) -> Tensor:
-        """The distances [B] of images in [-1, 1]."""
-        pair = [((one + 1) / 2 - 0.449) / 0.226 for one in (images_BCHW, reconstructions_BCHW)]  # ImageNet's
+        """Return the perceptual distance [B] between each image and its reconstruction, both in [-1, 1]."""
+        # Normalise with ImageNet's mean and standard deviation.
+        pair = [((one + 1) / 2 - 0.449) / 0.226 for one in (images_BCHW, reconstructions_BCHW)]
         distances = []
         for layer in self._layers:
             pair = [layer(one) for one in pair]

@@ -1,11 +1,11 @@
-"""Two comparisons on generated scenes that no recipe can express; bench/ablations has the others.
+"""Run two comparisons on synthetic scenes that a recipe cannot express. bench/ablations has the others.
 
     python -m bench.ablations.findings order        scale by scale against code by code
     python -m bench.ablations.findings riddles      the builtin model, with and without thinking first
 
-Each writes a results file and a picture. Every training runs on one thread, timed in processor seconds. It is
-judged by how well it predicts the codes of unseen pictures, and by the share of its own pictures of single
-shapes that show exactly what a prompt asks for.
+Each comparison writes a result file and a chart. Every training runs on one thread for a fixed CPU time. The
+trained model is scored by its loss on the codes of held-out images, and by the fraction of its generated
+single-shape images that match their prompt exactly.
 """
 
 from __future__ import annotations
@@ -62,19 +62,19 @@ SCHEDULE = square((1, 2, 3, 4, 6, 8), CELL)
 SCENES, HELD_OUT, ENCODED_AT_ONCE = 8000, 200, 100
 BATCH, RATE, FINAL_RATE = 4, 2e-3, 0.05
 WARMUP = 0.02
-"""Share of the time that the learning rate rises."""
+"""The fraction of the training time during which the learning rate warms up."""
 RESOLUTION = 1_000_000
-"""Steps of the schedule, which follows the clock."""
+"""The number of virtual steps in the learning rate schedule, onto which the elapsed CPU time is mapped."""
 PROMPTS, DRAWN_AT_ONCE = 120, 40
 TEMPERATURES = (0.6, 0.2)
-"""Each model is sampled with all, and judged by its best one."""
+"""The sampling temperatures to try. Each model is scored at the temperature that suits it best."""
 RIDDLES, MAX_THOUGHT = 120, 120
-"""How many are asked, about scenes with one shape, and the length of what is written before the picture."""
+"""The number of riddles about single-shape scenes, and the maximum tokens of reasoning before each image."""
 TITLES = {"accuracy": "Pictures that are right", "nats_per_picture": "Nats per picture (less is better)"}
 
 
 Order = Literal["scales", "codes"]
-"""Whether a picture's codes are predicted a scale at a time, or one at a time like text."""
+"""The prediction order of an image's codes: a whole scale per step, or one code per step like text."""
 
 ORDERS: dict[str, Order] = {"scale by scale": "scales", "code by code": "codes"}
 MODES: dict[str, Mode] = {"drawn at once": "picture", "solved first": "think"}
@@ -82,7 +82,10 @@ MODES: dict[str, Mode] = {"drawn at once": "picture", "solved first": "think"}
 
 @dataclass(frozen=True)
 class World:
-    """Scenes before they are quantised. The last `HELD_OUT` are not trained on."""
+    """The captions and unquantised tokenizer features of the synthetic scenes that all trainings share.
+
+    The last `HELD_OUT` scenes are not trained on.
+    """
 
     captions: list[str]
     features_NChw: npt.NDArray[np.float32]
@@ -93,7 +96,7 @@ Scenes = list[tuple[TextPart, ImagePart]]
 
 
 def main() -> None:
-    """Run every trial of a study with every seed; write the result and its picture."""
+    """Run every trial of a study with every seed, and write the result file and a chart."""
     options = parse()
     study, settings = options.study, {"seeds": options.seeds, "prompts": PROMPTS}
     calls: dict[str, Callable[[int], dict[str, Any]]]
@@ -111,7 +114,7 @@ def main() -> None:
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command-line arguments."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("study", nargs="?", default="order", choices=["order", "riddles"])
     parser.add_argument("--seconds", type=float, default=120, help="of each training")
@@ -122,7 +125,7 @@ def parse() -> argparse.Namespace:
 
 @torch.no_grad()
 def draw_world() -> World:
-    """Draw and encode the scenes that all trainings share."""
+    """Render the scenes that all trainings share, and compute their unquantised tokenizer features."""
     tokenizer = load_tokenizer("builtin/decoder")
     samples = [make_sample(0, index, SIZE) for index in range(SCENES + HELD_OUT)]
     features = []
@@ -135,7 +138,7 @@ def draw_world() -> World:
 
 @torch.no_grad()
 def tokenise(world: World, text: TextTokenizer) -> tuple[ImageTokenizer, Scenes]:
-    """The image tokenizer, and all scenes in its codes."""
+    """Quantise the scenes, and return the image tokenizer and each scene's caption tokens and image codes."""
     tokenizer, pictures = load_tokenizer("builtin/decoder"), []
     for features_NChw in torch.split(torch.from_numpy(world.features_NChw), ENCODED_AT_ONCE):
         found = tokenizer.quantizer(features_NChw, SCHEDULE.grids)
@@ -144,7 +147,7 @@ def tokenise(world: World, text: TextTokenizer) -> tuple[ImageTokenizer, Scenes]
 
 
 def run(world: World, order: Order, seconds: float, seed: int) -> dict[str, Any]:
-    """Train and judge one model."""
+    """Train one model for `seconds` of CPU time, and return its step count, held-out loss and accuracy."""
     text = load_text("builtin")
     tokenizer, scenes = tokenise(world, text)
     model = new_model(order, seed, text, tokenizer)
@@ -163,7 +166,7 @@ def assess(
     text: TextTokenizer,
     tokenizer: ImageTokenizer,
 ) -> dict[str, float]:
-    """How well a model predicts and draws."""
+    """Return a model's held-out loss, its accuracy at the best temperature, and that temperature."""
     asked = random_prompts(1, PROMPTS, ("single_object", "colors"))
     accuracy = {t: judge(model, order, text, tokenizer, asked, t) for t in TEMPERATURES}
     best = max(accuracy, key=lambda temperature: accuracy[temperature])
@@ -178,7 +181,10 @@ def assess(
 def new_model(
     order: Order, seed: int, text: TextTokenizer, tokenizer: ImageTokenizer
 ) -> NextScaleTransformer:
-    """A transformer with random weights. Codes that are predicted like text are further text ids."""
+    """Build a tiny transformer with random weights.
+
+    For code-by-code prediction, the image codes are appended to the text vocabulary.
+    """
     torch.manual_seed(seed)
     codes = tokenizer.config.codebook_size
     config = TransformerConfig.preset(
@@ -202,7 +208,7 @@ def train(
     seconds: float,
     text: TextTokenizer,
 ) -> int:
-    """Train on scenes with one shape for so many processor seconds; return the number of steps."""
+    """Train on single-shape scenes for `seconds` of CPU time, and return the number of steps taken."""
     rng = np.random.default_rng(seed)
     optimizer = torch.optim.AdamW(model.parameters(), RATE, (0.9, 0.95), weight_decay=0.05, fused=True)
     start, steps = time.process_time(), 0
@@ -225,13 +231,13 @@ def train(
 
 
 def in_order(picture: ImagePart, order: Order, text: TextTokenizer) -> Part:
-    """A picture as an order predicts it."""
+    """Return the image unchanged for next-scale prediction, or as text tokens for code-by-code prediction."""
     return TextPart(picture.targets + text.size) if order == "codes" else picture
 
 
 @torch.no_grad()
 def unseen_loss(model: NextScaleTransformer, scenes: Scenes, order: Order, text: TextTokenizer) -> float:
-    """Nats that the codes of an unseen picture take, given its caption."""
+    """Return the mean loss per held-out image in nats, summed over its codes, given its caption."""
     documents = (
         [replace(caption, loss=False), in_order(picture, order, text)] for caption, picture in scenes
     )
@@ -246,7 +252,7 @@ def judge(
     asked: Sequence[Prompt],
     temperature: float,
 ) -> float:
-    """The share of pictures that show exactly what was asked for."""
+    """Generate an image for each prompt, and return the fraction that match their prompt exactly."""
     right = []
     for start in range(0, len(asked), DRAWN_AT_ONCE):
         some = asked[start : start + DRAWN_AT_ONCE]
@@ -259,7 +265,7 @@ def judge(
 def write(
     model: NextScaleTransformer, order: Order, text: TextTokenizer, asked: Sequence[str], temperature: float
 ) -> Tensor:
-    """The codes [B, tokens] of a picture for each text."""
+    """Generate an image for each prompt, and return the codes [B, tokens]."""
     like_text = order == "codes"
     requests = [
         Request(
@@ -278,7 +284,11 @@ def write(
 
 
 def codes_of(parts: Sequence[Part], first: int) -> np.ndarray[Any, np.dtype[np.int64]]:
-    """The codes of a written picture; those that the model left out are 0, and text in between is, too."""
+    """Extract an image's codes from the parts that the model generated.
+
+    If the codes were generated as text tokens, `first` is the token id of code 0. Missing codes become 0, and
+    so do ordinary text tokens among the codes.
+    """
     for part in parts:
         if isinstance(part, ImagePart):
             return np.asarray(part.targets, np.int64)
@@ -289,7 +299,10 @@ def codes_of(parts: Sequence[Part], first: int) -> np.ndarray[Any, np.dtype[np.i
 
 
 def solve(how: str, seed: int) -> dict[str, float]:
-    """The share of riddles that the model that comes with this package draws right."""
+    """Return the fraction of riddle prompts for which the `builtin` model generates the correct image.
+
+    `how` is a key of `MODES`, and says whether the model reasons in text before it generates the image.
+    """
     generator, sampling = shipped()
     scenes = (Truth.model_validate_json(make_sample(seed + 1, n, SIZE).truth) for n in count())
     right = []
@@ -303,13 +316,16 @@ def solve(how: str, seed: int) -> dict[str, float]:
 
 
 def asked_for(truth: Truth) -> Truth:
-    """What a riddle says of a scene with one shape: its kind and colour, but not its size and background."""
+    """Reduce a single-shape scene's ground truth to the facts that a riddle gives.
+
+    The shape's kind and colour are kept. Its size and the background are dropped.
+    """
     include = tuple(clause.model_copy(update={"size": None}) for clause in truth.include)
     return truth.model_copy(update={"include": include, "background": None})
 
 
 def shipped() -> tuple[Generator, Sampling]:
-    """The model that comes with this package, and how to sample from it."""
+    """Load the `builtin` model, and return its generator and its default sampling settings."""
     folder = find_exported("builtin")
     settings = read_exported(folder)
     level = settings.levels[settings.level]
@@ -318,7 +334,7 @@ def shipped() -> tuple[Generator, Sampling]:
 
 
 def show(figures: Mapping[str, Sequence[Mapping[str, float]]]) -> bytes:
-    """A chart for each measure, with a bar for the mean of each trial and a dot for each seed."""
+    """Render a chart for each metric, with a bar for each trial's mean and a dot for each seed."""
     measures = [measure for measure in TITLES if measure in next(iter(figures.values()))[0]]
     figure = new_figure(9, 1 + 0.35 * len(figures))
     (charts,) = figure.subplots(1, len(measures), sharey=True, squeeze=False)

@@ -1,10 +1,10 @@
-"""What reinforcement gains on the drawn world: a baseline, single changes to it, and another reward.
+"""Measure what GRPO gains on synthetic scenes, with a baseline, single changes to it, and another reward.
 
     python -m bench.ablations.grpo_study --model FOLDER [--home FOLDER]
 
-The model should be half trained; docs/reinforcement.md says which one was used. It learns from prompts about
-several shapes, and is judged on others, before and after with the same seeds. With `--home`, a killed study
-continues.
+The model should be half trained; docs/reinforcement.md says which one was used. It trains on prompts about
+several shapes. It is evaluated on held-out prompts before and after training, with the same seeds. With
+`--home`, an interrupted study resumes.
 """
 
 from __future__ import annotations
@@ -54,9 +54,9 @@ SEVERAL = ("two_object", "counting", "position", "color_attr")
 PROMPTS = random_prompts(100, 1400, SEVERAL)
 UNSEEN = {one.truth for one in PROMPTS if int(digest(one.truth.to_dict()), 16) % 3 == 0}
 HELD_OUT = [one for one in PROMPTS if one.truth in UNSEEN][:400]
-"""No prompt with the same clauses and background is trained on, in any wording."""
+"""The evaluation prompts. No training prompt has the same clauses and background, in any wording."""
 SINGLE = random_prompts(101, 60, ("single_object", "colors", "place"))
-"""Kinds of prompts that are not trained on: are they forgotten?"""
+"""Single-shape prompts, which are never trained on. They show whether the model forgets."""
 DRAWN_AT_ONCE = 10
 SAMPLING = Sampling(guidance=1, temperature=0.8, final_temperature=0.1)
 
@@ -81,7 +81,7 @@ TRIALS: dict[str, dict[str, Any]] = {
 
 
 def main() -> None:
-    """Run every trial with every seed; write the result and its picture."""
+    """Run every trial with every seed, and write the result file and a chart of the reward."""
     options = parse()
     model = find_exported(options.model)
     server = make_server(
@@ -122,7 +122,7 @@ def main() -> None:
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command-line arguments."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--model", default="builtin", help="a folder that `nextscale export` wrote")
     parser.add_argument("--home", help="where the trainings are kept")
@@ -132,7 +132,11 @@ def parse() -> argparse.Namespace:
 
 
 def run(home: str, model: str, changes: dict[str, Any], seed: int) -> dict[str, Any]:
-    """Reinforce the model, and judge the result."""
+    """Train the model with GRPO, using the baseline settings plus `changes`, and evaluate the result.
+
+    Returns:
+        The per-prompt metrics of `evaluate`, plus the reward (`curve`) and `diversity` of each training step.
+    """
     exported, file = read_exported(model), f"{home}/prompts-{seed}.jsonl"
     prompts = [one for one in PROMPTS if one.truth not in UNSEEN]
     publish_bytes(
@@ -161,7 +165,7 @@ def run(home: str, model: str, changes: dict[str, Any], seed: int) -> dict[str, 
 
 
 def evaluate(model: str, transformer: str) -> dict[str, list[float]]:
-    """Measures of one picture for each prompt that is not trained on."""
+    """Generate an image for each held-out prompt, and return each metric as a list of per-prompt values."""
     exported, prompts = read_exported(model), [*HELD_OUT, *SINGLE]
     generator = Generator.load(transformer, f"{model}/decoder", exported.levels[exported.level], "builtin")
     requests = [
@@ -183,7 +187,7 @@ def evaluate(model: str, transformer: str) -> dict[str, list[float]]:
 
 
 def kilobytes(picture: Image.Image) -> float:
-    """The size of a picture as a JPEG file."""
+    """Return the size of an image in kilobytes when it is saved as a JPEG of quality 95."""
     file = io.BytesIO()
     picture.save(file, "JPEG", quality=95)
     return file.tell() / 1000
@@ -192,7 +196,10 @@ def kilobytes(picture: Image.Image) -> float:
 def summary(
     before: dict[str, list[float]], baseline: list[dict[str, Any]], runs: list[dict[str, Any]]
 ) -> dict[str, Any]:
-    """Each measure by seed, and its gain over the start and over the baseline."""
+    """Summarise a trial: each metric's mean per seed, and its gain over the initial model and the baseline.
+
+    The summary also has the sample diversity at the start and at the end of training.
+    """
     diversity = np.mean([one["diversity"] for one in runs], axis=0)
     found: dict[str, Any] = {
         "diversity": np.round([diversity[:5].mean(), diversity[-WINDOW:].mean()], 3).tolist()
@@ -208,7 +215,10 @@ def summary(
 
 
 def estimate(gains: np.ndarray[Any, Any]) -> list[float]:
-    """The mean of gains [seeds, prompts] and the ends of its 95% interval, from resampling both."""
+    """Return the mean of the gains [seeds, prompts], followed by the bounds of its 95% confidence interval.
+
+    The interval comes from a bootstrap that resamples both the seeds and the prompts.
+    """
     rng = np.random.default_rng(0)
     means = [gains[np.ix_(*(rng.integers(n, size=n) for n in gains.shape))].mean() for _ in range(5000)]
     return [round(float(one), 3) for one in (gains.mean(), *np.quantile(means, [0.025, 0.975]))]

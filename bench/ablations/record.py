@@ -1,4 +1,4 @@
-"""Record the comparison of a finished home's variants: a results file, and a picture of some curves.
+"""Record the comparison of a finished home's variants, as a result file and a chart of training curves.
 
 nextscale run --recipe ablation-tokenizer --home HOME
 python -m bench.ablations.record HOME --curves "held-out image loss"

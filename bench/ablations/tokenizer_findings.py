@@ -1,11 +1,12 @@
-"""The paper's two findings about training the tokenizer (3.1), at small scale on a folder of pictures.
+"""Test the paper's two findings about tokenizer training (section 3.1) at small scale, on a folder of images.
 
 1. Joint training from a trained pixel branch, compared with joint training from scratch for the same total
    number of steps.
-2. Leaving out half of the middle scales in training, compared with leaving out none.
+2. Dropping half of the middle scales in training, compared with dropping none.
 
-Every arm is measured on the same held-out pictures by PSNR (dB of 8-bit pictures) and by the cosine of
-decoded semantic features to the teacher's. Seeds change initial weights, batches and dropout.
+Every arm is measured on the same held-out images, by PSNR (in dB, on 8-bit images) and by the cosine
+similarity between the decoded semantic features and the teacher's. The seed changes the initial weights, the
+batches and the dropout.
 
     python -m bench.ablations.tokenizer_findings [PICTURES] [--semantic FOLDER] [--seeds 0 1 2] [--steps 150]
 """
@@ -45,7 +46,7 @@ ARMS = {"warm": ("warm", 0.0), "scratch": ("scratch", 0.0), "warm, dropout 0.5":
 
 
 def main() -> None:
-    """Train every arm with every seed and write the results."""
+    """Train every arm with every seed, and write the result file."""
     options = parse()
     torch.set_num_threads(options.threads)
     pictures = Pictures.load(options.pictures)
@@ -63,7 +64,7 @@ def main() -> None:
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command-line arguments."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument(
         "pictures",
@@ -82,7 +83,7 @@ def parse() -> argparse.Namespace:
 
 
 def compare(figures: dict[str, list[dict[str, float]]]) -> dict[str, dict[str, float]]:
-    """The difference in PSNR for each finding, per seed: mean and standard deviation."""
+    """Return the mean and standard deviation over seeds of the PSNR difference for each finding."""
     pairs = {"warm_minus_scratch": ("warm", "scratch"), "dropout_minus_none": ("warm, dropout 0.5", "warm")}
     return {name: _difference(figures[one], figures[other]) for name, (one, other) in pairs.items()}
 
@@ -95,7 +96,7 @@ def _difference(one: list[dict[str, float]], other: list[dict[str, float]]) -> d
 
 @dataclasses.dataclass(frozen=True)
 class Pictures:
-    """Square pictures [N, 3, 256, 256] in [-1, 1]."""
+    """The training and held-out images, each [N, 3, 256, 256] in [-1, 1], with their scale schedule."""
 
     schedule: ScaleSchedule
     train: Tensor
@@ -103,7 +104,10 @@ class Pictures:
 
     @classmethod
     def load(cls, folder: Path | None) -> Pictures:
-        """All pictures of a folder in order of name, or scenes; every twelfth is held out."""
+        """Load a folder's images in name order, or render synthetic scenes if `folder` is None.
+
+        Every twelfth image is held out.
+        """
         schedule = next(s for s in table14(12) if s.width == s.height)
         if folder is None:
             files = [make_sample(0, number, schedule.width).png for number in range(SCENES)]
@@ -117,14 +121,18 @@ class Pictures:
 
 
 class Arm:
-    """One kind of training, with one seed."""
+    """One tokenizer training run of the study, with one configuration and one seed."""
 
     def __init__(self, config: TokenizerConfig, pictures: Pictures, options: argparse.Namespace) -> None:
         self._config, self._pictures, self._options = config, pictures, options
         self._draw = torch.Generator().manual_seed(config.seed)
 
     def train(self, start: str) -> dict[str, float]:
-        """Train from a trained pixel branch or from scratch; return the measurements."""
+        """Train the joint tokenizer, and return its held-out PSNR and semantic cosine similarity.
+
+        If `start` is `scratch`, the joint training runs for twice the steps. Otherwise, the pixel branch is
+        trained first and the joint training starts from it.
+        """
         steps = self._options.steps
         joint, schedule = ImageTokenizer(self._config), self._pictures.schedule
         assert joint.semantic_encoder is not None
