@@ -1,6 +1,6 @@
 """Compare our recipes with VAR's transformer and a diffusers UNet, at equal CPU time.
 
-Everything is kept in WORK_FOLDER: the same command continues where it stopped, and only an interrupted
+All results are cached in WORK_FOLDER. The same command resumes where it stopped, and only an interrupted
 training starts again. Use a new folder after you change a recipe. docs/findings.md describes the method.
 
 Shapes: N images, C channels, H W pixels.
@@ -32,11 +32,11 @@ from nextscale.jobs.train.allocator import keep_freed_memory
 
 PICTURES = Path(__file__).parents[2] / "docs" / "pictures"
 SAMPLES, BATCH = {"search": 200, "test": 500}, 50
-"""Images behind a score, by reference; and those generated together."""
+"""The number of images generated per score for each reference set, and the batch size for generating them."""
 
 
 def main() -> None:
-    """Train and score the models; write the figures and the pictures once all are done."""
+    """Train and score the models, then write the result file, a sample sheet and a chart."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("dataset", choices=["fashion-mnist", "cifar-10"])
     parser.add_argument("data", type=Path, help="what fashion_data.py or cifar_data.py reads")
@@ -52,7 +52,7 @@ def main() -> None:
         parser.error(f"{options.var_checkout} has no models/var.py. Name a checkout of FoundationVision/VAR.")
     torch.set_num_threads(1)
     torch.set_flush_denormal(True)
-    keep_freed_memory()  # as our trainings do
+    keep_freed_memory()  # nextscale's own trainings use the same allocator setting.
     study = Study(options.dataset, options.data, options.var_checkout, options.work_folder.resolve())
     if options.only:
         print(json.dumps(study.measure(options.only), indent=2))
@@ -77,7 +77,7 @@ def main() -> None:
 
 
 class Study:
-    """The trainings and scores in a work folder."""
+    """A runner that trains, samples and scores the models for one dataset, caching results in a folder."""
 
     def __init__(self, dataset: str, data: Path, var_checkout: Path, folder: Path) -> None:
         self._race, self._checkout, self._folder = RACES[dataset], var_checkout, folder
@@ -91,7 +91,10 @@ class Study:
         }
 
     def measure(self, name: str) -> dict[str, Any]:
-        """Train a model with each seed, choose its sampling with the first, and score it on the test set."""
+        """Train a model with each seed, and score it against the test set.
+
+        The sampling settings are chosen with the first seed's last checkpoint.
+        """
         race = self._race
         runs = [self.train(name, seed) for seed in race.seeds]
 
@@ -110,13 +113,16 @@ class Study:
         return found | self._settings(name)
 
     def train(self, name: str, seed: int) -> list[dict[str, Any]]:
-        """The checkpoints of a model with their CPU seconds, which include tokenizer and extraction."""
+        """Train a model unless it is cached, and return its checkpoints with their CPU seconds.
+
+        For models that use codes, the seconds include tokenizer training and token extraction.
+        """
         if name in self._race.recipes:
             return self._pipelines[name, seed].points()
         return list(kept(self._folder, f"{name}/{seed}/points", partial(self._train_peer, name, seed)))
 
     def ceilings(self) -> dict[str, Tensor]:
-        """Real images [N, C, H, W], and what each recipe's tokenizer makes of them."""
+        """Return real test images [N, C, H, W] and each recipe's reconstructions of them, by name."""
         found = {"real": self._judges.real_NCHW}
         for name in self._race.recipes:
             decoded_NCHW = self._pipelines[name, 0].reconstruct(race_data.to_rgb(found["real"]))
@@ -124,7 +130,7 @@ class Study:
         return found
 
     def loss_curve(self, settings: Settings) -> Any:
-        """The held-out loss of our transformer, in a training of its own."""
+        """Train our transformer with these settings, and return its held-out loss over CPU time."""
 
         def curve() -> dict[str, Any]:
             model, (codes, labels_N) = self._new("nextscale", 0, **settings), self._inputs("nextscale", 0)
@@ -136,14 +142,20 @@ class Study:
         return kept(self._folder, f"sizes/{_key(settings)}", curve)
 
     def score(self, key: str, images: Callable[[], Tensor], reference: str) -> dict[str, float]:
-        """The scores of some images, which are made only if their scores are not kept yet."""
+        """Score a set of images against a reference set, and cache the scores under `key`.
+
+        `images` is called only if the scores are not cached yet.
+        """
         exact = kept(self._folder, f"scores/{key}", lambda: self._judges.score(images(), reference))
         scores = {name: round(value, 3) for name, value in exact.items()}
         print(key, scores, flush=True)
         return scores
 
     def sample(self, name: str, seed: int, checkpoint: int, sampling: Settings, reference: str) -> Tensor:
-        """Images [N, C, H, W] in bytes, class by class. Those of the search have other random numbers."""
+        """Generate uint8 images [N, C, H, W] from a checkpoint, sorted by class, and cache them in a file.
+
+        The `search` and `test` references use different random seeds.
+        """
         file = self._folder / "samples" / f"{_key(name, seed, checkpoint, sampling, reference)}.safetensors"
         if not file.exists():
             if name in self._race.recipes:
@@ -158,7 +170,7 @@ class Study:
         return load_file(file)["images"]
 
     def _settings(self, name: str) -> dict[str, Any]:
-        """The `chosen` settings of a model, and any `trials` behind them."""
+        """Return a model's `chosen` hyperparameters, and the `trials` of the search if there was one."""
         if self._race.peers:
             return {"chosen": self._race.peers.get(name) or self._race.recipes[name]}
         module = {"nextscale": minimal, "var": var, "unet": unet}[name]
@@ -168,7 +180,8 @@ class Study:
     def _train_peer(self, name: str, seed: int) -> list[dict[str, Any]]:
         clock = self._pipelines["nextscale", seed].clock
         spent = 0 if name == "unet" else clock["extraction"]
-        # A recipe has fixed steps, so it may overrun on a slow machine.
+        # A recipe has a fixed number of steps, so it may exceed the time budget on a slow machine. The peer
+        # then gets the same longer time.
         left = max(60 * self._race.minutes, clock["training"]) - spent
         settings = self._settings(name)["chosen"]
         stops = [left * done // QUARTERS for done in range(1, QUARTERS + 1)]

@@ -1,4 +1,6 @@
-"""A small CNN that judges images of 28 or 32 pixels. It learns from real training images alone.
+"""A small CNN classifier that scores generated images of 28x28 or 32x32 pixels.
+
+It is trained only on real training images.
 
 Shapes: N images, C channels, H W pixels, D features, K classes.
 """
@@ -14,7 +16,7 @@ EPOCHS, BATCH_SIZE, LEARNING_RATE = 2, 100, 4e-3
 
 
 class Classifier(nn.Module):
-    """Three convolutions and a hidden layer, whose activations are the features."""
+    """An image classifier with three convolutions and a hidden layer, whose output serves as features."""
 
     def __init__(self, channels: int) -> None:
         super().__init__()
@@ -27,13 +29,13 @@ class Classifier(nn.Module):
         self.to(memory_format=torch.channels_last)
 
     def forward(self, images_NCHW: Tensor) -> tuple[Tensor, Tensor]:
-        """The features [N, D] and logits [N, K] of images in bytes."""
+        """Return the features [N, D] and class logits [N, K] of uint8 images."""
         features_ND = self.body(images_NCHW / 127.5 - 1)
         return features_ND, self.head(features_ND)
 
 
 def train_classifier(images_NCHW: Tensor, labels_N: Tensor) -> Classifier:
-    """A new classifier, trained with a fixed seed."""
+    """Train a new classifier with a fixed seed, and return it in evaluation mode."""
     torch.manual_seed(0)
     model = Classifier(images_NCHW.shape[1])
     batches = torch.split(torch.cat([torch.randperm(len(labels_N)) for _ in range(EPOCHS)]), BATCH_SIZE)

@@ -1,4 +1,4 @@
-"""The datasets of the race, as tensors.
+"""Load Fashion-MNIST and CIFAR-10 as tensors for the model comparison in `race.py`.
 
 Shapes: N images, C channels, H W pixels.
 """
@@ -16,11 +16,17 @@ from bench.data import cifar_data, fashion_data
 
 CLASSES = {"fashion-mnist": fashion_data.CLASSES, "cifar-10": cifar_data.CLASSES}
 ENCODED = {"fashion-mnist": 20_000, "cifar-10": 30_000}
-"""Images that the pipeline gets. Encoding takes time, so only the UNet learns from all."""
+"""The number of training images that the pipeline gets from each dataset.
+
+Encoding takes time, so only the UNet, which needs no codes, trains on the whole dataset.
+"""
 
 
 def load(name: str, path: Path, folder: Path) -> dict[str, tuple[Tensor, Tensor]]:
-    """Images [N, C, H, W] in bytes and labels [N] of `train` and `test`. Also writes `folder/source`."""
+    """Load a dataset's `train` and `test` splits, each as uint8 images [N, C, H, W] and labels [N].
+
+    The first call caches the tensors in `folder`, and writes the pipeline's Parquet input to `folder/source`.
+    """
     file = folder / "images.safetensors"
     if not file.exists():
         if name == "cifar-10":
@@ -38,11 +44,11 @@ def load(name: str, path: Path, folder: Path) -> dict[str, tuple[Tensor, Tensor]
 
 
 def to_rgb(images_NCHW: Tensor) -> Tensor:
-    """Bytes to the three channels in [-1, 1] that a tokenizer reads."""
+    """Convert uint8 images to the tokenizer's input format: three channels with values in [-1, 1]."""
     return (images_NCHW / 127.5 - 1).expand(-1, 3, -1, -1)
 
 
 def to_bytes(images_NCHW: Tensor, channels: int) -> Tensor:
-    """The reverse of `to_rgb`."""
+    """Convert images in [-1, 1] to uint8, averaging the colour channels if `channels` is 1."""
     images_NCHW = images_NCHW.mean(dim=1, keepdim=True) if channels == 1 else images_NCHW
     return (127.5 * (images_NCHW + 1)).round().clamp(0, 255).byte()

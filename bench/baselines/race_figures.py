@@ -1,4 +1,4 @@
-"""The pictures of docs/findings.md: scores and losses against training time, and a sheet of samples.
+"""Render the charts for docs/findings.md: scores and losses against training time, and a sample sheet.
 
 Shapes: N images, C channels, H W pixels.
 """
@@ -35,11 +35,15 @@ PANELS = {
     "frechet_classifier": "Fréchet distance, classifier",
 }
 SHOWN, LABELS, GAP = 5, 76, 12
-"""Images per class on the sheet, and pixels for the names of classes and between blocks."""
+"""The sample sheet's images per class, its label column's width, and the gap between blocks in pixels."""
 
 
 def save_curves(figures: Mapping[str, Any], path: Path) -> None:
-    """A panel per score, with the ceilings as dashed lines and later seeds as crosses."""
+    """Save a chart of each model's scores against training time, with one panel per score.
+
+    Dashed lines show the scores of real and reconstructed images. Crosses show the final scores of the seeds
+    after the first.
+    """
     figure = style.new_figure(10.5, 3.6)
     for axes, (score, title) in zip(figure.subplots(1, len(PANELS)), PANELS.items(), strict=True):
         for name, model in figures["models"].items():
@@ -62,7 +66,7 @@ def save_curves(figures: Mapping[str, Any], path: Path) -> None:
 
 
 def save_sizes(curves: Sequence[Mapping[str, Any]], path: Path) -> None:
-    """Held-out loss against CPU time, with a line per size."""
+    """Save a chart of held-out loss against CPU time, with one line per model size."""
     figure = style.new_figure(6.4, 3.6)
     axes = figure.subplots()
     for one, colour in zip(curves, (style.GREEN, style.BLUE, style.ORANGE), strict=True):
@@ -75,7 +79,10 @@ def save_sizes(curves: Sequence[Mapping[str, Any]], path: Path) -> None:
 
 
 def save_sheet(blocks: Mapping[str, Tensor], classes: Sequence[str], path: Path) -> None:
-    """The first images of each class, side by side; each block [N, C, H, W] is sorted by class."""
+    """Save a sheet of sample images, with one row per class and one block of columns per entry of `blocks`.
+
+    Each entry holds images [N, C, H, W] sorted by class. The first `SHOWN` images of each class are shown.
+    """
     side = blocks["real"].shape[-1]
     width, top = SHOWN * side + GAP, 22
     sheet = Image.new("RGB", (LABELS + len(blocks) * width, top + len(classes) * side + GAP), "white")

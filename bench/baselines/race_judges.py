@@ -1,4 +1,4 @@
-"""Score images by a classifier and by DINOv2.
+"""Score generated images with a small classifier and with DINOv2 features.
 
 Shapes: N images, C channels, H W pixels, D features.
 """
@@ -19,16 +19,19 @@ from nextscale.jobs.evaluate.scores import frechet_distance, precision_recall
 
 ENCODER, ENCODER_SIZE = "facebook/dinov2-small", 56
 PER_CLASS = 50
-"""Images of each class behind a score. Fréchet distances are comparable only at equal numbers."""
+"""The number of images per class in a scored set. Fréchet distances are comparable only at equal counts."""
 SEARCH_REFERENCE = 1000
-"""Training images that stand in for the test set while sampling settings are chosen."""
+"""The number of training images that replace the test set as the reference while sampling is tuned."""
 
 
 class Judges:
-    """The judges and the real images they compare with; both are kept in a folder.
+    """A scorer that compares generated images with real ones, using a classifier and DINOv2.
+
+    The classifier's weights and the features of the reference images are cached in a folder.
 
     Attributes:
-        real_NCHW: the first test images of each class, class by class. The others are the reference `test`.
+        real_NCHW: the first `PER_CLASS` test images of each class, sorted by class. The remaining test images
+            form the reference set `test`.
     """
 
     def __init__(self, folder: Path, train: tuple[Tensor, Tensor], test: tuple[Tensor, Tensor]) -> None:
@@ -43,7 +46,11 @@ class Judges:
         }
 
     def score(self, images_NCHW: Tensor, reference: str) -> dict[str, float]:
-        """Scores of images in bytes that should show each class equally often, class by class."""
+        """Return the class accuracy, Fréchet distances, precision and recall of uint8 images.
+
+        The images must be sorted by intended class, with equally many for each class. `reference` names the
+        real images to compare with: `test` or `search`.
+        """
         found, real = self._look(images_NCHW), self._reference(reference)
         precision, recall = precision_recall(found["classifier"], real["classifier"][: len(images_NCHW)])
         return {
@@ -88,12 +95,12 @@ class Judges:
 
 
 def labels_for(count: int) -> Tensor:
-    """Labels [N] with each class equally often, class by class."""
+    """Return `count` class labels [N] in sorted order, with equally many for each class."""
     return torch.arange(CLASSES).repeat_interleave(count // CLASSES)
 
 
 def save(tensors: dict[str, Tensor], path: Path) -> None:
-    """Write a safetensors file, whole or not at all."""
+    """Write tensors to a safetensors file atomically."""
     path.parent.mkdir(parents=True, exist_ok=True)
     save_file({name: value.contiguous() for name, value in tensors.items()}, path.with_suffix(".partial"))
     path.with_suffix(".partial").replace(path)

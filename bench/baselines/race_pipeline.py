@@ -1,4 +1,4 @@
-"""Run a recipe under a CPU clock, and read its codes and models.
+"""Run a recipe while measuring its CPU time, and load the codes and models that it produces.
 
 Shapes: B batch, D documents, N tokens of an image, C channels, H W pixels.
 """
@@ -42,13 +42,16 @@ PHASES = {
     "packing": "packs",
     "training": "checkpoints/pretrain",
 }
-"""What is timed, with its folder in a home."""
+"""The timed phases of a run, each mapped to its output folder within the home."""
 QUARTERS = 4
-"""The transformer's checkpoints are kept after each quarter of its steps."""
+"""The number of transformer checkpoints to keep, evenly spaced over the training steps."""
 
 
 class Pipeline:
-    """A shipped recipe with a seed, on the Parquet files in `source`, and in `folder/home`."""
+    """One timed run of a shipped recipe with a given seed.
+
+    The run reads the Parquet files in `source`, and writes its outputs to `folder/home`.
+    """
 
     def __init__(self, name: str, seed: int, source: Path, folder: Path, classes: Sequence[str]) -> None:
         self._folder, self._home, self.classes = folder, folder / "home", classes
@@ -63,13 +66,16 @@ class Pipeline:
 
     @cached_property
     def clock(self) -> dict[str, int]:
-        """CPU seconds at the end of each of the `PHASES`. Trains, if it has not yet."""
+        """The cumulative CPU seconds at the end of each of the `PHASES`. Runs the recipe if necessary."""
         before = self._prepare()
         training = kept(self._folder, "training", lambda: self._timed(TRANSFORMER, ["training"]))["training"]
         return before | {"training": before["packing"] + training}
 
     def _prepare(self) -> dict[str, int]:
-        """Curate, and build the packs; return the CPU seconds at the end of each phase after curation."""
+        """Curate the data and build the packs; return the cumulative CPU seconds at each phase's end.
+
+        Curation is not timed.
+        """
 
         def build() -> dict[str, int]:
             nextscale(*self._run, "--select", "t2i/captioned")
@@ -78,15 +84,20 @@ class Pipeline:
         return dict(kept(self._folder, "packs", build))
 
     def _timed(self, asset: str, phases: list[str]) -> dict[str, int]:
-        """Build an asset in one command. A phase ends when the next one's folder appears."""
+        """Build an asset with one command, and return the cumulative CPU seconds at each phase's end.
+
+        A phase ends when the next phase's output folder appears.
+        """
         folders = [self._home / PHASES[phase] for phase in phases]
-        for folder in folders:  # an interrupted run would continue, and its time so far would be lost
+        # An interrupted run would resume, and the time that it had already spent would not be counted.
+        for folder in folders:
             shutil.rmtree(folder, ignore_errors=True)
         program = Path(sys.executable).parent / "nextscale"
         command = psutil.Popen([program, *self._run, "--select", asset])
         seconds: dict[int, float] = {}
         clock: dict[str, int] = {}
-        # Ray's processes are not waited for, so the system does not add their time to their parent's.
+        # Nothing waits for Ray's processes, so the OS does not add their CPU time to their parent's. Poll
+        # them instead.
         while command.poll() is None:
             with suppress(psutil.NoSuchProcess):
                 for process in (command, *command.children(recursive=True)):
@@ -102,7 +113,7 @@ class Pipeline:
 
     @cached_property
     def outputs(self) -> dict[str, dict[str, Any]]:
-        """What `nextscale status` says of each asset."""
+        """The entries of `nextscale status --json` for this run's home, keyed by asset."""
         return {one["asset"]: one for one in json.loads(status(str(self._home)))["assets"]}
 
     @cached_property
@@ -111,7 +122,10 @@ class Pipeline:
         return load_tokenizer(self.outputs[TOKENIZER]["folder"])
 
     def points(self) -> list[dict[str, int]]:
-        """The transformer's checkpoints, in the form of the peers'. Steps are taken to last equally long."""
+        """Return the step and cumulative CPU seconds of each transformer checkpoint.
+
+        The format matches that of the competing models. All steps are assumed to take equally long.
+        """
         start, end = self.clock["packing"], self.clock["training"]
         return [
             {"checkpoint": done * self._quarter, "cpu_seconds": start + (end - start) * done // QUARTERS}
@@ -120,7 +134,7 @@ class Pipeline:
 
     @cached_property
     def codes(self) -> tuple[Tensor, Tensor]:
-        """The extracted codes [D, N] and their labels [D]."""
+        """The image codes [D, N] that the run extracted, and their class labels [D]."""
         text = load_text(self.recipe.model.text_tokenizer)
         documents = [one.segments for _, one in read_on(DocumentReader([self.outputs[TOKENS]["folder"]]))]
         labels = [self.classes.index(text.decode(caption.ids.tolist())) for caption, _ in documents]
@@ -128,12 +142,12 @@ class Pipeline:
         return torch.from_numpy(codes_DN), torch.tensor(labels)
 
     def reconstruct(self, images_BCHW: Tensor) -> Tensor:
-        """Images in [-1, 1] after encoding and decoding."""
+        """Encode and decode images in [-1, 1] with the trained tokenizer, and return the reconstructions."""
         return self.tokenizer.decode(self.tokenizer.encode(images_BCHW, self.schedule), self.schedule)
 
 
 class Transformer:
-    """Our transformer after some steps."""
+    """An image generator that uses a pipeline's transformer checkpoint from a given training step."""
 
     def __init__(self, pipeline: Pipeline, step: int) -> None:
         folder, tokenizer = (pipeline.outputs[asset]["folder"] for asset in (TRANSFORMER, TOKENIZER))
@@ -143,7 +157,7 @@ class Transformer:
             overwrite(self._generator.transformer, read_checkpoint(folder, step))
 
     def sample(self, labels_B: Tensor, seed: int, **sampling: Any) -> Tensor:
-        """Images [B, C, H, W] in [-1, 1], prompted by the names of their classes."""
+        """Generate an image [B, C, H, W] in [-1, 1] for each label, with the class name as the prompt."""
         generator, pipeline, seeds = self._generator, self._pipeline, sample_seeds(seed, "", len(labels_B))
         contexts = (generator.context(Ask(pipeline.classes[label])) for label in labels_B)
         requests = [generator.request(*pair, "picture", 0, 1) for pair in zip(contexts, seeds, strict=True)]

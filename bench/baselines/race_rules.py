@@ -1,4 +1,4 @@
-"""What is fixed before a race: budgets, seeds, and how sampling is chosen."""
+"""Define the fixed rules of the model comparison: time budgets, seeds, and how sampling is tuned."""
 
 from __future__ import annotations
 
@@ -12,18 +12,21 @@ from bench.peers import unet
 
 @dataclass(frozen=True)
 class Race:
-    """The rules for one dataset."""
+    """The time budget, seeds, recipes and sampling candidates for comparing models on one dataset."""
 
     minutes: int
     seeds: tuple[int, ...]
     recipes: Mapping[str, str]
     guidances: tuple[float, ...]
     accuracy: Mapping[str, float] = field(default_factory=dict)
-    """What a model's sampling has to reach in the search."""
+    """The class accuracy that a model's sampling settings must reach to be chosen, keyed by model name."""
     peers: Mapping[str, Settings] = field(default_factory=dict)
-    """Their settings, if no model searches for its own."""
+    """Fixed hyperparameters of the competing models. If empty, every model gets a hyperparameter search."""
     sizes: Sequence[Settings] = ()
-    """Of our transformer, for a figure of held-out losses; without them, it shows scores against time."""
+    """The sizes of our transformer to plot in a chart of held-out loss.
+
+    If empty, the chart shows each model's scores against training time instead.
+    """
 
 
 RACES = {
@@ -39,7 +42,7 @@ RACES = {
         seeds=(0,),
         recipes={"nextscale": "cifar-10", "paper": "cifar-10-paper"},
         guidances=(2.2,),
-        peers={  # what they chose for Fashion-MNIST, with the next width
+        peers={  # These are the settings that the search chose for Fashion-MNIST, with the next larger width.
             "var": {"width": 96, "layers": 2, "heads": 2, "rate": 1.6e-2, "batch": 16},
             "unet": unet.START | {"width": 48, "patch": 1, "growth": 1, "batch": 8},
         },
@@ -62,13 +65,17 @@ _OF_NOISE: list[Settings] = [
 
 
 def samplings(race: Race, name: str) -> list[Settings]:
-    """What a model tries; equally many for each."""
+    """Return the sampling settings to try for a model. Every model gets the same number of candidates."""
     others = _OF_NOISE if name == "unet" else _OF_CODES
     return [{"guidance": guidance, **other} for guidance in race.guidances for other in others]
 
 
 def best_sampling(race: Race, name: str, trials: Sequence[Mapping[str, Any]]) -> Settings:
-    """The least product of both distances among those that are accurate enough; else the most accurate."""
+    """Choose the sampling settings with the smallest product of the two Fréchet distances.
+
+    Only trials that reach the model's required accuracy are considered. If none does, the most accurate trial
+    is chosen.
+    """
 
     def rank(one: Mapping[str, Any]) -> tuple[float, float]:
         distance = one["frechet_dinov2"] * one["frechet_classifier"]

@@ -1,4 +1,4 @@
-"""The search for a model's size, learning rate and batch, by held-out loss at equal CPU time.
+"""Search for a model's size, learning rate and batch size, by held-out loss at equal CPU time.
 
 Shapes: N training images.
 """
@@ -18,9 +18,12 @@ from bench.peers.timed_training import Peer, held_out_loss, train
 Settings = dict[str, Any]
 
 HELD_OUT, SHORT, LONG = 1000, 30, 100
-"""Training images that no trial learns from, and the CPU seconds of both kinds of trial."""
+"""The number of images held out from all trials, and the CPU seconds of a short and of a long trial."""
 TOLERANCE = 1.01
-"""The race is longer than any trial, so the largest size whose loss is this close to the best is chosen."""
+"""The factor by which a wider model's loss may exceed the best loss and still be chosen.
+
+The final training is longer than any trial, which favours larger models.
+"""
 
 
 def search(
@@ -30,11 +33,14 @@ def search(
     changes: Sequence[tuple[str, Sequence[Any]]],
     folder: Path,
 ) -> dict[str, Any]:
-    """Change one setting at a time, and keep what helps. Then try the best width and two more for longer.
+    """Search for a model's hyperparameters greedily, and return the `chosen` settings and all `trials`.
+
+    Short trials change one setting at a time, and keep each change that lowers the held-out loss. Long trials
+    then compare the best width with the next two larger widths.
 
     Args:
-        build: makes a model of the settings other than `rate` and `batch`.
-        data: images or codes [N, ...], and labels [N].
+        build: a function that builds a model from all settings except `rate` and `batch`.
+        data: the images or codes [N, ...], and their labels [N].
     """
     trials: dict[str, Settings] = {}
 
