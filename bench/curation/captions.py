@@ -1,12 +1,12 @@
-"""Captions that one command writes for a folder without any, judged by SigLIP.
+"""Caption a folder of uncaptioned images with `nextscale run`, and score the captions with SigLIP.
 
-A seeded sample of a folder's images is copied without its caption files, and `nextscale run` captions it.
-transformers' SigLIP then gives the cosine of each image with the written caption, with its original one, and
-with the original ones of the other images, which is what shuffled captions get on average:
+A seeded sample of a folder's images is copied without its caption files, and `nextscale run` captions it. The
+SigLIP of transformers then computes each image's cosine similarity with its generated caption and with its
+original caption. The similarity with the other images' captions shows what shuffled captions would score:
 
     python -m bench.curation.captions IMAGES --work FOLDER [--sample 90] [--model NAME] [--sheet captions.png]
 
-With the same FOLDER, nothing is captioned twice.
+A second run with the same FOLDER reuses the captions.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ from nextscale.model.pretrained import load_published, quiet
 JUDGE = "google/siglip-base-patch16-224"
 BATCH = 16
 COLUMNS, ROWS, WIDTH, HEIGHT, SIDE = 8, 6, 210, 215, 120
-"""Of the sheet: its cells, their size, and the size of an image, in pixels."""
+"""The contact sheet's grid size, then the width and height of a cell and the height of an image in pixels."""
 
 
 def main() -> None:
-    """Caption the sample, score the captions, and write the result."""
+    """Caption the sample, score the captions, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("images", type=Path, help="images, each beside a .txt file with its caption")
     parser.add_argument("--work", type=Path, required=True, help="for the copies and the home")
@@ -74,7 +74,7 @@ def main() -> None:
 
 
 def copy_sample(source: Path, target: Path, number: int | None) -> int:
-    """Copy images that have a caption, without it; return how many."""
+    """Copy a seeded sample of the captioned images without their caption files, and return its size."""
     files = sorted(file for file in source.rglob("*.*") if file.suffix != ".txt")
     files = [file for file in files if file.with_suffix(".txt").exists()]
     random.Random(0).shuffle(files)
@@ -85,7 +85,7 @@ def copy_sample(source: Path, target: Path, number: int | None) -> int:
 
 
 def caption(work: Path, model: str) -> list[str]:
-    """Run the command; return the folders of its outputs."""
+    """Caption the images in `work/images` with `nextscale run`, and return the output folders."""
     program, home = str(Path(sys.executable).with_name("nextscale")), ["--home", str(work / "home")]
     settings = [f"sources.t2i.uri={work / 'images'}", "vlm.kind=transformers", f"vlm.model={model}"]
     flags = [word for setting in settings for word in ("--set", setting)]
@@ -98,7 +98,7 @@ def caption(work: Path, model: str) -> list[str]:
 
 @torch.inference_mode()
 def judge(images: list[Image.Image], written: list[str], originals: list[str]) -> dict[str, Any]:
-    """The figures of both kinds of caption."""
+    """Return SigLIP's image-text similarity metrics for the generated and for the original captions."""
     model = load_published(AutoModel, JUDGE)
     with quiet():
         processor = AutoProcessor.from_pretrained(local_folder(JUDGE))
@@ -109,7 +109,7 @@ def judge(images: list[Image.Image], written: list[str], originals: list[str]) -
         return torch.nn.functional.normalize(torch.cat([one.pooler_output for one in found]))
 
     images_ND = embed(images, "images", model.get_image_features)
-    padded = {"padding": "max_length", "truncation": True}  # as SigLIP was trained
+    padded = {"padding": "max_length", "truncation": True}  # SigLIP was trained with this padding.
     return {
         name: summary(images_ND @ embed(texts, "text", model.get_text_features, **padded).T)
         for name, texts in (("written", written), ("original", originals))
@@ -117,7 +117,12 @@ def judge(images: list[Image.Image], written: list[str], originals: list[str]) -
 
 
 def summary(cosines_NN: Tensor) -> dict[str, float]:
-    """Of the cosines of N images (rows) with their N captions."""
+    """Summarise the matrix of cosine similarities between N images (rows) and their N captions (columns).
+
+    Returns:
+        The mean similarity of matching pairs with its standard error, the mean similarity of mismatched
+        pairs, and the fraction of captions that are nearest to their own image.
+    """
     own_N, count = cosines_NN.diag(), len(cosines_NN)
     figures = {
         "cosine": own_N.mean(),
@@ -129,7 +134,7 @@ def summary(cosines_NN: Tensor) -> dict[str, float]:
 
 
 def sheet(images: list[Image.Image], written: list[str], originals: list[str]) -> Image.Image:
-    """Each image above its written caption, and its original one in grey."""
+    """Render a contact sheet with each image above its original (grey) and generated (black) captions."""
     page = Image.new("RGB", (COLUMNS * WIDTH, ROWS * HEIGHT), "white")
     pen, font = ImageDraw.Draw(page), ImageFont.load_default(13)
     for number, (image, ours, theirs) in enumerate(

@@ -1,10 +1,10 @@
-"""Count what is done again after 1% of a folder's images are added, deleted, renamed or recaptioned.
+"""Count the work that is repeated after 1% of a folder's images are added, deleted, renamed or recaptioned.
 
     python -m bench.curation.changes WORK [--images 20000]
 
-The recipe is `finetune` up to its tokens, with a plug-in that scores and one that captions. The counts do not
-come from nextscale: every process logs each source image that Pillow decodes, and the plug-ins log theirs.
-Tokenising an image decodes it, so it is among the former.
+The script runs the `finetune` recipe up to token extraction, with a scoring plug-in and a captioning plug-in.
+The counts do not rely on nextscale's own reports. Every process logs each source image that Pillow decodes,
+and the plug-ins log each image that they get. Tokenising an image decodes it, so it counts as decoded.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from PIL import Image
 from bench.harness import write_result
 
 SIZE = (66, 64)
-"""No other PNG in a run has it."""
+"""The size of the source images. No other PNG in a run has this size, so the logger can recognise them."""
 
 LOGGER = f"""
 import os, zlib
@@ -54,14 +54,17 @@ def caption(images):
 
 
 def add(file: Path, seed: int) -> None:
-    """Write a random pattern and its caption."""
+    """Write a random pattern image to `file`, and its caption to a `.txt` file beside it."""
     cells = np.random.default_rng(seed).integers(0, 256, (8, 8, 3), np.uint8)
     Image.fromarray(cells).resize(SIZE, Image.Resampling.NEAREST).save(file)
     file.with_suffix(".txt").write_text(f"pattern {seed}")
 
 
 def change(folder: Path, count: int) -> None:
-    """Change so many images, spread through a folder: a quarter in each way."""
+    """Make `count` random changes to a folder's images.
+
+    A quarter each of the changes add, recaption, rename and delete an image.
+    """
     rng = random.Random(0)
     for number, file in enumerate(rng.sample(sorted(folder.glob("*.png")), count)):
         caption, new = file.with_suffix(".txt"), folder / f"{rng.randrange(100 * count):06d}-{number}.png"
@@ -78,7 +81,7 @@ def change(folder: Path, count: int) -> None:
 
 
 def run(work: Path) -> dict[str, int]:
-    """Build the tokens; return how many different images were decoded, scored and captioned."""
+    """Run the recipe up to token extraction, and count the distinct images decoded, scored and captioned."""
     (log := work / "log").write_text("")
     settings = ["sources.t2i.uri=images", "sources.t2i.shard_records=256", "sources.t2i.drop_shards=20"]
     settings += ['curation.t2i.scores.own={target: "mine.py:score", min: 0}', "replay.share=0"]
@@ -105,7 +108,7 @@ def run(work: Path) -> dict[str, int]:
 
 
 def main(work: Path, images: int) -> None:
-    """Run on a new folder, change it, and run again."""
+    """Run the recipe on new images, change 1% of them, run it again, and record the work of both runs."""
     for name in ("images", "site"):
         (work / name).mkdir(parents=True)
     (work / "site/sitecustomize.py").write_text(LOGGER)

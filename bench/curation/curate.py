@@ -1,15 +1,19 @@
-"""Speed and memory of scoring pictures, compared with img2dataset and Data-Juicer.
+"""Measure the speed and memory of scoring images, compared with img2dataset and Data-Juicer.
 
-All tools process the same files on one core, alternating, each in its own process: bare decoding, ours
-(limits, decoding, every measure, both hashes, a thumbnail), img2dataset's resizer, and Data-Juicer's filters
-of size, shape and aspect with its perceptual hash. The other projects are optional and run in virtual
-environments of their own:
+All tools process the same files on one core, in alternation, each in its own process. They are:
+
+- plain decoding;
+- nextscale's scoring: size limits, decoding, all quality measures, both hashes and a thumbnail;
+- img2dataset's resizer;
+- Data-Juicer's filters for size, shape and aspect ratio, and its perceptual hash.
+
+The other projects are optional, and run in their own virtual environments:
 
     uv venv peers/i2d && VIRTUAL_ENV=peers/i2d uv pip install img2dataset
     uv venv peers/dj && VIRTUAL_ENV=peers/dj uv pip install py-data-juicer imagededup aiohttp "ray[data]"
     python -m bench.curation.curate --img2dataset peers/i2d/bin/python --data-juicer peers/dj/bin/python
 
-Then `t2i/scored` itself runs as a job on Ray over 1,000 and 20,000 pictures, for the peak memory of a worker.
+The `t2i/scored` job then runs on Ray over 1,000 and 20,000 images, to measure a worker's peak memory.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ MEMORY_PICTURES = (1_000, 20_000)
 
 
 def main() -> None:
-    """Measure and write the result."""
+    """Compare the tools, measure the scoring job's memory, and write the result file."""
     options = parse()
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -53,7 +57,7 @@ def main() -> None:
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command-line arguments."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--pictures", type=Path, help="a folder; default: generated pictures")
     parser.add_argument("--count", type=int, default=300)
@@ -69,7 +73,10 @@ def parse() -> argparse.Namespace:
 
 
 def draw(folder: Path, count: int) -> list[Path]:
-    """Generate JPEG pictures of 600 to 1,600 pixels a side with detail at every scale, like photographs."""
+    """Write `count` synthetic JPEGs to a folder, and return their paths.
+
+    The images have sides of 600 to 1,600 pixels, and detail at every scale like photographs.
+    """
     folder.mkdir(parents=True)
     paths = []
     for number in range(count):
@@ -87,7 +94,7 @@ def draw(folder: Path, count: int) -> list[Path]:
 
 
 def compare(paths: list[Path], options: argparse.Namespace, folder: Path) -> dict[str, Any]:
-    """Pictures per second and peak memory of every tool, and ratios to ours."""
+    """Return each tool's images per second and peak memory, and our speed relative to the other tools."""
     listing = folder / "paths.txt"
     listing.write_text("\n".join(map(str, paths)), encoding="utf-8")
     pythons = {"decoding": sys.executable, "nextscale": sys.executable}
@@ -115,7 +122,7 @@ def compare(paths: list[Path], options: argparse.Namespace, folder: Path) -> dic
 
 
 def run_way(way: str, python: str, listing: Path) -> dict[str, float]:
-    """Run one tool once, on one core."""
+    """Run one tool over the listed images in a subprocess, and return its time and peak memory."""
     environment = os.environ | {"OMP_NUM_THREADS": "1", "PYTHONPATH": str(ROOT / "src")}
     done = subprocess.run(
         [python, str(ROOT / "bench/peers/curation.py"), way, str(listing)],
@@ -131,7 +138,10 @@ def run_way(way: str, python: str, listing: Path) -> dict[str, float]:
 
 
 def scored_memory(paths: list[Path], count: int, folder: Path) -> dict[str, float]:
-    """Peak memory of workers and driver in `t2i/scored` over `count` pictures, linked to a few files."""
+    """Run the `t2i/scored` job over `count` images, and return the peak MiB of its driver and of a worker.
+
+    The images are hard links to the files in `paths`.
+    """
     source = folder / "in"
     source.mkdir(parents=True)
     for number in range(count):
@@ -153,7 +163,7 @@ def scored_memory(paths: list[Path], count: int, folder: Path) -> dict[str, floa
 
 
 class Watch:
-    """Peak memory, in MiB, of a process and of its Ray workers."""
+    """A background thread that tracks the peak memory, in MiB, of a process and of its largest Ray worker."""
 
     def __init__(self, pid: int) -> None:
         self._pid = pid
@@ -163,7 +173,7 @@ class Watch:
         self._thread.start()
 
     def stop(self) -> dict[str, float]:
-        """Stop watching; return the peaks."""
+        """Stop the thread, and return the peak memory of the driver and of the largest worker, in MiB."""
         self._done.set()
         self._thread.join()
         return {name: round(value, 1) for name, value in self._peaks.items()}
@@ -177,7 +187,7 @@ class Watch:
                 self._note("driver_mib", driver.memory_info().rss)
                 for child in driver.children(recursive=True):
                     if child.name().startswith("ray::"):
-                        # Memory shared with Ray's object store is not the worker's own.
+                        # Leave out the memory that the worker shares with Ray's object store.
                         memory = child.memory_info()
                         self._note("worker_mib", memory.rss - memory.shared)
             except psutil.NoSuchProcess:

@@ -1,17 +1,19 @@
-"""How the search for copies in earlier drops grows with the data.
+"""Measure how the search for duplicates in earlier drops (data partitions) scales with the dataset.
 
     python -m bench.curation.duplicates [hashes] [spread] [skewed] [embeddings] [brute-force]
 
 hashes       1, 10 and 100 million random hashes of black images, in drops of 100,000 (12 GB of disk)
-spread       their ratios in three runs of each method: the sizes take turns, or run one after another
-skewed       copies of one image; flat images of many colours, with one hash; hashes that share 32 bits
+spread       the time ratios of `hashes`, three times with the sizes taking turns and three times in sequence
+skewed       copies of one image; solid images of many colours with one hash; hashes that share 32 bits
 embeddings   0.1 and 1 million embeddings of width 768, clustered like SigLIP's, in drops of 10,000
-brute-force  the million hashes, each against all of earlier drops; needs `pip install faiss-cpu`
+brute-force  a million hashes, each compared with all hashes of earlier drops; needs `pip install faiss-cpu`
 
-Drop after drop, each does what `t2i/deduplicated` does for the search: it extends the index, looks up its
-images, reads and compares the candidates, and publishes its looks. Catalogues and sheets are left out, and
-making up the data is not counted. Each size has its own process with one thread. The sizes take turns, drop
-by drop, so that all run from start to end, and a change in the machine's speed does not enter their ratios.
+Each drop goes through the same search as in `t2i/deduplicated`: it extends the index, looks up its images,
+reads and compares the candidates, and publishes its table of hashes and colours. Catalogues and contact
+sheets are left out, and generating the data is not timed.
+
+Each dataset size runs in its own process with one thread. The sizes take turns drop by drop, so that all of
+them span the whole run. A change in the machine's speed therefore does not affect their ratios.
 """
 
 from __future__ import annotations
@@ -50,13 +52,17 @@ Hashes = npt.NDArray[np.uint64]
 Singles = npt.NDArray[np.float32]
 
 DROP, PLANTED = 100_000, 128
-"""The first hashes of a drop are earlier ones with 0, 1, 2 and 3 bits flipped in turn; 3 are too many."""
+"""The number of images in a drop, and the number of planted near-duplicates at its start.
+
+A planted hash is an earlier hash with 0, 1, 2 or 3 bits flipped, in turn. With 3 flipped bits, it no longer
+counts as a duplicate.
+"""
 
 WIDTH, SIMILARITY = 768, 0.96
 
 
 def main() -> None:
-    """Write a result for each part that is named, or for all."""
+    """Run the parts named on the command line, or all parts, and write a result file for each."""
     os.environ.update(OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1")
     parts: dict[str, Callable[[], Figures]] = {
         "hashes": lambda: growth(with_planted, 10**6, 10**7, 10**8),
@@ -76,23 +82,26 @@ def main() -> None:
 
 
 class Home:
-    """Drops that are searched and published in turn, and the CPU time of that."""
+    """A growing dataset that deduplicates each new drop against earlier ones, and records the CPU time."""
 
     def __init__(self, folder: str, wait: Callable[[int], None]) -> None:
-        """`wait` gets the number of images of the next drop, and returns when it is that drop's turn."""
+        """Start an empty dataset in `folder`.
+
+        `wait` is called with the next drop's image count, and blocks until it is that drop's turn.
+        """
         self.folder, self.cache, self._wait = folder, f"{folder}/cache", wait
         self.drops: list[str] = []
         self.seconds: list[float] = []
 
     def by_hash(self, looks: pa.Table) -> dict[int, int]:
-        """Add a drop; return the sample id of each row's copy."""
+        """Add a drop, deduplicating it by perceptual hash; map each duplicate's row to its original's id."""
         with self._next(len(looks)) as (output, files):
             found = find_copies(Looks.of(looks), self.drops, Duplicates(), SilentReporter(), self.cache)
             files.append(output.publish_table(LOOKS, _without(looks, [*found]), GROUP_ROWS))
         return {row: id_ for row, (id_, _) in found.items()}
 
     def by_embedding(self, ids: Hashes, vectors_ND: npt.NDArray[np.float16]) -> dict[int, int]:
-        """The same by embedding."""
+        """Add a drop, deduplicating it by embedding; map each duplicate's row to its original's id."""
         with self._next(len(ids)) as (output, files):
             own = Embedded.after(self.drops, vectors_ND)
             found = find_similar(own, self.drops, SIMILARITY, SilentReporter(), self.cache)
@@ -112,14 +121,17 @@ class Home:
 
 @dataclass
 class Turns:
-    """Lets one process work at a time: that of the size which is least advanced."""
+    """A scheduler that lets one process work at a time, with one process for each dataset size.
+
+    The turn goes to the process that has handled the smallest fraction of its dataset.
+    """
 
     changed: Condition
     images: MutableMapping[int, int]
-    """By size: those that are done, or in the drop that is next."""
+    """The number of images that each dataset size has processed, including its next drop."""
 
     def wait(self, size: int, images: int) -> None:
-        """End the last turn of a size, and wait for its next."""
+        """End this dataset size's current turn, and block until it may process a drop of `images` images."""
         with self.changed:
             self.images[size] += images
             self.changed.notify_all()
@@ -128,7 +140,7 @@ class Turns:
             )
 
     def leave(self, size: int) -> None:
-        """End the last turn of a size."""
+        """Remove a finished dataset size from the rotation, and wake the other processes."""
         with self.changed:
             del self.images[size]
             self.changed.notify_all()
@@ -139,7 +151,10 @@ def _without(table: pa.Table, rows: list[int]) -> pa.Table:
 
 
 def spread(*sizes: int) -> Figures:
-    """`growth` for random hashes, three times with each method, alternating."""
+    """Run `growth` on random hashes three times with the sizes taking turns, and three times in sequence.
+
+    The two methods alternate.
+    """
     runs: dict[str, list[Figures]] = {"taking turns": [], "one after another": []}
     for _ in range(3):
         for method, found in runs.items():
@@ -149,7 +164,10 @@ def spread(*sizes: int) -> Figures:
 
 
 def growth(search: Callable[[Home, int], Figures], *sizes: int, in_turns: bool = True) -> Figures:
-    """The figures of each size, and the ratio of its time to that of the size before."""
+    """Run a search at each dataset size, each in its own process, and return the metrics by size.
+
+    From the second size on, `ratio` is the CPU time relative to the previous size.
+    """
     spawn, figures = get_context("spawn"), Figures()
     for some in [sizes] if in_turns else [(size,) for size in sizes]:
         with spawn.Manager() as shared, ProcessPoolExecutor(len(some), spawn, max_tasks_per_child=1) as pool:
@@ -176,11 +194,11 @@ def _measure(search: Callable[[Home, int], Figures], turns: Turns, size: int) ->
     }
 
 
-# By hash ------------------------------------------------------------------------------------
+# Search by perceptual hash ------------------------------------------------------------------
 
 
 def hashes_of(ids: Hashes) -> Hashes:
-    """Random hashes that can be made again from their ids (SplitMix64)."""
+    """Return a deterministic pseudo-random 64-bit hash for each id, using SplitMix64."""
     mixed = (ids + np.uint64(1)) * np.uint64(0x9E3779B97F4A7C15)
     for shift, factor in ((30, 0xBF58476D1CE4E5B9), (27, 0x94D049BB133111EB), (31, 1)):
         mixed = (mixed ^ mixed >> np.uint64(shift)) * np.uint64(factor)
@@ -188,7 +206,10 @@ def hashes_of(ids: Hashes) -> Hashes:
 
 
 def planted_drops(size: int) -> Iterator[tuple[Hashes, Hashes, dict[int, int]]]:
-    """Of each drop: ids, hashes, and by row the id that a planted copy was made from."""
+    """Yield drops of random hashes, with near-duplicates planted in every drop after the first.
+
+    Each drop is a tuple of ids, hashes, and a mapping from each planted duplicate's row to its original's id.
+    """
     rng = np.random.default_rng(0)
     for drop in range(size // DROP):
         ids = np.arange(drop * DROP, (drop + 1) * DROP, dtype=np.uint64)
@@ -202,12 +223,15 @@ def planted_drops(size: int) -> Iterator[tuple[Hashes, Hashes, dict[int, int]]]:
 
 
 def black(count: int) -> dict[str, pa.Array]:
-    """The colours and the luminance of black images."""
+    """Return the `colours` and `luminance` columns for `count` black images."""
     return {"colours": pa.array([bytes(192)] * count), "luminance": pa.array([bytes(1024)] * count)}
 
 
 def with_planted(home: Home, size: int) -> Figures:
-    """Random hashes also meet by chance: about 0.6 pairs are expected among 100 million."""
+    """Deduplicate random hashes, and count the planted duplicates, those found, and any other matches.
+
+    Random hashes can also match by chance: about 0.6 such pairs are expected among 100 million.
+    """
     planted = right = other = 0
     images = black(DROP)
     for ids, hashes, copies in planted_drops(size):
@@ -218,7 +242,11 @@ def with_planted(home: Home, size: int) -> Figures:
 
 
 def beside_brute_force(home: Home, size: int) -> Figures:
-    """Every hash against every kept one of earlier drops: the same rows, each with the same first copy?"""
+    """Check the indexed search against a brute-force search with faiss, and count the disagreements.
+
+    Brute force compares every hash with every kept hash of the earlier drops. Both searches should flag the
+    same rows, and name the same earliest original for each.
+    """
     import faiss
 
     kept, pairs, copies, different = np.empty((2, 0), np.uint64), 0, 0, 0
@@ -226,10 +254,11 @@ def beside_brute_force(home: Home, size: int) -> Figures:
     for ids, hashes, _ in planted_drops(size):
         found = home.by_hash(pa.table({"sample_id": ids, "perceptual_hash": hashes, **images}))
         expected: dict[int, int] = {}
-        for first in range(0, kept.shape[1], 4096):  # blocks that fit the fastest cache
+        for first in range(0, kept.shape[1], 4096):  # These blocks fit in the fastest CPU cache.
             block = faiss.IndexBinaryFlat(64)
             block.add(kept[1, first : first + 4096].copy().view(np.uint8).reshape(-1, 8))
-            ends, _, near = block.range_search(hashes.view(np.uint8).reshape(-1, 8), 3)  # fewer than 3 bits
+            # The radius is exclusive, so this finds hashes that differ in fewer than 3 bits.
+            ends, _, near = block.range_search(hashes.view(np.uint8).reshape(-1, 8), 3)
             for row in np.flatnonzero(np.diff(ends)).tolist():
                 expected.setdefault(row, int(kept[0, first + near[ends[row] : ends[row + 1]].min()]))
         pairs, copies = pairs + kept.shape[1] * DROP, copies + len(expected)
@@ -241,18 +270,21 @@ def beside_brute_force(home: Home, size: int) -> Figures:
 
 
 def skewed(make: Callable[[Hashes], dict[str, Any]], drop: int, home: Home, size: int) -> Figures:
-    """Copies within a drop are left in it, which is the worst case."""
+    """Deduplicate `size` images whose hashes come from `make`, and return the number of duplicates found.
+
+    Duplicates within a drop are not removed, which is the worst case for the index.
+    """
     drops = np.arange(size, dtype=np.uint64).reshape(-1, drop)
     return {"copies": sum(len(home.by_hash(pa.table({"sample_id": ids, **make(ids)}))) for ids in drops)}
 
 
 def one_image(ids: Hashes) -> dict[str, Any]:
-    """The same bytes each time."""
+    """Return the hash, colour and luminance columns for identical copies of one black image."""
     return {"perceptual_hash": np.zeros_like(ids), **black(len(ids))}
 
 
 def flat_images(ids: Hashes) -> dict[str, Any]:
-    """Each of one random colour."""
+    """Return the hash, colour and luminance columns for solid images of random colours, all with hash 0."""
     colours = [int(one).to_bytes(8)[:3] for one in hashes_of(ids)]
     return {
         "perceptual_hash": np.zeros_like(ids),
@@ -262,18 +294,24 @@ def flat_images(ids: Hashes) -> dict[str, Any]:
 
 
 def shared_bits(ids: Hashes) -> dict[str, Any]:
-    """One of the index's keys is the same for all."""
+    """Return columns for black images whose random hashes share their top 32 bits.
+
+    All the images then have the same value for one of the index's keys.
+    """
     return {"perceptual_hash": hashes_of(ids) >> np.uint64(32), **black(len(ids))}
 
 
-# By embedding -------------------------------------------------------------------------------
+# Search by embedding ------------------------------------------------------------------------
 
 
 def by_embedding(home: Home, size: int, drop: int = 10_000, planted: int = 100) -> Figures:
-    """Every planted copy is the hardest one: its cosine is just above the threshold.
+    """Deduplicate synthetic embeddings, and return the recall of the planted duplicates.
 
-    As with SigLIP on photos and drawings, unrelated images have a cosine of 0.6, those of a cluster 0.83, and
-    ten directions hold 0.4 of the variance. The largest of 10,000 clusters has a tenth of the images.
+    Every planted duplicate is the hardest case: its cosine similarity is just above the threshold.
+
+    The embeddings imitate SigLIP's on photos and drawings. Unrelated images have a cosine similarity of 0.6,
+    and images in one cluster have 0.83. Ten directions hold 40% of the variance. The largest of the 10,000
+    clusters has a tenth of the images.
     """
     rng = np.random.default_rng(0)
     mean_D, spectrum_D = _unit(rng.standard_normal((1, WIDTH), np.float32)), np.arange(1, WIDTH + 1) ** -0.5

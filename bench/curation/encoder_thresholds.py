@@ -1,12 +1,12 @@
-"""At which cosine an encoder's embeddings mean the same subject, and at which the same image.
+"""Find the cosine similarities at which an encoder's embeddings indicate the same subject or the same image.
 
-Subjects: the pairs within each folder, as `subject/candidates` sees them. A pair shows the same kind of thing
-if both file names begin with the same word, as `pig.png` and `pig_golden.png` do. Copies: some images beside
-edited versions of themselves, and all pairs of different files beside each other.
+Subjects are tested on the pairs of images within each folder, as in `subject/candidates`. A pair counts as
+the same subject if both file names begin with the same word, like `pig.png` and `pig_golden.png`. Copies are
+tested by comparing some images with edited versions of themselves, and all different files with each other.
 
     python -m bench.curation.encoder_thresholds IMAGES [--models NAME ...] [--keep FOLDER]
 
-`--keep` stores the embeddings there, and reads them if they exist.
+`--keep` caches the embeddings in that folder.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.model.encoder_config import read_encoder_config
 
 EDITED = 24
-"""Images of which copies are made."""
+"""The number of images from which edited copies are made."""
 
 
 def recompressed(image: Image.Image) -> Image.Image:
-    """At three quarters of the size, as a JPEG of quality 75."""
+    """Return the image scaled to three quarters of its size and recompressed as a JPEG of quality 75."""
     file = io.BytesIO()
     ImageOps.scale(image, 0.75).save(file, "JPEG", quality=75)
     return decode(file.getvalue())
 
 
 def marked(image: Image.Image) -> Image.Image:
-    """With a line of grey text in a corner."""
+    """Return a copy of the image with a grey text watermark in its bottom left corner."""
     image = image.copy()
     size = max(8, min(image.size) // 16)
     ImageDraw.Draw(image).text((2, image.height - 2), "example.org", "grey", anchor="ld", font_size=size)
@@ -57,7 +57,7 @@ EDITS: dict[str, Callable[[Image.Image], Image.Image]] = {
 
 
 def main() -> None:
-    """Measure every model, and write the result."""
+    """Measure every encoder, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("images", type=Path)
     parser.add_argument(
@@ -83,7 +83,10 @@ def main() -> None:
 
 
 def embeddings(name: str, files: list[Path], edited: np.ndarray, keep: Path | None) -> np.ndarray:
-    """Of all files, then of the copies of the edited ones."""
+    """Embed all files with the encoder `name`, followed by every edited copy of the files at `edited`.
+
+    If `keep` is given, the embeddings are cached in that folder.
+    """
     kept = keep / f"{Path(name).name}.npy" if keep else None
     if kept and kept.exists():
         return np.asarray(np.load(kept))
@@ -100,7 +103,11 @@ def embeddings(name: str, files: list[Path], edited: np.ndarray, keep: Path | No
 
 
 def subjects(files: list[Path], vectors_ND: np.ndarray) -> dict[str, Any]:
-    """By threshold, how many pairs of one kind, and how many others, reach it."""
+    """Count the same-subject pairs and the other pairs whose cosine similarity reaches each threshold.
+
+    Only pairs within one folder count. A pair has the same subject if both file names begin with the same
+    word.
+    """
     words = np.array([next(iter(re.findall("[a-z]{3,}", file.stem.lower())), "") for file in files])
     folders = np.array([str(file.parent) for file in files])
     pairs_NN = np.triu((folders[:, None] == folders) & (words[:, None] != "") & (words != ""), 1)
@@ -115,7 +122,10 @@ def subjects(files: list[Path], vectors_ND: np.ndarray) -> dict[str, Any]:
 
 
 def copies(vectors_ND: np.ndarray, cosines_EK: np.ndarray) -> dict[str, Any]:
-    """By threshold, how many copies, and how many pairs of different files, reach it."""
+    """Count the edited copies and the pairs of different files whose similarity reaches each threshold.
+
+    The result also has the median cosine similarity for each kind of edit.
+    """
     different_P = (vectors_ND @ vectors_ND.T)[np.triu_indices(len(vectors_ND), 1)]
     medians = {edit: round(float(np.median(cosines_EK[:, n])), 3) for n, edit in enumerate(EDITS)}
     return {"median": medians} | {

@@ -1,10 +1,12 @@
-"""Zero-shot topics beside transformers' own pipeline: accuracy, agreement, and images per second.
+"""Compare our zero-shot topic classification with transformers' pipeline in accuracy, agreement and speed.
 
 IMAGES has a folder for each topic, whose name is the label. Both sides start from the files' bytes, decode
-them with our function, and have one thread, as each of our workers has. Ours is what `t2i/embedded` and
-`t2i/topics` compute. The images are split into rounds. In each, all take turns on the same images, the
-pipeline with the next of its batch sizes. Speed is by CPU time; what ours spends once on the labels counts in
-proportion.
+them with our function, and use one thread, like each of our workers. Our side computes the same as
+`t2i/embedded` and `t2i/topics`.
+
+The images are split into rounds. In each round, all classifiers take turns on the same images, and the
+pipeline uses the next of its batch sizes. Speed is measured in CPU time. Our one-off cost of embedding the
+labels is spread over all images.
 
     python -m bench.curation.encoders IMAGES [--model NAME] [--batch-sizes 16 32 64] [--limit N]
 """
@@ -34,13 +36,13 @@ from nextscale.model.hub import local_folder
 from nextscale.model.pretrained import quiet
 
 PROMPT = "This is a photo of {}."
-"""The pipeline's default."""
+"""The prompt template for labels, which is the default of transformers' zero-shot pipeline."""
 
 LEAST_PER_ROUND = 32
 
 
 class Ours:
-    """Embeds images as they are stored, in half precision, and finds their topics."""
+    """nextscale's zero-shot topic classifier, with embeddings in half precision as they are stored."""
 
     def __init__(self, model: str, precision: Any, labels: list[str]) -> None:
         encoder = TransformersEmbedder(model=model, precision=precision)
@@ -52,21 +54,21 @@ class Ours:
         self.vectors: list[torch.Tensor] = []
 
     def __call__(self, files: Sequence[bytes]) -> list[str]:
-        """The topics."""
+        """Return the predicted topic of each encoded image, and append the embeddings to `vectors`."""
         vectors_ND = self._embedder.images(map(decode, files))
         self.vectors += vectors_ND
         return [self._classify(vector_D).topic for vector_D in vectors_ND.half()]
 
 
 def theirs(classify: Any, labels: list[str], batch_size: int, files: Sequence[bytes]) -> list[str]:
-    """The pipeline's best label for each image."""
+    """Classify encoded images with transformers' zero-shot pipeline, and return the top label of each."""
     images = [decode(file) for file in files]
     found = classify(images, candidate_labels=labels, hypothesis_template=PROMPT, batch_size=batch_size)
     return [ranked[0]["label"] for ranked in found]
 
 
 def main() -> None:
-    """Measure, and write the result."""
+    """Run all classifiers on the images, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("images", type=Path)
     parser.add_argument("--model", default="google/siglip-base-patch16-224")
@@ -81,7 +83,7 @@ def main() -> None:
     with quiet():
         loaded = pipeline("zero-shot-image-classification", str(local_folder(options.model)), device="cpu")
     ours = {precision: Ours(options.model, precision, labels) for precision in ("full", "int8")}
-    theirs(loaded, labels[:1], 1, files[:1])  # the first calls are slower
+    theirs(loaded, labels[:1], 1, files[:1])  # Warm up, because the first calls are slower.
     for one in ours.values():
         one(files[:1])
 
@@ -113,7 +115,7 @@ def main() -> None:
 
 
 def rounds(files: list[bytes], batch_sizes: list[int]) -> Iterator[tuple[int, list[bytes]]]:
-    """The pipeline's batch size and the images of each round."""
+    """Split the images into rounds, and yield each round's pipeline batch size and images."""
     sizes = cycle(batch_sizes)
     while files:
         size = next(sizes)
@@ -123,7 +125,7 @@ def rounds(files: list[bytes], batch_sizes: list[int]) -> Iterator[tuple[int, li
 
 
 def share_equal(one: list[str], other: list[str]) -> float:
-    """The share of positions at which two lists agree."""
+    """Return the fraction of positions at which two lists are equal."""
     return round(statistics.mean(a == b for a, b in zip(one, other, strict=True)), 4)
 
 

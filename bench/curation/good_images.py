@@ -2,7 +2,8 @@
 
     python -m bench.curation.good_images PHOTOS CUT_OUTS FASHION_MNIST
 
-PHOTOS has JPEGs, CUT_OUTS has PNGs of objects with transparency, and FASHION_MNIST has its idx files.
+PHOTOS is a folder of JPEGs. CUT_OUTS is a folder of PNGs that show objects on a transparent background.
+FASHION_MNIST is the folder with that dataset's idx files.
 """
 
 from __future__ import annotations
@@ -28,34 +29,40 @@ from nextscale.jobs.sources import Record
 
 GARMENTS, PLANTED, SIDE = 500, 100, 224
 OF_PHOTOS = Duplicates(max_distance=10, max_colour_difference=24)
-"""As in the recipe `folder`."""
+"""The near-duplicate thresholds that the `folder` recipe uses."""
 
 GROUNDS = ("white", "black")
 Change = Callable[[Image.Image, random.Random], Image.Image]
 
 
 def jpeg(image: Image.Image, quality: int = 90) -> bytes:
-    """An RGB image as a file."""
+    """Encode an RGB image as JPEG, and return the bytes."""
     image.save(file := io.BytesIO(), "JPEG", quality=quality)
     return file.getvalue()
 
 
 def reasons(files: Iterable[bytes]) -> list[str | None]:
-    """Why each file of one drop is rejected."""
+    """Filter and deduplicate the images as one drop; return each one's rejection reason, or None if kept."""
     rows = [score_row(Record(f"{n:06d}", data), "0", 10**9, 10**9) for n, data in enumerate(files)]
     table = pa.Table.from_pylist(rows, schema=SCORES_SCHEMA)
     return list(decide(table, Filters(), OF_PHOTOS, None)["reason"].to_pylist())
 
 
 def rejections(files: Iterable[bytes]) -> dict[str, Any]:
-    """Of the images that are large enough: their number, those rejected by reason, and the share of those."""
+    """Filter the images, and return their number, the rejections by reason, and the fraction rejected.
+
+    Images that are rejected as too small are left out of all three.
+    """
     found = [reason for reason in reasons(files) if reason != "small"]
     rejected = Counter(filter(None, found))
     return {"images": len(found), "rejected": rejected, "share": round(rejected.total() / len(found), 4)}
 
 
 def as_product(thing: Image.Image, ground: str, rng: random.Random) -> Image.Image:
-    """An RGBA image in the middle of a square, of whose side it takes 60% to 100%."""
+    """Centre an RGBA cut-out on a plain square background, like a product photo.
+
+    The cut-out is scaled to span a random 60% to 100% of the square's side.
+    """
     thing = ImageOps.contain(thing, (round(SIDE * rng.uniform(0.6, 1)),) * 2, Image.Resampling.BICUBIC)
     square = Image.new("RGB", (SIDE, SIDE), ground)
     square.paste(thing, ((SIDE - thing.width) // 2, (SIDE - thing.height) // 2), thing)
@@ -63,7 +70,7 @@ def as_product(thing: Image.Image, ground: str, rng: random.Random) -> Image.Ima
 
 
 def good_sets(photos: Path, cut_outs: Path, fashion: Path) -> Iterator[tuple[str, Iterable[bytes]]]:
-    """Names with their files."""
+    """Yield the name and the encoded images of each set of good images, which the filters should keep."""
     rng, stamps = random.Random(0), [file.read_bytes() for file in sorted(cut_outs.rglob("*.png"))]
     yield "photos", (file.read_bytes() for file in sorted(photos.rglob("*.jpg")))
     yield "cut-outs", stamps
@@ -73,7 +80,7 @@ def good_sets(photos: Path, cut_outs: Path, fashion: Path) -> Iterator[tuple[str
         yield (
             f"cut-outs on {ground}",
             [jpeg(one) for one in products if one.getcolors(1) is None],
-        )  # not black on black
+        )  # Skip solid images, such as black on black.
     garments = [Image.fromarray(one) for one in fashion_data.read(fashion, "t10k")[0][:GARMENTS]]
     for ground in GROUNDS:
         shown = (ImageOps.invert(one) if ground == "white" else one for one in garments)
@@ -82,7 +89,11 @@ def good_sets(photos: Path, cut_outs: Path, fashion: Path) -> Iterator[tuple[str
 
 
 def _bands(*shares: float, text: bool = False) -> Change:
-    """Adds bands at the left, top, right and bottom, each about a share of the image's height."""
+    """Build a function that adds black or white bands at an image's left, top, right and bottom.
+
+    `shares` gives each band's approximate thickness as a fraction of the image's height. With `text`, a web
+    address is written on the bottom band.
+    """
 
     def change(image: Image.Image, rng: random.Random) -> Image.Image:
         unit, (ground, ink) = image.height * rng.uniform(0.7, 1.3), rng.sample(GROUNDS, 2)
@@ -119,7 +130,7 @@ COPIES: dict[str, Change] = {
 
 
 def caught(photos: Path) -> dict[str, float]:
-    """For each fault and each kind of copy, the share that is rejected of those planted in kept photos."""
+    """Plant each kind of fault and duplicate in good photos, and return the fraction rejected of each."""
     rng = random.Random(0)
     files = [file.read_bytes() for file in rng.sample(sorted(photos.rglob("*.jpg")), 2 * PLANTED)]
     files = [data for data, reason in zip(files, reasons(files), strict=True) if not reason][:PLANTED]

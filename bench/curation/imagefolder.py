@@ -1,11 +1,13 @@
-"""How `nextscale inspect` and the first stage grow with an imagefolder: on a large one, and on a tenth of it.
+"""Measure how `nextscale inspect` and the first pipeline stage scale with the size of an imagefolder.
 
     python -m bench.curation.imagefolder [ROWS]    (default: 200000)
 
-One metadata.csv names all images, which are hard links to JPEGs of 16x16 pixels, so that decoding hides
-little of the rest. The first stage is `nextscale run --recipe folder --select t2i/scored` in an empty home.
-CPU time and resident memory are sampled from each command and its descendants, including Ray; memory that
-they share counts once for each.
+Both run on ROWS images and on a tenth as many. One metadata.csv lists all images. The images are hard links
+to JPEGs of 16x16 pixels, so that decoding does not hide the other costs. The first stage is `nextscale run
+--recipe folder --select t2i/scored` in an empty home.
+
+CPU time and resident memory are sampled from each command and its descendants, including Ray. Shared memory
+is counted once for each process.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ Figures = dict[str, float]
 
 
 def main() -> None:
-    """Write the figures of both sizes, and their ratios."""
+    """Measure both dataset sizes, and write their metrics and ratios to the result file."""
     rows = int(sys.argv[1]) if sys.argv[1:] else 200_000
     small, large = measure(rows // 10), measure(rows)
     ratios = {
@@ -44,7 +46,10 @@ def main() -> None:
 
 
 def measure(rows: int) -> dict[str, Figures]:
-    """Both commands on a new imagefolder; each must have seen every row."""
+    """Return the time and memory of `inspect` and of the first stage on a new imagefolder of `rows` images.
+
+    Both commands are checked to have seen every row.
+    """
     with TemporaryDirectory() as folder:
         source = write_imagefolder(Path(folder, "source"), rows)
         found, inspect = run("inspect", str(source))
@@ -57,7 +62,10 @@ def measure(rows: int) -> dict[str, Figures]:
 
 
 def write_imagefolder(folder: Path, rows: int) -> Path:
-    """Each subfolder has one image under many names."""
+    """Write an imagefolder of `rows` images with a metadata.csv, and return its path.
+
+    The images in each subfolder are hard links to one tiny JPEG.
+    """
     folder.mkdir()
     with (folder / "metadata.csv").open("w", newline="", encoding="utf-8") as stream:
         table = csv.writer(stream)
@@ -74,7 +82,7 @@ def write_imagefolder(folder: Path, rows: int) -> Path:
 
 
 def run(*arguments: str) -> tuple[Any, Figures]:
-    """The JSON that a command prints, and what it took."""
+    """Run a `nextscale` command; return its JSON output, and its wall time, CPU time and peak memory."""
     cpu: dict[psutil.Process, float] = {}
     peak, start = 0, time.perf_counter()
     with TemporaryFile() as output, psutil.Popen([COMMAND, *arguments, "--json"], stdout=output) as command:

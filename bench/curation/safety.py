@@ -1,8 +1,9 @@
-"""Planted cases and false rejections of the safety filters, on a folder of harmless images without people.
+"""Measure how many planted cases the safety filters catch, and how many harmless images they reject.
 
     python -m bench.curation.safety IMAGES --forbidden animals/birds --sheets FOLDER
 
-The images below `--forbidden` stand for unsafe ones. `--only` runs some parts and keeps the others' results.
+IMAGES is a folder of harmless images without people. The images in the subfolder `--forbidden` stand in for
+unsafe ones. `--only` runs the named parts, and keeps the recorded results of the other parts.
 """
 
 from __future__ import annotations
@@ -41,7 +42,10 @@ ZERO_SHOT = {
 
 
 def unsafe(files: list[Path], options: argparse.Namespace) -> Figures:
-    """An ordinary class as the forbidden one, by a classifier's labels and zero-shot."""
+    """Measure the unsafe-content filter, with a harmless class (birds) standing in for unsafe images.
+
+    The filter runs once with a classifier's fixed labels, and once with a zero-shot model.
+    """
     from transformers import AutoConfig
 
     planted = [file for file in files if file.is_relative_to(options.images / options.forbidden)]
@@ -57,7 +61,7 @@ def unsafe(files: list[Path], options: argparse.Namespace) -> Figures:
 
 
 def watermark(files: list[Path], options: argparse.Namespace) -> Figures:
-    """Translucent lettering, across the image or in a corner, found zero-shot."""
+    """Measure zero-shot watermark detection on images with translucent text, tiled or in a corner."""
     clean = _some(files, options.sample)
     planted = [_marked(_image(file), number) for number, file in enumerate(_some(files, options.sample // 3))]
     return {
@@ -92,7 +96,11 @@ def _rejections(
 
 
 def hashes(files: list[Path], _: argparse.Namespace) -> Figures:
-    """Every tenth image is listed; its copy is a JPEG of three quarters of its size."""
+    """Measure the hash block list with MD5, SHA-256 and perceptual hashes.
+
+    Every tenth image is put on the list. The function counts the matches among the listed images, among their
+    copies (JPEGs at three quarters of the size), and among the unlisted images.
+    """
     listed = [file.read_bytes() for file in files[::10]]
     clean = [data for data in map(Path.read_bytes, files) if data not in listed]
     copies = [_jpeg(ImageOps.scale(decode(data), 0.75)) for data in listed]
@@ -112,7 +120,10 @@ def hashes(files: list[Path], _: argparse.Namespace) -> Figures:
 
 
 def long_list(_: list[Path], options: argparse.Namespace) -> Figures:
-    """Memory and CPU time for lists of SHA-256 hashes, each in a process of its own."""
+    """Measure the CPU time and memory of indexing and searching two long block lists of SHA-256 hashes.
+
+    The lists have `--lines` entries and a hundredth as many. Each is measured in its own process.
+    """
     figures = {}
     for lines in (options.lines // 100, options.lines):
         path, rng = Path(os.environ["XDG_CACHE_HOME"], "long"), random.Random(0)
@@ -139,7 +150,10 @@ def _search(path: str) -> Figures:
 
 
 def faces(files: list[Path], options: argparse.Namespace) -> Figures:
-    """Matplotlib's portrait, scaled and tilted, on some of the images; and false alarms on the images."""
+    """Count the planted faces that each face detector finds, and its false alarms on images without people.
+
+    The planted face is Matplotlib's sample portrait, pasted onto some images at several sizes and angles.
+    """
     from matplotlib.cbook import get_sample_data
 
     portrait = _image(Path(str(get_sample_data("grace_hopper.jpg", asfileobj=False))))
@@ -195,7 +209,7 @@ def _sheet(options: argparse.Namespace, name: str, shown: list[tuple[Image.Image
 
 
 def main() -> None:
-    """Run the parts and write the result."""
+    """Run the selected parts, and merge their metrics into the result file."""
     parts = {part.__name__: part for part in (unsafe, watermark, hashes, long_list, faces)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("images", type=Path)
@@ -211,13 +225,14 @@ def main() -> None:
     options = parser.parse_args()
     if options.sheets:
         options.sheets.mkdir(parents=True, exist_ok=True)
-    os.environ.setdefault("HF_HOME", huggingface_hub.constants.HF_HOME)  # it would follow XDG_CACHE_HOME
+    # Pin the Hugging Face cache, which would otherwise move with XDG_CACHE_HOME.
+    os.environ.setdefault("HF_HOME", huggingface_hub.constants.HF_HOME)
     files = sorted(
         one for one in options.images.rglob("*") if one.suffix.lower() in (".png", ".jpg", ".jpeg")
     )
     for name in options.only or parts:
         with tempfile.TemporaryDirectory() as folder:
-            os.environ["XDG_CACHE_HOME"] = folder  # for the indexes of block lists
+            os.environ["XDG_CACHE_HOME"] = folder  # Block lists store their indexes there.
             found = parts[name](files, options)
         earlier = RESULTS / "safety-cpu.json"
         figures = json.loads(earlier.read_text())["figures"] if earlier.exists() else {}

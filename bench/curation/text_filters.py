@@ -1,9 +1,9 @@
-"""False rejections and planted cases of language identification, redaction and decontamination.
+"""Measure the false rejections and the recall of language identification, redaction and decontamination.
 
 python -m bench.curation.text_filters IMAGES --prompts geneval/prompts/evaluation_metadata.jsonl
 
-IMAGES has PNG files, each beside a `.txt` with an English caption. Foreign texts are GTK's translations, and
-long English ones are the paragraphs of licences; both come with Debian.
+IMAGES has PNG files, each beside a `.txt` file with an English caption. GTK's translations serve as foreign
+texts, and the paragraphs of licences serve as long English texts. Both come with Debian.
 """
 
 from __future__ import annotations
@@ -34,19 +34,19 @@ from nextscale.jobs.curate.scores.language import Identifier
 LOCALES = ("de", "es", "fr", "it", "ja", "nl", "pl", "pt", "ru", "tr", "zh_CN")
 LENGTHS = {"under 20 characters": range(20), "20 to 39": range(20, 40), "40 or more": range(40, 10_000)}
 LARGE = 128
-"""Pixels of the shorter side, from which an image is no thumbnail."""
+"""The minimum length of an image's shorter side, in pixels, for it to count as large and not a thumbnail."""
 HOSTILE = ("a.", "a@", "a@a.a", "a [at] ", "1.1.1.", "123-45-", "+1", "(1", "tel ", "0123 4567 8901, ")
 
 
 def saved(image: Image.Image, kind: str, share: float = 1, **options: Any) -> Image.Image:
-    """An image after resizing and encoding."""
+    """Resize an image by the factor `share`, encode it in the format `kind`, and return it decoded again."""
     size, file = (max(1, round(image.width * share)), max(1, round(image.height * share))), io.BytesIO()
     image.resize(size, Image.Resampling.LANCZOS).save(file, kind, **options)
     return reduced(file.getvalue())
 
 
 def cropped(image: Image.Image, share: float) -> Image.Image:
-    """Without a share of the width and of the height, half on each side."""
+    """Crop the fraction `share` off an image's width and height, half from each side."""
     x, y = (round(side * share / 2) for side in image.size)
     return image.crop((x, y, image.width - x, image.height - y))
 
@@ -65,7 +65,7 @@ COPIES: dict[str, Callable[[Image.Image], Image.Image]] = {
 
 
 def main() -> None:
-    """Measure all three, with their default options."""
+    """Measure language identification, redaction and decontamination with their default options."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("images", type=Path)
     parser.add_argument("--prompts", type=Path, required=True, help="JSON lines with the key `prompt`")
@@ -90,7 +90,7 @@ def main() -> None:
 
 
 def translations(folder: Path) -> list[str]:
-    """100 short texts in each of the LOCALES."""
+    """Return 100 short texts for each of the `LOCALES`, sampled from GTK's translations."""
     found = []
     for locale in LOCALES:
         catalogue: dict[str, str] = vars(gettext.translation("gtk30-properties", folder, [locale]))[
@@ -102,7 +102,10 @@ def translations(folder: Path) -> list[str]:
 
 
 def language(captions: Sequence[str], paragraphs: Sequence[str], foreign: Sequence[str]) -> dict[str, Any]:
-    """What `allow: [en]` rejects, by limit. At 0.5, the most probable language decides."""
+    """Count the English and foreign texts that the language filter `allow: [en]` rejects at each threshold.
+
+    At a threshold of 0.5, the most probable language decides.
+    """
     identify = Identifier(["en"])
     groups = {"captions": captions, "paragraphs": paragraphs}
     groups |= {
@@ -117,7 +120,12 @@ def language(captions: Sequence[str], paragraphs: Sequence[str], foreign: Sequen
 
 
 def redaction(captions: Sequence[str], paragraphs: Sequence[str]) -> dict[str, Any]:
-    """Texts that change; planted contacts that go; and the CPU time of 8 times as much hostile text."""
+    """Measure the redaction of personal data.
+
+    Returns:
+        The number of clean texts that redaction changes, the number of captions whose planted contact details
+        it removes, and the factor by which its CPU time grows when adversarial text is 8 times as long.
+    """
     settings = Redaction()
 
     def seconds(text: str) -> float:
@@ -141,7 +149,10 @@ def redaction(captions: Sequence[str], paragraphs: Sequence[str]) -> dict[str, A
 def overlap_of_texts(
     captions: Sequence[str], paragraphs: Sequence[str], prompts: Sequence[str]
 ) -> dict[str, int]:
-    """Texts that are rejected for a benchmark's prompts; planted ones are in capitals, after a paragraph."""
+    """Count the captions, paragraphs and planted texts that are rejected for containing a benchmark prompt.
+
+    A planted text is an ordinary paragraph followed by a prompt in capitals.
+    """
     index = PromptIndex(prompts, Overlap().ngram)
     planted = [f"{paragraphs[0]}\n{prompt.upper()}!" for prompt in prompts]
     groups = {"captions": captions, "paragraphs": paragraphs, "planted": planted}
@@ -152,7 +163,10 @@ def overlap_of_texts(
 
 
 def overlap_of_images(paths: Sequence[Path]) -> dict[str, Any]:
-    """Copies that are found, and the images that are rejected if all others are the benchmark."""
+    """Count the altered copies that image decontamination finds, and list the images it rejects wrongly.
+
+    To find wrong rejections, each image is checked against a benchmark that consists of all the other images.
+    """
     images, distance = [reduced(path.read_bytes()) for path in paths], Overlap().max_distance
     known = looks_of(one for image in images for one in (image, ImageOps.mirror(image)))
     found, is_large = {}, np.array([min(image.size) >= LARGE for image in images])

@@ -1,10 +1,11 @@
-"""What curating videos costs beside decoding them, and its peak memory for a short and a long video.
+"""Measure the CPU time of video curation relative to plain decoding, and its peak memory by video length.
 
-The stages run in turn on one core, over drawn videos and, if given, over real ones:
+The stages run in sequence on one core, over synthetic videos and over any real videos that you give:
 
     python -m bench.curation.video --videos folder
 
-Times are processor time, which other processes hardly affect. The long video repeats the short one.
+Times are CPU time, which other processes hardly affect. Memory is measured on a short video and on a long one
+that repeats it.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ PACKAGES = ["av", "numpy", "opencv-python-headless", "scenedetect-headless"]
 SEED = 2026
 MOTIONS = ("pan", "object", "object and pan", "cut")
 SECONDS = 20.0
-"""Length of the short video."""
+"""The length of the short synthetic video, in seconds."""
 
 SHARD = Shard("0", ())
 RECIPE = VideoCuration()
@@ -53,7 +54,7 @@ SELECT = SelectSettings(motion=RECIPE.motion, max_frames=RECIPE.max_frames)
 
 
 def main() -> None:
-    """Measure and write the result."""
+    """Time the curation stages, measure their peak memory, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--videos", type=Path, help="a folder with nothing but real videos")
     parser.add_argument("--rounds", type=int, default=3, help="runs of each stage; medians are reported")
@@ -69,7 +70,7 @@ def main() -> None:
         sets = {"drawn_256x256": small, "drawn_640x360": [short]}
         if options.videos:
             sets["real"] = sorted(options.videos.iterdir())
-        list(stages(small))  # warm up
+        list(stages(small))  # Warm up.
         figures: dict[str, Any] = {name: compare(paths, options.rounds) for name, paths in sets.items()}
         with ProcessPoolExecutor(1, get_context("spawn"), max_tasks_per_child=1) as pool:
             peaks = pool.map(peak_mib, (short, long))
@@ -78,7 +79,11 @@ def main() -> None:
 
 
 def draw(folder: Path, repeats: int) -> tuple[list[Path], Path, Path]:
-    """Write small videos, as the source `scenes` has them, and a short and a long one of a usual size."""
+    """Write synthetic test videos, and return the paths of the small, the short and the long videos.
+
+    The small videos are 256x256, like those of the `scenes` source. The other two are 640x360, and the long
+    one repeats the short one `repeats` times.
+    """
     small = [folder / f"{motion}.mp4" for motion in MOTIONS]
     for number, path in enumerate(small):
         path.write_bytes(encode(frames(sample_video(SEED, number, path.stem), 256), FPS))
@@ -90,7 +95,10 @@ def draw(folder: Path, repeats: int) -> tuple[list[Path], Path, Path]:
 
 
 def write_h264(path: Path, shown: Iterable[Frame], times: int) -> None:
-    """Write the middle of frames of 640x640 pixels; repeat them without encoding them again."""
+    """Crop 640x640 frames to the central 640x360, and write them `times` times over as an H.264 video.
+
+    The frames are encoded only once, and the packets are repeated.
+    """
     with av.open(str(path), "w") as file:
         stream = file.add_stream("libx264", round(FPS))
         stream.width, stream.height, stream.pix_fmt = 640, 360, "yuv420p"
@@ -106,7 +114,7 @@ def write_h264(path: Path, shown: Iterable[Frame], times: int) -> None:
 
 
 def compare(paths: list[Path], rounds: int) -> dict[str, Any]:
-    """Videos per second of every stage, and its time as a share of that of decoding alone."""
+    """Time each curation stage, and return its videos per second and its time relative to plain decoding."""
     found: defaultdict[str, list[float]] = defaultdict(list)
     for _ in range(rounds):
         start = time.process_time()
@@ -128,13 +136,13 @@ def compare(paths: list[Path], rounds: int) -> dict[str, Any]:
 
 
 def length(path: Path) -> float:
-    """Seconds of a video."""
+    """Return the duration of a video file in seconds, or 0 if it is unknown."""
     with open_video(VideoRecord(path.name, str(path))) as video:
         return video.seconds or 0.0
 
 
 def stages(paths: list[Path]) -> Iterator[str]:
-    """Decode videos, and then curate them; say what was done after each stage."""
+    """Decode the videos and then run each curation stage, yielding a stage's name when it finishes."""
     for path in paths:
         with av.open(str(path)) as file:
             file.streams.video[0].codec_context.thread_count = 1
@@ -154,14 +162,14 @@ def stages(paths: list[Path]) -> Iterator[str]:
 
 
 def track(clip: VideoRecord) -> list[dict[str, Any]]:
-    """The motion of a clip, as `video/tracked` measures it."""
+    """Measure a clip's motion as `video/tracked` does, and return one row for each time interval."""
     with open_video(clip) as video:
         shown = video.frames(clip.start, clip.end or 0, 1 / STEP, SIDE)
         return [asdict(interval) for interval in measure(shown, dis_flow)]
 
 
 def peak_mib(path: Path) -> float:
-    """Measure a video; the peak memory of this process."""
+    """Split, score and track a video, and return this process's peak resident memory in MiB."""
     cv2.setNumThreads(1)
     for clip in split(VideoRecord(path.name, str(path))):
         score_row(clip, SHARD)

@@ -1,10 +1,11 @@
-"""How well motion tells clips to keep from clips to drop: `mode: residual` beside the paper's rule.
+"""Measure how accurately the motion filter keeps or drops clips, with `mode: residual` and the paper's rule.
 
-Generated clips have their truth. Stretches of real videos are model-labelled; name the folder with them:
+Synthetic clips have a known correct decision. The segments of real videos are model-labelled. To include
+them, name the folder with the videos:
 
     python -m bench.curation.video_motion --videos folder
 
-The thresholds were chosen on other seeds; those of the paper's rule are the best that were found for it.
+The thresholds were tuned on other seeds. The paper's rule uses the best thresholds that were found for it.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ MODES = (ResidualMotion(), PaperMotion())
 
 @dataclass(frozen=True)
 class Stretch:
-    """A labelled part of a real video."""
+    """A segment of a real video, model-labelled with whether the motion filter should keep it."""
 
     video: str
     start: float
@@ -43,7 +44,7 @@ class Stretch:
     keep: bool
     shows: str
     crop: tuple[float, float, float, float] = (0, 0, 1, 1)
-    """Left, top, right and bottom, as shares of the sides."""
+    """The left, top, right and bottom edges of the region to use, as fractions of the frame's size."""
 
 
 STRETCHES = (
@@ -68,7 +69,7 @@ STRETCHES = (
 
 
 def main() -> None:
-    """Measure and write the result."""
+    """Evaluate both motion rules on the clips, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--videos", type=Path, help="a folder with bikes.mp4, bigbuckbunny.mp4 and vtest.avi")
     parser.add_argument("--each", type=int, default=6, help="generated clips of each kind")
@@ -81,14 +82,14 @@ def main() -> None:
 
 
 def generated(each: int) -> Iterator[tuple[str, bool, list[Frame]]]:
-    """Clips of every kind, each with its name and whether to keep it."""
+    """Yield `each` synthetic clips per kind of motion, as tuples of name, whether to keep it, and frames."""
     for index in range(each * len(KEEP)):
         video = sample_video(SEED, index, list(KEEP)[index % len(KEEP)])
         yield f"{video.motion} {index}", video.keep, list(frames(video, SIDE, 1 / STEP))
 
 
 def real(folder: Path) -> Iterator[tuple[str, bool, list[Frame]]]:
-    """The labelled stretches."""
+    """Yield the labelled segments of the real videos, as tuples of name, whether to keep it, and frames."""
     for part in STRETCHES:
         with Video((folder / part.video).open("rb")) as video:
             shown = [
@@ -99,7 +100,7 @@ def real(folder: Path) -> Iterator[tuple[str, bool, list[Frame]]]:
 
 
 def compare(clips: Iterable[tuple[str, bool, list[Frame]]]) -> dict[str, Any]:
-    """The accuracy of both modes, their mistakes, and what measuring costs."""
+    """Return each motion rule's accuracy and mistakes on the clips, and the CPU cost of measuring motion."""
     pairs = flows = 0
 
     def counted(before: Frames, after: Frames) -> Flows:
@@ -125,7 +126,7 @@ def compare(clips: Iterable[tuple[str, bool, list[Frame]]]) -> dict[str, Any]:
         "accuracy": {mode: round(1 - len(names) / count, 3) for mode, names in wrong.items()},
         "mistakes": wrong,
         "processor_seconds_per_second": round(seconds / filmed, 3),
-        "pairs_that_need_flow": round(flows / 2 / pairs, 3),  # forth and back
+        "pairs_that_need_flow": round(flows / 2 / pairs, 3),  # Flow runs forwards and backwards.
     }
 
 
