@@ -1,8 +1,9 @@
 """Read CIFAR-10 (Alex Krizhevsky, "Learning Multiple Layers of Features from Tiny Images", 2009).
 
-`python -m bench.data.cifar_data CIFAR OUTPUT_FOLDER` writes the source of the recipes `cifar-10` and
-`cifar-10-paper`: the training images as PNG in Parquet, each with the name of its class as caption. CIFAR is
-https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz, downloaded, or a folder of `train/CLASS/*.jpg`.
+`python -m bench.data.cifar_data CIFAR OUTPUT_FOLDER` writes the source data of the recipes `cifar-10` and
+`cifar-10-paper`. It stores the training images as PNGs in Parquet, each captioned with its class name. CIFAR
+is either a download of https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz, or a folder of
+`train/CLASS/*.jpg`.
 
 Shapes: N images, C channels, H W 32 pixels.
 """
@@ -25,7 +26,7 @@ BATCHES = {"train": [f"data_batch_{number}" for number in range(1, 6)], "test": 
 
 
 def read(path: Path, split: str) -> tuple[Bytes, Bytes]:
-    """The images [N, H, W, C] and labels [N] of `train` or `test`."""
+    """Read the images [N, H, W, C] and labels [N] of CIFAR-10's `train` or `test` split."""
     try:
         return _read_folder(path / split) if path.is_dir() else _read_archive(path, split)
     except (OSError, EOFError, KeyError, ValueError, tarfile.TarError, zlib.error) as error:
@@ -33,7 +34,7 @@ def read(path: Path, split: str) -> tuple[Bytes, Bytes]:
 
 
 def _read_archive(path: Path, split: str) -> tuple[Bytes, Bytes]:
-    """The binary version: the one for Python would have to be unpickled."""
+    """Read a split from CIFAR-10's binary archive, because its Python archive would need unpickling."""
     with tarfile.open(path, "r:gz") as archive:
         files = (archive.extractfile(f"cifar-10-batches-bin/{name}.bin") for name in BATCHES[split])
         data = b"".join(file.read() for file in files if file)
@@ -42,7 +43,10 @@ def _read_archive(path: Path, split: str) -> tuple[Bytes, Bytes]:
 
 
 def _read_folder(folder: Path) -> tuple[Bytes, Bytes]:
-    """Classes take turns, so that the first images are a fair sample."""
+    """Read images and labels from a folder that has one subfolder per class.
+
+    The classes are interleaved, so that the first images are a balanced sample.
+    """
     by_class = (sorted((folder / name).iterdir()) for name in CLASSES)
     files = [file for turn in zip(*by_class, strict=True) for file in turn]
     images_NHWC = np.stack([np.asarray(Image.open(file).convert("RGB")) for file in files])

@@ -1,4 +1,4 @@
-"""Write the source of the `emoji` recipe: captioned compositions of emoji, and a text tokenizer for them.
+"""Write the source data of the `emoji` recipe: captioned emoji compositions, and a text tokenizer for them.
 
     python -m bench.data.emoji_data ./emoji-data
 
@@ -27,17 +27,20 @@ from nextscale.infra.errors import UserError
 IMAGES = 30_000
 SHARD_IMAGES = 2_500
 TURNS = ("alone", "pair", "alone", "pair", "small")
-"""The layouts that take turns, each for all things."""
+"""The cycle of layouts. Each entry is used once for every emoji before the next entry starts."""
 
 _SHADES = 4
-"""Steps by which each channel of a background varies. Curation keeps one of equal images, and a thing alone
-has only three, but needs many captions."""
+"""The number of slightly different values that each colour channel of a background can take.
+
+Curation keeps only one of several identical images. A single large emoji has only three training backgrounds
+but needs many captions, so the shades make its images distinct.
+"""
 MOST_IMAGES = 300_000
-"""Beyond this, the shades run out."""
+"""The maximum dataset size. Beyond it, there are too few background shades to keep all images distinct."""
 
 
 def main() -> None:
-    """Write the folder that the command line names."""
+    """Write the emoji dataset to the folder named on the command line."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("folder", type=Path, help="a new folder")
     parser.add_argument("--images", type=int, default=IMAGES)
@@ -56,12 +59,12 @@ def main() -> None:
 
 
 def write_source(folder: Path, things: Sequence[Thing], images: int, seed: int) -> None:
-    """Write Parquet files into `images/`, and the text tokenizer into `text/`.
+    """Write the captioned images as Parquet to `folder/images`, and the text tokenizer to `folder/text`.
 
-    Either all is written or nothing.
+    The folder appears atomically, once it is complete.
 
     Raises:
-        UserError: the folder exists.
+        UserError: the folder already exists.
     """
     if folder.exists():
         raise UserError("it exists already", str(folder), "Remove it, or name another folder")
@@ -80,7 +83,10 @@ def write_source(folder: Path, things: Sequence[Thing], images: int, seed: int) 
 
 
 def training_samples(things: Sequence[Thing], seed: int) -> Iterator[tuple[Scene, tuple[int, ...], str]]:
-    """Scenes that are not held out, each with the shade of its background and its caption; no image twice."""
+    """Yield an endless stream of training samples, as tuples of scene, background shade and caption.
+
+    Held-out scenes are skipped, and no image occurs twice.
+    """
     rng, used = random.Random(seed), set()
     for turn in count():
         for thing in rng.sample(things, len(things)):

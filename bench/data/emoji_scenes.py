@@ -1,7 +1,8 @@
-"""Compositions of emoji on backgrounds, their images and captions, and which of them are held out.
+"""Compose emoji on backgrounds, render and caption the compositions, and decide which are held out.
 
-A thing has one of two sizes, its corner lies on a lattice of 16 pixels, and it is on a white card. So it
-covers whole cells of the token grid, and these look the same wherever it is and whatever is around it.
+An emoji (a *thing*) has one of two sizes, its corner lies on a 16-pixel lattice, and it sits on a white card.
+It therefore covers whole cells of the token grid, and these cells look the same in every position and on
+every background.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from bench.data.emoji_things import Thing
 
 SIDE, _LARGE, _SMALL = 96, 64, 32
 _RIM, _SMOOTH = 8, 4
-"""Pixels of a card around its things, and how many times larger it is drawn for smooth corners."""
+"""The white card's margin around the emoji in pixels, and the supersampling factor for its round corners."""
 LAYOUTS = ("alone", "small", "pair")
 
 BACKGROUNDS = {
@@ -28,7 +29,7 @@ BACKGROUNDS = {
     "green": (175, 225, 165),
     "pink": (250, 190, 215),
 }
-"""A caption that names no background means white."""
+"""The RGB colour of each background. A caption that names no background means white."""
 
 PLACES = {
     "top left": (16, 16),
@@ -41,7 +42,7 @@ PLACES = {
     "bottom": (32, 48),
     "bottom right": (48, 48),
 }
-"""The upper left corner of a small thing, in pixels."""
+"""The pixel coordinates of a small emoji's top left corner, for each named position."""
 
 _RELATIONS = {
     ("left", "right"): (
@@ -71,30 +72,31 @@ _SYNONYM_SHARE = 0.1
 
 @dataclass(frozen=True)
 class Scene:
-    """One large thing, one small thing at a place, or two small ones."""
+    """A composition on a background: one large emoji, one small emoji at a position, or two small emoji."""
 
     things: tuple[Thing, ...]
     places: tuple[str, ...]
-    """One for each thing; none for a large one."""
+    """The position of each small emoji, as a key of `PLACES`. It is empty for a large emoji."""
     background: str
 
     @property
     def layout(self) -> str:
-        """One of `LAYOUTS`."""
+        """The name of the scene's layout: `alone` (one large emoji), `small` or `pair`."""
         return LAYOUTS[len(self.places)]
 
     @property
     def boxes(self) -> list[tuple[int, int, int, int]]:
-        """Left, top, right and bottom of each thing, in pixels."""
+        """The bounding box of each emoji, as left, top, right and bottom in pixels."""
         side = _SMALL if self.places else _LARGE
         corners = (PLACES[place] for place in self.places or ["top left"])
         return [(x, y, x + side, y + side) for x, y in corners]
 
     @property
     def is_held_out(self) -> bool:
-        """Whether training never shows it.
+        """Whether this scene is excluded from the training data.
 
-        Each thing is never shown on one coloured background and at one place, nor with a tenth of the others.
+        For each emoji, a hash selects one coloured background and one position that are held out. A tenth of
+        all emoji pairs are held out too.
         """
         names, colours = [thing.name for thing in self.things], list(BACKGROUNDS)[1:]
         return (
@@ -107,7 +109,7 @@ class Scene:
         )
 
     def image(self, shade: Sequence[int] = (0, 0, 0)) -> Image.Image:
-        """Its image, with the background's channels darker by `shade`."""
+        """Render the scene as an RGB image, with `shade` subtracted from the background's colour channels."""
         colour = tuple(value - less for value, less in zip(BACKGROUNDS[self.background], shade, strict=True))
         image = Image.new("RGB", (SIDE, SIDE), colour)
         image.paste("white", mask=_card(*self.boxes[0][:2], *self.boxes[-1][2:]))
@@ -117,7 +119,10 @@ class Scene:
         return image
 
     def caption(self, rng: random.Random, synonyms: bool = True) -> str:
-        """One of the many ways to ask for it. Without `synonyms`, things always have their own names."""
+        """Return a randomly worded caption for the scene.
+
+        If `synonyms` is false, each emoji is always called by its own name.
+        """
         small = "small " if self.layout == "small" and rng.random() < 0.5 else ""
         nouns = [_noun(thing, small, rng, synonyms) for thing in self.things]
         if self.layout == "pair":
@@ -134,7 +139,10 @@ class Scene:
 def random_scene(
     layout: str, thing: Thing, things: Sequence[Thing], rng: random.Random, held_out: bool
 ) -> Scene:
-    """A scene that shows `thing`, in a pair with another of `things`; either held out or not."""
+    """Sample a scene that shows `thing` in the given layout, from the held-out or from the training split.
+
+    In the `pair` layout, the second emoji is chosen from `things`.
+    """
     while True:
         background = rng.choice(["white", *BACKGROUNDS])
         if layout == "pair":
@@ -147,7 +155,7 @@ def random_scene(
 
 
 def caption_words() -> set[str]:
-    """The words of captions besides the things' names."""
+    """Return every word that captions can contain, apart from the names of the emoji."""
     templates = [*_FRAMES, *_ON_BACKGROUND, *(one for ways in _RELATIONS.values() for one in ways)]
     texts = [*templates, *BACKGROUNDS, *(one for place in PLACES for one in _phrases(place)), "an the small"]
     return set(re.findall("[a-z]+|,", " ".join(texts)))
@@ -169,7 +177,7 @@ def _phrases(place: str) -> tuple[str, ...]:
 
 @cache
 def _card(left: int, top: int, right: int, bottom: int) -> Image.Image:
-    """The mask of a card with round corners around a box."""
+    """Return the mask of a card with round corners that surrounds the given box."""
     mask = Image.new("L", (_SMOOTH * SIDE, _SMOOTH * SIDE))
     x0, y0, x1, y1 = (_SMOOTH * at for at in (left - _RIM, top - _RIM, right + _RIM, bottom + _RIM))
     ImageDraw.Draw(mask).rounded_rectangle((x0, y0, x1 - 1, y1 - 1), 2 * _RIM * _SMOOTH, 255)

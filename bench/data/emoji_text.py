@@ -1,4 +1,4 @@
-"""The text tokenizer of the `emoji` recipe: one token for each thing, and one for each other word."""
+"""Build the text tokenizer of the `emoji` recipe, with one token per emoji and one per other caption word."""
 
 from __future__ import annotations
 
@@ -18,12 +18,15 @@ _CHAT = (
     "{% if turn.role == 'assistant' %}" + _END + "{% endif %}{% endfor %}"
 )
 _PLAIN = normalizers.BertNormalizer()
-"""Ignores case and accents."""
+"""The text normaliser, which lowercases text and strips accents."""
 
 
 def write_text_tokenizer(folder: Path, things: Sequence[Thing]) -> None:
-    """Write the tokenizer. A thing's synonyms get the token of its name, and unknown words are spelt out."""
-    from transformers import PreTrainedTokenizerFast  # takes seconds
+    """Build the word-level text tokenizer for emoji captions, and save it to a folder.
+
+    An emoji's synonyms map to the token of its name. Unknown words are spelt out letter by letter.
+    """
+    from transformers import PreTrainedTokenizerFast  # This import takes seconds.
 
     words, letters = caption_words(), string.ascii_lowercase + string.digits
     named = {
@@ -35,7 +38,7 @@ def write_text_tokenizer(folder: Path, things: Sequence[Thing]) -> None:
     whole = sorted({*words, *letters, ".", *named.values()})
     tokens = [_END, _UNKNOWN, *_ROLES, *whole, *(f"##{one}" for one in letters)]
     tokenizer = Tokenizer(models.WordPiece({token: n for n, token in enumerate(tokens)}, unk_token=_UNKNOWN))
-    # Long names first, so that `cat face` is not taken for `cat`.
+    # Replace long names first, so that `cat face` is not mistaken for `cat`.
     replacements = [
         normalizers.Replace(Regex(rf"(?<!\w){re.escape(name)}(?!\w)"), f" {named[name]} ")
         for name in sorted(named, key=len, reverse=True)

@@ -1,4 +1,4 @@
-"""The named things of the `emoji` recipe: glyphs of Noto Color Emoji, with names and keywords from CLDR."""
+"""Read the emoji for the `emoji` recipe: glyphs from Noto Color Emoji, and names and keywords from CLDR."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ CLDR = Path("/usr/share/unicode/cldr/common")
 
 _INSTALL = "Run `apt install fonts-noto-color-emoji unicode-cldr-core`, or give --font and --cldr"
 _STRIKE, _GLYPH_WIDTH = 109, 136
-"""The font has bitmaps of one size only, 136x128 pixels."""
+"""The only font size at which the font has bitmaps, and the width of those 136x128 bitmaps in pixels."""
 
 _VARIANTS = re.compile(
     "["
     "\U0001f3fb-\U0001f3ff\U0001f9b0-\U0001f9b3"  # swatches of skin tones and hair
-    "👦👧👨👩👴👵👱🧔👫👬👭🤶🤴👸🕺🫃🤰"  # differ from another person in gender or hair
+    "👦👧👨👩👴👵👱🧔👫👬👭🤶🤴👸🕺🫃🤰"  # people who differ from another emoji only in gender or hair
     "🕐-🕧"  # 24 clock faces
     "▪▫◻-◾"  # squares in further sizes
     "]"
@@ -31,26 +31,26 @@ _VARIANTS = re.compile(
 
 @dataclass(frozen=True)
 class Thing:
-    """An emoji."""
+    """An emoji with its name, its synonyms and its glyph image."""
 
     name: str
     synonyms: tuple[str, ...]
-    """Its keywords of one word that no other thing has, neither as a keyword nor in its name."""
+    """The emoji's single-word CLDR keywords that appear in no other emoji's keywords or name."""
     glyph: Image.Image = field(compare=False, repr=False)
-    """Square, RGBA."""
+    """The emoji rendered as a square RGBA image."""
 
 
 def read_things(font: Path = FONT, cldr: Path = CLDR) -> list[Thing]:
-    """All things, by code point.
+    """Read all usable emoji from the font and CLDR, sorted by code point.
 
-    Only single code points count, which leaves out flags and the sequences for skin tones, genders and
-    families. Signs and buttons are left out too: arrows' names would be taken for places.
+    Only single code points are used, which excludes flags and the sequences for skin tones, genders and
+    families. Signs and buttons are excluded too, because the names of arrows would be mistaken for positions.
 
     Raises:
         UserError: the font or CLDR's files are missing or unreadable.
     """
     try:
-        # Not ImageFont.truetype, which would take a system font of the same name for a missing file.
+        # Avoid ImageFont.truetype: if the file is missing, it falls back to a system font of the same name.
         face = ImageFont.FreeTypeFont(font, _STRIKE, layout_engine=ImageFont.Layout.BASIC)
     except OSError as error:
         raise UserError(f"Noto Color Emoji cannot be read ({error})", str(font), _INSTALL) from error
@@ -76,7 +76,7 @@ def read_things(font: Path = FONT, cldr: Path = CLDR) -> list[Thing]:
 
 
 def _signs(labels: str) -> set[str]:
-    """The characters that CLDR labels as symbols, except for coloured shapes."""
+    """Return the characters that CLDR's `labels.txt` classes as symbols, except for geometric shapes."""
     found: set[str] = set()
     for members, label in re.findall(r"^\[(.+)\]\s*;\s*Symbols\s*;\s*(\S+)", labels, re.MULTILINE):
         if label != "geometric":
@@ -86,10 +86,10 @@ def _signs(labels: str) -> set[str]:
 
 
 def _render(face: ImageFont.FreeTypeFont, character: str) -> Image.Image:
-    """A glyph in the middle of a square; transparent if the font lacks it."""
+    """Render a character centred on a square RGBA image, which stays transparent if the font lacks it."""
     glyph = Image.new("RGBA", (_GLYPH_WIDTH, _GLYPH_WIDTH))
     ImageDraw.Draw(glyph).text((0, 4), character, font=face, embedded_color=True)
-    # Drawing blends with the black below, so the colours are premultiplied already.
+    # Drawing blends the glyph with the transparent black canvas, so the colours are already premultiplied.
     return Image.frombytes("RGBa", glyph.size, glyph.tobytes()).convert("RGBA")
 
 

@@ -1,7 +1,7 @@
 """Read Fashion-MNIST (Zalando Research, MIT licence) from its four idx files, and write it as Parquet.
 
-`python -m bench.data.fashion_data IDX_FOLDER OUTPUT_FOLDER` writes the source of the recipe `fashion-mnist`:
-the training images as PNG, each with the name of its class as caption.
+`python -m bench.data.fashion_data IDX_FOLDER OUTPUT_FOLDER` writes the source data of the recipe
+`fashion-mnist`. It stores the training images as PNGs, each captioned with its class name.
 
 Shapes: N images, H W 28 pixels.
 """
@@ -42,17 +42,20 @@ FILE_ROWS = 5000
 
 
 def read(folder: Path, split: Literal["train", "t10k"]) -> tuple[Bytes, Bytes]:
-    """The images [N, H, W] and labels [N] of a split."""
+    """Read the images [N, H, W] and labels [N] of a Fashion-MNIST split."""
     images_NHW = _read_idx(folder / f"{split}-images-idx3-ubyte", (SIDE, SIDE))
     labels_N = _read_idx(folder / f"{split}-labels-idx1-ubyte", ())
-    # MNIST's digits come in files of the same names and shapes, but their classes differ in size.
+    # The MNIST digits come in files with the same names and shapes, but their classes are not equally large.
     if np.bincount(labels_N).tolist() != [len(images_NHW) / len(CLASSES)] * len(CLASSES):
         raise SystemExit(f"{folder}/{split}-* is not Fashion-MNIST, whose ten classes are equally large.")
     return images_NHW, labels_N
 
 
 def _read_idx(plain: Path, item: tuple[int, ...]) -> Bytes:
-    """The items of this shape in an idx file of bytes, which may be gzipped, whatever its name says."""
+    """Read an idx file of bytes as an array whose items have the shape `item`.
+
+    If `plain` does not exist, its `.gz` version is read. Gzip is detected from the content, not the name.
+    """
     path = plain if plain.exists() else plain.with_suffix(".gz")
     try:
         data = path.read_bytes()
@@ -69,7 +72,11 @@ def _read_idx(plain: Path, item: tuple[int, ...]) -> Bytes:
 def write_parquet(
     images: Bytes, labels_N: Bytes, classes: tuple[str, ...], output: Path, limit: int | None
 ) -> None:
-    """Write images [N, H, W] or [N, H, W, 3] as files, each of which is a unit of work for the pipeline."""
+    """Write images [N, H, W] or [N, H, W, 3] to Parquet files as PNGs, captioned with their class names.
+
+    Each file has up to `FILE_ROWS` rows, and becomes one unit of work in the pipeline. Existing files are
+    kept.
+    """
     images, labels_N = images[:limit], labels_N[:limit]
     output.mkdir(parents=True, exist_ok=True)
     for number, start in enumerate(range(0, len(labels_N), FILE_ROWS)):

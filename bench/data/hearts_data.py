@@ -22,7 +22,7 @@ LOOKS = list(product(COLORS, BACKGROUNDS))
 
 
 def main() -> None:
-    """Write the folder that the command line names."""
+    """Write the heart images to the folder named on the command line."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("folder", type=Path)
     parser.add_argument("--seed", type=int, default=0)
@@ -31,13 +31,13 @@ def main() -> None:
 
 
 def caption(number: int, colour: str, background: str) -> str:
-    """A heart's caption, in one of several wordings."""
+    """Return the caption for a heart image, in one of several wordings that `number` selects."""
     full = f"a {colour} heart on a {background} background"
     return (full, f"a {colour} heart", full, f"a photo of a {colour} heart", "a heart")[number % 5]
 
 
 def write_hearts(folder: Path, seed: int = 0) -> list[Image.Image]:
-    """Write hearts of different colours, sizes and positions, each with its caption."""
+    """Write captioned images of hearts in different colours, sizes and positions, and return the images."""
     folder.mkdir(parents=True, exist_ok=True)
     rng, found = random.Random(seed), []
     for number, (colour, background) in enumerate(rng.sample(LOOKS, IMAGES)):
