@@ -1,14 +1,16 @@
-"""Time to generate an image: with a cache, compiled, with one full pass per scale, and the lower bound.
+"""Time image generation with a KV cache, compiled, and with one full forward pass per scale.
 
-Weights are random, since speed does not depend on them. All versions draw from the same seeds with guidance,
-alternating; medians are reported. The first compiled image waits for the compiler, except for what an earlier
-run left in torch's disk cache. The lower bound (floor) is the time that a generation's arithmetic takes at
-the device's matrix speed, measured here with one large product. Needs only torch, transformers and
+The weights are random, since speed does not depend on them. All versions sample from the same seeds with
+guidance. They run in alternation, and medians are reported. The first compiled image includes compile time,
+apart from what an earlier run left in torch's disk cache.
+
+The lower bound (`floor_seconds`) is the time that the generation's FLOPs would take at the device's matrix
+multiplication speed, which is measured with one large product. The script needs only torch, transformers and
 safetensors:
 
     python -m bench.generation.generate [--device cuda] [--preset 7b] [--level 1024] [--batch 1]
 
-On a GPU the full passes are left out, and the picture is also decoded.
+On a GPU, the full passes are skipped, and decoding the image is timed too.
 """
 
 from __future__ import annotations
@@ -35,11 +37,11 @@ PACKAGES = ["torch", "transformers"]
 SAMPLING = SamplingOptions(guidance=3.0, top_k=1)
 TEXT_VOCABULARY, CODES, CODE_WIDTH = 152_064, 32_768, 40
 PAPER_SECONDS = 5.0
-"""Seconds for a 1024x1024 image (the paper's abstract)."""
+"""The paper's time to generate a 1024x1024 image, in seconds, from its abstract."""
 
 
 def main() -> None:
-    """Measure and write the result."""
+    """Time each way of generating, and write the result file."""
     options = parse()
     torch.manual_seed(0)
     schedule = level_schedule(options.level)
@@ -93,7 +95,7 @@ def main() -> None:
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command-line arguments."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--device", default="cpu", choices=["cpu", "cuda"])
     parser.add_argument("--preset", default="tiny")
@@ -105,7 +107,7 @@ def parse() -> argparse.Namespace:
 
 
 def make_model(options: argparse.Namespace) -> NextScaleTransformer:
-    """Random weights; bf16 on a GPU, fp32 on a CPU."""
+    """Build the transformer with random weights, in bf16 on a GPU and in fp32 on a CPU."""
     config = TransformerConfig.preset(
         options.preset,
         text_vocabulary=TEXT_VOCABULARY if options.device == "cuda" else 1024,
@@ -125,7 +127,10 @@ def make_model(options: argparse.Namespace) -> NextScaleTransformer:
 
 @torch.no_grad()
 def full_passes(model: NextScaleTransformer, prompts: list[list[int]], schedule: ScaleSchedule) -> Tensor:
-    """Generation without a cache: every scale reads the whole document again, with and without the prompt."""
+    """Generate the image codes for each prompt without a KV cache, as a baseline.
+
+    Every scale runs the whole document through the model again, once with the prompt and once without.
+    """
     made = []
     for seed, prompt in enumerate(prompts):
         generator = torch.Generator().manual_seed(seed)
@@ -145,7 +150,7 @@ def full_passes(model: NextScaleTransformer, prompts: list[list[int]], schedule:
 def last_logits(
     model: NextScaleTransformer, prompt: list[int], codes_N: Tensor, seen: ScaleSchedule
 ) -> Tensor:
-    """Logits [L, V] of the last scale of a schedule from one pass over the prompt and the previous codes."""
+    """Return the logits [L, V] of the last scale in `seen`, from one pass over the prompt and codes."""
     codes = torch.nn.functional.pad(codes_N, (0, seen.lengths[-1])).numpy()
     batch = pack([[TextPart(prompt), ImagePart(seen, codes, codes)]], model.config)
     # The last position is `<eoi>`.
@@ -154,7 +159,7 @@ def last_logits(
 
 @torch.no_grad()
 def matrix_speed(options: argparse.Namespace) -> float:
-    """FLOPs per second of a large matrix product in the model's dtype."""
+    """Measure the device's FLOPs per second on a large matrix product in the model's dtype."""
     size, dtype = (8192, torch.bfloat16) if options.device == "cuda" else (1024, torch.float32)
     a, b = (torch.randn(size, size, device=options.device, dtype=dtype) for _ in range(2))
     torch.mm(a, b)
@@ -164,7 +169,7 @@ def matrix_speed(options: argparse.Namespace) -> float:
 
 @torch.no_grad()
 def decode_seconds(codes_BN: Tensor, schedule: ScaleSchedule, options: argparse.Namespace) -> float:
-    """Median seconds to decode the codes with the full-size tokenizer."""
+    """Return the median seconds that the full-size tokenizer takes to decode the codes to pixels."""
     tokenizer = ImageTokenizer(TokenizerConfig.preset("nextflow")).eval().to(options.device)
     tokenizer.decode(codes_BN, schedule)
     runs = range(options.runs)

@@ -1,10 +1,10 @@
-"""GPU memory to generate with the 7B model at 1024x1024, counted on fake CUDA tensors; needs no GPU.
+"""Count the GPU memory that the 7B model needs to generate at 1024x1024, using fake CUDA tensors and no GPU.
 
     python -m bench.generation.generate_memory
 
 The real `Generator` runs from the prompt to the pixels, with the paper's tokenizer and its enlarged decoder.
-All layers have their weights and their cache, but as they are alike, only two are run. Not counted: the CUDA
-context, the work space of cuDNN and cuBLAS, and what the allocator loses.
+The weights and KV cache of all layers are allocated, but only two layers run, because all are alike. The
+count leaves out the CUDA context, the workspaces of cuDNN and cuBLAS, and allocator fragmentation.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ CASES: dict[str, dict[str, Any]] = {
 
 
 def main() -> None:
-    """Count and write the result."""
+    """Count the memory of every case, and write the result file."""
     from bench.harness import write_result
 
     figures: dict[str, Any] = {"method": "counted on fake CUDA tensors, in GiB; no GPU was used"}
@@ -53,7 +53,7 @@ def main() -> None:
 
 
 def gibibytes(images: int, edits: bool = False, skipped_scales: int = 0) -> dict[str, float]:
-    """The weights, and the peak for a batch of images with guidance."""
+    """Return the GPU memory in GiB of the weights, and the peak while generating a batch with guidance."""
     config = TransformerConfig.preset(
         "7b", text_vocabulary=152_064, codebook_size=32_768, codebook_width=40, end_id=0
     )
@@ -74,7 +74,7 @@ def gibibytes(images: int, edits: bool = False, skipped_scales: int = 0) -> dict
 
 @contextmanager
 def fake_gpu() -> Iterator[None]:
-    """Tensors on `cuda` have no values; those on the CPU are real."""
+    """Simulate a GPU within the context: `cuda` tensors have no values, while CPU tensors are real."""
     torch._C._ensureCUDADeviceGuardSet()
     with (
         patch("torch.cuda._lazy_init"),
@@ -86,7 +86,10 @@ def fake_gpu() -> Iterator[None]:
 
 
 class _FusedAttention(TorchFunctionMode):
-    """As on a GPU, attention needs memory only for its result and its mask, not for its scores."""
+    """A torch function mode that imitates the memory use of a GPU's fused attention kernel.
+
+    Attention allocates only its result and its mask, and no matrix of scores.
+    """
 
     def __torch_function__(self, function: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
         if function is not torch.nn.functional.scaled_dot_product_attention:
@@ -97,7 +100,11 @@ class _FusedAttention(TorchFunctionMode):
 
 
 class _FakeGpu(TorchDispatchMode):
-    """What the CPU reads of a fake tensor is 0, except that checks of `all` values pass."""
+    """A dispatch mode that runs operations on `cuda` with fake tensors, which have no values.
+
+    Reading a fake tensor on the CPU gives 0. The exception is the result of `all()`, which is true so that
+    checks pass.
+    """
 
     def __init__(self) -> None:
         super().__init__()  # type: ignore[no-untyped-call]

@@ -1,14 +1,16 @@
-"""Time to generate an image's codes, as a share of the time that VAR's own code takes at equal size.
+"""Time the generation of an image's codes, relative to VAR's own code at the same model size.
 
     python -m bench.generation.generate_var VAR_CHECKOUT [--cases 4x192 ...]
 
-Both sides have the same depth, width, heads, codebook and scales, and the same arithmetic in a layer: ours
-gets a key and value head for each head, and SwiGLU of 8/3 of the width. Both read the sum of all scales
-through four residual convolutions, are conditioned on one token, guide at every scale, and decode no pixels.
-Weights are random. They run in turn on one thread; the figures are medians of CPU time.
+Both models have the same depth, width, heads, codebook and scales. Their layers do the same arithmetic: ours
+gets one key and value head per query head, and a SwiGLU of 8/3 times the width. Both read the sum of all
+scales through four residual convolutions, are conditioned on one token, apply guidance at every scale, and
+decode no pixels. The weights are random. The models run in alternation on one thread, and the results are
+medians of CPU time.
 
-`plain` samples from all codes; `truncated` with top_k 900 and top_p 0.95, as VAR's demo does. `products` is
-the part of our time that goes into matrix products and attention, which VAR computes with the same kernels.
+`plain` samples from all codes. `truncated` samples with top_k 900 and top_p 0.95, as VAR's demo does.
+`products` is the part of our time that goes into matrix products and attention, which VAR computes with the
+same kernels.
 """
 
 from __future__ import annotations
@@ -42,7 +44,10 @@ PRODUCTS = ("linear", "scaled_dot_product_attention")
 
 @dataclass(frozen=True)
 class Case:
-    """The sizes of both models; by default, VAR's codebook and scales."""
+    """One benchmark case: the size of both models, the batch size and the number of timing rounds.
+
+    The codebook size and the scales default to VAR's.
+    """
 
     layers: int
     width: int
@@ -62,7 +67,7 @@ CASES = {
 
 
 def main() -> None:
-    """Measure and write the result."""
+    """Time both models on the selected cases, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("var_checkout", type=Path, help="a checkout of FoundationVision/VAR")
     parser.add_argument("--cases", nargs="+", default=list(CASES), choices=CASES)
@@ -82,14 +87,14 @@ def main() -> None:
 
 
 def compare(case: Case) -> dict[str, Any]:
-    """The seconds of both sides and their ratio, for each sampler."""
+    """Return the median CPU seconds of our generation and of VAR's, and their ratio, for each sampler."""
     sides = {"ours": ours(case), "var": var(case)}
     calls = {
         f"{sampler} {name}": partial(side, min(top_k, case.codes), top_p)
         for sampler, (top_k, top_p) in SAMPLERS.items()
         for name, side in sides.items()
     }
-    calls["plain var"]()  # to warm up
+    calls["plain var"]()  # Warm up.
     products = Products.seconds_of(calls["plain ours"])
     found = [{name: cpu_seconds(call) for name, call in calls.items()} for _ in range(case.rounds)]
     figures: dict[str, Any] = {
@@ -107,20 +112,20 @@ def compare(case: Case) -> dict[str, Any]:
 
 
 def cpu_seconds(call: Callable[[], object]) -> float:
-    """Of one call."""
+    """Run a function once, and return the CPU seconds that it took."""
     start = time.process_time()
     call()
     return time.process_time() - start
 
 
 class Products(TorchDispatchMode):
-    """Adds up the CPU time of matrix products and attention."""
+    """A torch dispatch mode that sums the CPU time spent in linear layers and attention."""
 
     seconds = 0.0
 
     @classmethod
     def seconds_of(cls, call: Callable[[], object]) -> float:
-        """In one call."""
+        """Run a function once, and return the CPU seconds that it spent in linear layers and attention."""
         with cls() as products:  # type: ignore[no-untyped-call]
             call()
         return float(products.seconds)
@@ -134,7 +139,7 @@ class Products(TorchDispatchMode):
 
 
 def ours(case: Case) -> Callable[[int, float], object]:
-    """Our generation, given `top_k` and `top_p`."""
+    """Build our transformer, and return a function that generates codes given `top_k` and `top_p`."""
     config = TransformerConfig(
         hidden=case.width,
         layers=case.layers,
@@ -159,7 +164,7 @@ def ours(case: Case) -> Callable[[int, float], object]:
 
 
 def var(case: Case) -> Callable[[int, float], object]:
-    """VAR's, built as by its `build_vae_var`."""
+    """Build VAR as its `build_vae_var` does, and return a function of `top_k` and `top_p` that generates."""
     from models.quant import VectorQuantizer2  # type: ignore[import-not-found]
     from models.var import VAR  # type: ignore[import-not-found]
 

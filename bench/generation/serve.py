@@ -1,4 +1,6 @@
-"""`nextscale serve` with the builtin model: one request at a time against 16 at once, memory, disconnects.
+"""Measure the throughput, memory and handling of disconnects of `nextscale serve` with the builtin model.
+
+Throughput is compared between one request at a time and 16 concurrent requests.
 
 python -m bench.generation.serve [--requests 1000]
 """
@@ -30,7 +32,7 @@ AT_ONCE, TIMED, ROUNDS, DISCONNECTS = 16, 48, 3, 100
 
 
 def main() -> None:
-    """Start the server, measure, and write the result."""
+    """Start the server, measure it, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--requests", type=int, default=1000, help="over which memory is watched")
     requests, port = parser.parse_args().requests, next_free(8100)
@@ -53,7 +55,10 @@ def main() -> None:
 
 
 async def measure(port: int, server: psutil.Process, requests: int) -> dict[str, Any]:
-    """All figures. Speeds are medians of rounds that take turns."""
+    """Measure the running server's throughput, memory growth and handling of disconnects.
+
+    The speeds are medians over rounds that alternate between sequential and concurrent requests.
+    """
     async with aiohttp.ClientSession(f"http://{LOOPBACK}:{port}", raise_for_status=True) as session:
         await load(session, AT_ONCE, AT_ONCE)
         rounds = [[await load(session, TIMED, at_once) for at_once in (1, AT_ONCE)] for _ in range(ROUNDS)]
@@ -76,7 +81,11 @@ async def measure(port: int, server: psutil.Process, requests: int) -> dict[str,
 
 
 async def load(session: aiohttp.ClientSession, requests: int, at_once: int) -> dict[str, float]:
-    """Stream pictures, each with its first scale."""
+    """Send streaming image requests from `at_once` concurrent clients.
+
+    Returns:
+        The requests per second, and the median seconds until a request's first partial image arrives.
+    """
     seeds, waits = iter(range(requests)), []
 
     async def client() -> None:
@@ -97,7 +106,10 @@ async def load(session: aiohttp.ClientSession, requests: int, at_once: int) -> d
 
 
 async def disconnect(session: aiohttp.ClientSession, port: int) -> dict[str, int]:
-    """Reset connections while their requests wait or are written, streamed or not; see what goes on."""
+    """Reset many connections mid-request, and count the work that the server still does for them.
+
+    Half of the requests are streamed. They are reset at different moments, while queued or being generated.
+    """
 
     async def health() -> dict[str, int]:
         async with session.get("/health") as answer:
@@ -127,7 +139,7 @@ async def disconnect(session: aiohttp.ClientSession, port: int) -> dict[str, int
 
 
 def memory_mib(server: psutil.Process) -> int:
-    """The server with all of Ray's processes, without the files that they have mapped."""
+    """Return the resident memory in MiB of the server and its Ray processes, without memory-mapped files."""
     total = 0
     for process in (server, *server.children(recursive=True)):
         with suppress(psutil.NoSuchProcess):

@@ -1,10 +1,11 @@
-"""What stopping before the last scales saves in time, and what it costs in quality.
+"""Measure the time saved and the quality lost when generation skips the last scales.
 
     python -m bench.generation.skipped_scales [--model builtin] [--prompts FILE] [--count 100]
 
-Each prompt is generated with every number of skipped scales in turn, from the same seed, on one thread; the
-times are CPU time and include decoding. `psnr` compares with the whole image. Without `--prompts`, they are
-random ones of the drawn world, and `right` is the share of images that show exactly what was asked for.
+Each prompt is generated with every number of skipped scales in turn, from the same seed and on one thread.
+Times are CPU time and include decoding. `psnr` compares with the image generated at all scales. Without
+`--prompts`, the script uses random prompts about synthetic scenes, and `right` is the fraction of images that
+match their prompt exactly.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ MOST_SKIPPED = 3
 
 
 def main() -> None:
-    """Measure and write the result."""
+    """Generate the prompts with each number of skipped scales, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--model", default="builtin", help="as for `nextscale generate`")
     parser.add_argument("--prompts", type=Path, help="a prompt in each line")
@@ -41,7 +42,7 @@ def main() -> None:
     lengths = nearest(model.trained.levels[model.trained.level].schedules(), 1, 1).lengths
     seconds = np.zeros(min(MOST_SKIPPED + 1, len(lengths)))
     images: list[list[Any]] = [[] for _ in seconds]
-    model.generate(prompts[0])  # to warm up
+    model.generate(prompts[0])  # Warm up.
     for prompt in prompts:
         for skipped, made in enumerate(images):
             start = time.process_time()
