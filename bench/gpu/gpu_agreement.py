@@ -1,4 +1,6 @@
-"""For `gpu_test.py`: each network of `builtin` on a device and in a precision, beside the CPU in fp32.
+"""Check that each network of `builtin` gives the same results on a device as on the CPU in fp32.
+
+`gpu_test.py` runs these checks.
 
 Shapes: B images, N codes of an image.
 """
@@ -35,36 +37,36 @@ PROMPTS = ("a red circle", "two blue stars", "a green square above a yellow cros
 
 
 def cosine(found: Tensor, wanted: Tensor) -> float:
-    """Of two tensors, as vectors."""
+    """Return the cosine similarity of two tensors, each flattened to a vector."""
     return float(torch.cosine_similarity(found.flatten().double(), wanted.flatten().double(), dim=0))
 
 
 def closeness(found: Tensor, wanted: Tensor) -> float:
-    """One minus the relative error."""
+    """Return one minus the relative L2 error of `found` against `wanted`."""
     return 1 - float((found.double() - wanted.double()).norm() / wanted.double().norm())
 
 
 def same_pixels(found: Tensor, wanted: Tensor) -> float:
-    """The share of values in [-1, 1] that differ by less than 16 of 255."""
+    """Return the fraction of pixel values in [-1, 1] that differ by less than 16 of 255 levels."""
     return float(((found - wanted).abs() < 0.125).double().mean())
 
 
 def same(found: Tensor, wanted: Tensor) -> float:
-    """The share of equal entries."""
+    """Return the fraction of entries that are equal in two tensors."""
     return float((found == wanted).double().mean())
 
 
 @dataclass(frozen=True)
 class Check:
-    """A computation, how its results are compared, and the least agreement that rounding explains."""
+    """A check that a computation on a device agrees with the CPU's fp32 result, up to rounding."""
 
     compute: Callable[[str, torch.dtype], Tensor]
     compare: Callable[[Tensor, Tensor], float]
     least: dict[str, float]
-    """By the name of the dtype."""
+    """The minimum agreement that passes the check, keyed by the name of each dtype to test."""
 
     def __call__(self, device: str) -> dict[str, Any]:
-        """The agreement with the CPU in each precision, and whether it is enough."""
+        """Run the computation on the device in each dtype; return its agreement with the CPU and `passed`."""
         wanted, figures = self.compute("cpu", torch.float32), {}
         for dtype, least in self.least.items():
             agreement = self.compare(self.compute(device, getattr(torch, dtype)).cpu(), wanted)
@@ -75,7 +77,7 @@ class Check:
 
 @cache
 def _examples() -> tuple[list[Image.Image], ScaleSchedule, Tensor]:
-    """An image for each prompt, their schedule, and their codes [B, N]."""
+    """Generate an image for each prompt on the CPU; return the images, their schedule and codes [B, N]."""
     model, schedule = _model("cpu", torch.float32), square((1, 2, 3, 4, 6, 8), 8)
     images = [model.generate(prompt, seed=0)[0] for prompt in PROMPTS]
     return images, schedule, model.tokenizer.encode(to_tensor(images), schedule)
@@ -100,7 +102,11 @@ def _embedding(device: str, dtype: torch.dtype) -> Tensor:
 
 
 def _extraction(device: str, dtype: torch.dtype) -> Tensor:
-    """Reconstructions: another code at one scale changes the later codes, but hardly the image."""
+    """Extract the example images' codes on the device, and return the images that they decode to on the CPU.
+
+    Comparing codes would be too strict: one different code changes the codes of all later scales, but hardly
+    changes the image.
+    """
     (images, schedule, _), reference = _examples(), _model("cpu", torch.float32).tokenizer
     tokenizer, runner = _model("cpu", torch.float32).tokenizer, _runner(device, dtype)
     encoder = PictureEncoder(
@@ -122,7 +128,10 @@ def _decoding(device: str, dtype: torch.dtype) -> Tensor:
 
 
 def _gradients(device: str, dtype: torch.dtype) -> Tensor:
-    """As in a stage: on a GPU, a padded pack goes through compiled, checkpointed layers and FlexAttention."""
+    """Run one forward and backward pass, and return the gradients of the transformer's layers as one vector.
+
+    On a GPU, a padded pack goes through compiled, checkpointed layers and FlexAttention, as in real training.
+    """
     (_, schedule, codes_BN), model = _examples(), _model(device, dtype)
     transformer = model.transformer.train().requires_grad_()
     transformer.model.set_checkpointing(True)
@@ -141,7 +150,7 @@ def _gradients(device: str, dtype: torch.dtype) -> Tensor:
 
 @torch.no_grad()
 def _probabilities(device: str, dtype: torch.dtype) -> Tensor:
-    """As GRPO scores its samples."""
+    """Return the code probabilities for the example images, computed as GRPO does when it scores samples."""
     (_, schedule, codes_BN), model = _examples(), _model(device, dtype)
     multiple, sampling = how_to_compute(torch.device(device))[1] or 1, SamplingOptions(top_k=0, top_p=1)
     arguments = model.transformer, _prompts(model), codes_BN.numpy(), schedule, sampling
@@ -172,7 +181,7 @@ CHECKS = {
     "decoding": Check(_decoding, same_pixels, {"float32": 0.999, "bfloat16": 0.99}),
     "gradients": Check(_gradients, closeness, {"float32": 0.99, "bfloat16": 0.85}),
     "GRPO's probabilities": Check(_probabilities, closeness, {"float32": 0.99, "bfloat16": 0.9}),
-    # In bf16, one other code at a coarse scale gives another image, which is as good.
+    # The next checks skip bf16, where one different code at a coarse scale gives another, equally good image.
     "generation": Check(_generation, same_pixels, {"float32": 0.95}),
     "editing": Check(_editing, same_pixels, {"float32": 0.95}),
     "description": Check(_description, same, {"float32": 0.75}),

@@ -1,4 +1,8 @@
-"""For `gpu_test.py`: two workers, which reduce gradients on a second stream, beside plain autograd in one."""
+"""Check that gradients reduced across two workers match those of plain autograd in one process.
+
+The workers reduce their gradients on a second CUDA stream, which could cause races. `gpu_test.py` runs this
+check.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +27,14 @@ from nextscale.model.transformer.model import NextScaleTransformer
 
 WORKERS, PACKS = 2, 4
 TOLERANCE = 0.01
-"""Of the gradient's norm, relative. A pack that is lost changes it by a quarter."""
+"""The maximum relative error of the gradient norm. Losing one pack changes the norm by a quarter."""
 
 
 def reduction(device: str) -> dict[str, Any]:
-    """A check for each ZeRO stage; none with a single GPU."""
+    """Check the two-worker gradient norm under ZeRO stages 1 to 3, and return the result for each stage.
+
+    The result is empty if `device` is `cuda` and the machine has only one GPU.
+    """
     if device == "cuda" and torch.cuda.device_count() < WORKERS:
         return {}
     with TemporaryDirectory() as folder:
@@ -48,7 +55,7 @@ def _worker(rank: int, device: str, folder: str) -> None:
     config = TransformerConfig.preset(
         "tiny", text_vocabulary=512, codebook_size=256, codebook_width=8, end_id=0
     )
-    # On GPUs, wide enough for a reduction to last while the next layer is computed.
+    # On GPUs, the model must be wide enough that a reduction is still running while the next layer computes.
     wide = replace(config, hidden=2048, heads=16, kv_heads=4, intermediate=8192)
     config = wide if on_gpu else replace(config, layers=1)
     work = replace(train_step.CPU, codebook_size=256, length=1024 if on_gpu else 256, packs=PACKS)
@@ -67,7 +74,8 @@ def _worker(rank: int, device: str, folder: str) -> None:
     for stage in (1, 2, 3):
         with original_linear():
             engine = start_engine(copy.deepcopy(model), world, stage, 0, len(own), torch.bfloat16)
-            # A race need not show in every step. At a rate of 0, all have the same gradient.
+            # A race may not show in every step, so repeat the step. At a learning rate of 0, every step has
+            # the same gradient.
             errors = [abs(engine.update(own, weight, 0)[1] / wanted - 1) for _ in range(20 if on_gpu else 1)]
         checks[f"ZeRO {stage}"] = {
             "passed": all(error < TOLERANCE for error in errors),

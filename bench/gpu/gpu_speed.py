@@ -1,6 +1,7 @@
-"""For `gpu_test.py`: speed and memory of the largest model that fits the card, with random weights.
+"""Measure the training and generation speed and memory of the largest model that fits on the GPU.
 
-On a CPU, a tiny model stands in, and memory is not measured.
+`gpu_test.py` runs these measurements. The weights are random. On a CPU, a tiny model is used instead, and
+memory is not measured.
 """
 
 from __future__ import annotations
@@ -43,11 +44,14 @@ from nextscale.model.transformer.model import NextScaleTransformer
 
 ROUNDS = 3
 _SMALL: dict[str, Any] = {"hidden": 896, "heads": 14, "kv_heads": 2, "intermediate": 4864}
-"""The widths of Qwen2.5-0.5B, as in the recipe `one-gpu`. It has 24 layers."""
+"""The layer dimensions of Qwen2.5-0.5B, which has 24 layers and is used by the `one-gpu` recipe."""
 
 
 def training(device: str) -> dict[str, Any]:
-    """Whole steps through DeepSpeed, each of two packs, with gradient checkpointing."""
+    """Measure the throughput and peak memory of DeepSpeed training steps, beside the planner's estimates.
+
+    Each step has two packs, and uses gradient checkpointing.
+    """
     work = train_step.GPU if device == "cuda" else train_step.CPU
 
     def planned(config: TransformerConfig) -> float:
@@ -63,7 +67,8 @@ def training(device: str) -> dict[str, Any]:
         dist.init_process_group(backend, f"file://{folder}/store", rank=0, world_size=1)
         dist.all_reduce(torch.zeros(1, device=place))
         chosen = re.search(r"Using network (.*)", Path(log).read_text()) if Path(log).exists() else None
-        with place:  # random numbers are quicker there; the engine expects the fp32 weights on the host
+        # Initialising on the device is faster, but the engine expects the fp32 weights on the host.
+        with place:
             model = NextScaleTransformer(config).train().cpu()
         model.model.set_checkpointing(True)
         model.model.set_compilation(device == "cuda")
@@ -87,7 +92,10 @@ def training(device: str) -> dict[str, Any]:
 
 
 def generation(device: str) -> dict[str, Any]:
-    """One guided image, from the prompt to the pixels; on a GPU at 1024x1024."""
+    """Measure the time and peak memory of generating and decoding one image with guidance.
+
+    On a GPU, the image is 1024x1024.
+    """
     on_gpu = device == "cuda"
     schedules = table14(18) if on_gpu else (square((1, 2, 4), 16),)
     schedule, sizes = (
@@ -123,7 +131,11 @@ def generation(device: str) -> dict[str, Any]:
 
 
 def _largest(device: str, planned: Callable[[TransformerConfig], float]) -> TransformerConfig:
-    """The 7B model with as many layers as fit, or else the 0.5B one likewise."""
+    """Return the configuration of the largest model whose `planned` memory fits on the GPU.
+
+    This is the 7B model with as many layers as fit. If fewer than four fit, it is the 0.5B model with as many
+    layers as fit. On a CPU, it is the tiny preset.
+    """
     work = train_step.GPU if device == "cuda" else train_step.CPU
     ids = max(work.text_vocabulary, load_text_tokenizer().size)
     whole = TransformerConfig.preset(
@@ -138,7 +150,10 @@ def _largest(device: str, planned: Callable[[TransformerConfig], float]) -> Tran
 
 
 def _measure(call: Callable[[], object], device: str) -> tuple[float, float | None]:
-    """Median seconds after a first call, which compiles; and the peak of the tensors' GiB."""
+    """Return a call's median seconds and peak GPU tensor memory in GiB, after a first call that compiles.
+
+    The memory is None on a CPU.
+    """
     call()
     if device == "cuda":
         torch.cuda.reset_peak_memory_stats()

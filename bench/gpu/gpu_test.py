@@ -1,9 +1,10 @@
-"""Check nextscale on your GPU, and write one results file to send in. It downloads nothing.
+"""Check nextscale on your GPU, and write one result file to send in. Nothing is downloaded.
 
     make gpu-test
 
-It compares every network with the CPU, runs a small recipe on both, and measures speed and memory beside the
-plan's figures. Each check has its own process, so one that fails leaves the others. See docs/gpus.md.
+The script compares every network's results with the CPU's, and runs a small recipe on both devices. It also
+measures speed and memory beside the estimates of `nextscale plan`. Each group of checks runs in its own
+process, so a crash in one does not stop the others. See docs/gpus.md.
 """
 
 from __future__ import annotations
@@ -29,12 +30,15 @@ RECIPE = Path(__file__).with_suffix(".yaml")
 PARTS = ("networks", "training", "reduction", "generation", "pipeline")
 PACKAGES = ["torch", "deepspeed", "ray", "transformers"]
 LOSS_TOLERANCE = 0.1
-"""Relative. The runs differ in rounding, and so in some codes and in the noise that they draw."""
+"""The maximum relative difference between the final losses on the CPU and on the device.
+
+The two runs differ in rounding, and therefore in some codes and in the noise that they sample.
+"""
 _TIMEOUT_SECONDS = 1200
 
 
 def main() -> None:
-    """Run the parts, print a line for each check, and exit with 1 if any failed."""
+    """Run the groups of checks, print a line for each check, and exit with status 1 if any failed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--device", default="cuda", choices=["cuda", "cpu"], help="cpu: rehearse, in small")
     parser.add_argument(
@@ -55,7 +59,7 @@ def main() -> None:
         start, found = time.monotonic(), apart(part, options.device)
         for name, figures in found.items():
             rest = {key: value for key, value in figures.items() if key != "passed"}
-            rest = rest["error"][-1:] if "error" in rest else rest  # the file has more lines
+            rest = rest["error"][-1:] if "error" in rest else rest  # The result file has more of the error.
             print(f"  {'ok    ' if figures['passed'] else 'FAILED'} {name}: {json.dumps(rest)}")
         print(f"  {time.monotonic() - start:.0f} s", flush=True)
         checks |= {f"{part}/{name}": figures for name, figures in found.items()}
@@ -68,7 +72,11 @@ def main() -> None:
 
 
 def apart(part: str, device: str) -> dict[str, Any]:
-    """The checks of a part, from a process of its own; if it dies, the end of its output."""
+    """Run one group of checks in a subprocess, and return their results by name.
+
+    If the subprocess crashes or times out, the result is a single failed check with the end of its stderr or
+    a timeout message.
+    """
     with TemporaryDirectory() as folder:
         file = Path(folder, "checks.json")
         command = [sys.executable, "-m", "bench.gpu.gpu_test", "--device", device]
@@ -85,12 +93,12 @@ def apart(part: str, device: str) -> dict[str, Any]:
 
 
 def failure(output: str) -> dict[str, Any]:
-    """A check that raised an error, without the user's home folder."""
+    """Build a failed check's result from the last 12 lines of its output, hiding the user's home path."""
     return {"passed": False, "error": output.replace(str(Path.home()), "~").strip().splitlines()[-12:]}
 
 
 def run_part(part: str, device: str) -> dict[str, Any]:
-    """The checks of a part, by name."""
+    """Run one group of checks in this process, and return their results by name."""
     if part == "pipeline":
         return pipeline(device)
     if part == "reduction":
@@ -113,7 +121,7 @@ def run_part(part: str, device: str) -> dict[str, Any]:
 
 
 def pipeline(device: str) -> dict[str, Any]:
-    """Run the recipe on the CPU and on the device at once, and compare their counts and losses."""
+    """Run the test recipe on the CPU and on the device concurrently, and compare record counts and losses."""
     environment = {name: value for name, value in os.environ.items() if name != "RAY_ADDRESS"}
     with TemporaryDirectory() as folder:
         runs = []
@@ -133,7 +141,7 @@ def pipeline(device: str) -> dict[str, Any]:
 
 
 def compare_runs(wanted: dict[str, Any], found: dict[str, Any]) -> dict[str, Any]:
-    """Checks of one output of `nextscale run --json` against another."""
+    """Check that two outputs of `nextscale run --json` have equal record counts and similar final losses."""
     counts = [{one["asset"]: one["counts"]["kept"] for one in run["assets"]} for run in (wanted, found)]
     other = sorted({asset for asset, _ in counts[0].items() ^ counts[1].items()})
     checks = {
