@@ -1,7 +1,7 @@
-"""Time of the demo from an empty home, stage by stage, and of the same command run again.
+"""Time the demo recipe stage by stage in an empty home, and then time the same command with cached outputs.
 
-Times whole commands from outside, in one run.
-`python -m bench.orchestration.demo [HOME]`; a given home is kept.
+Each command is timed once as a whole, from outside. Run `python -m bench.orchestration.demo [HOME]`. If you
+name a home, it is kept afterwards.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ EVALUATION = "evaluation/sft/fixed_prompts"
 
 
 def main() -> None:
-    """Run the demo's recipe twice in one initially empty home; write its times and outputs."""
+    """Run the demo recipe twice in an initially empty home, and record its times and outputs."""
     with nullcontext(sys.argv[1]) if len(sys.argv) > 1 else TemporaryDirectory() as home:
         first, made = timed_run(home)
         again, found = timed_run(home)
@@ -49,26 +49,26 @@ def main() -> None:
 
 
 def timed_run(home: str) -> tuple[float, dict[str, Any]]:
-    """Seconds of one whole command, and its output."""
+    """Run the demo recipe in a home, and return the wall-clock seconds and the parsed JSON output."""
     start = time.monotonic()
     out = nextscale("run", "--recipe", "demo", "--home", home, "--json")
     return time.monotonic() - start, json.loads(out)
 
 
 def status(home: str) -> str:
-    """The contents of the home."""
+    """Return the output of `nextscale status --json` for a home, as unparsed text."""
     return nextscale("status", "--home", home, "--json")
 
 
 def nextscale(*arguments: str) -> str:
-    """Run `nextscale` from this script's environment; return its standard output."""
+    """Run `nextscale` from this script's Python environment, and return its standard output."""
     command = Path(sys.executable).parent / "nextscale"
     done = subprocess.run([command, *arguments], stdout=subprocess.PIPE, text=True, check=True)
     return done.stdout
 
 
 def print_table(figures: dict[str, Any]) -> None:
-    """Print the stages and the totals."""
+    """Print each stage's record counts and seconds, followed by the total seconds of both runs."""
     for stage in figures["stages"]:
         counts = stage["counts"]
         records = f"{counts['total']:>7} in {counts['kept']:>7} kept"

@@ -1,9 +1,10 @@
-"""How fast `nextscale up` answers for a home with a million records, and in how much memory.
+"""Measure the response times and memory of the web UI (`nextscale up`) for a home with a million records.
 
     python -m bench.orchestration.pages [--records 1000000] [HOME]
 
-One shard of scenes is curated for real. The large home repeats its rows in every stage, each with its own
-name, checksum and a caption of about 150 characters. A given home is kept, and used again.
+One shard of synthetic scenes is really curated. The large home repeats that shard's rows in every stage. Each
+repeated row gets its own name, checksum and caption of about 150 characters. If you name a home, it is kept
+and reused.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ WALL, LIMITS = "/data/t2i/captioned", "/thresholds/t2i/filtered"
 
 
 def main() -> None:
-    """Build the home, serve it, ask, and write the result."""
+    """Build the large home, start the web UI, time requests to it, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--records", type=int, default=1_000_000, help=f"a multiple of {SHARD}")
     parser.add_argument("home", nargs="?")
@@ -77,7 +78,11 @@ def main() -> None:
 
 
 def ask(port: int, records: int) -> dict[str, dict[str, float]]:
-    """Seconds of the first answer of each kind, and of the later ones. No word, name or limit comes twice."""
+    """Time several requests of each kind to the web UI, and return the seconds by kind.
+
+    Each kind has the time of its first response, and the median and maximum of the later ones. No search
+    word, name or threshold is requested twice, so those responses cannot come from a cache.
+    """
 
     def get(path: str) -> str:
         with urllib.request.urlopen(f"http://{LOOPBACK}:{port}{path}") as answer:
@@ -116,7 +121,10 @@ def ask(port: int, records: int) -> dict[str, dict[str, float]]:
 
 
 def memory(up: psutil.Process) -> dict[str, int]:
-    """The peak of the web server, and what all processes take now, with Dagster's daemon and code servers."""
+    """Return the web server's peak memory and the current memory of all `nextscale up` processes, in MiB.
+
+    The total includes Dagster's daemon and code servers.
+    """
     (server,) = up.children()[0].children()
     peak = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{server.pid}/status").read_text())[0]
     every = sum(process.memory_full_info().pss for process in (up, *up.children(recursive=True)))
@@ -124,7 +132,10 @@ def memory(up: psutil.Process) -> dict[str, int]:
 
 
 def build(home: str, records: int) -> None:
-    """Publish the stages of text-to-image, without their tars."""
+    """Fill a home with text-to-image curation outputs for `records` records, by repeating one real shard.
+
+    The outputs have their tables, but no tars of images.
+    """
     with TemporaryDirectory() as folder:
         small, large = (
             begin(place, "demo", [*SETTINGS, f"sources.t2i.count={count}"])
@@ -137,7 +148,8 @@ def build(home: str, records: int) -> None:
             drops = report_drops(project, instance, ["t2i"])
             for key, model in real.items():
                 manifest = read_manifest(model)
-                metadata = output_metadata(key, model, manifest)  # as large as real ones, with their pictures
+                # Reuse the real metadata, with its preview images, so that the events have a realistic size.
+                metadata = output_metadata(key, model, manifest)
                 for number, drop in enumerate(drops["t2i"]):
                     place = Locator(project, drops).place(key, drop)
                     shards = range(records // SHARD)[number * DROP_SHARDS :][:DROP_SHARDS]
@@ -159,7 +171,7 @@ def build(home: str, records: int) -> None:
 
 
 def publish(output: Output, model: str, shards: range) -> Iterator[FileEntry]:
-    """The tables of a real output, repeated for some shards."""
+    """Copy the tables of the real output folder `model` once per shard, and yield the published files."""
     for path in read_manifest(model).paths(".parquet"):
         table = read_table(f"{model}/{path}")
         if path.endswith(".scores.parquet"):
@@ -172,7 +184,10 @@ def publish(output: Output, model: str, shards: range) -> Iterator[FileEntry]:
 
 
 def varied(table: pa.Table, shard: int) -> pa.Table:
-    """Rows as those of another shard, so that they compress no better than real ones."""
+    """Return a copy of a table with new names, ids, checksums and captions, as if from another shard.
+
+    Without these changes, the repeated rows would compress better than real data.
+    """
     rng, rows = np.random.default_rng(shard), len(table)
     new: dict[str, Any] = {
         "source": pc.binary_join_element_wise(f"{shard:06d}", table["source"], "/"),

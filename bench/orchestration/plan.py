@@ -1,10 +1,10 @@
-"""Measures the rates of `nextscale plan`, and then its plans against runs that it has not seen.
+"""Calibrate the rates that `nextscale plan` uses, or compare its estimates with runs that it has not seen.
 
     python -m bench.orchestration.plan rates  # three short runs on synthetic data -> jobs/estimate/rates.json
     python -m bench.orchestration.plan demo [--home HOME]
     python -m bench.orchestration.plan folder --pictures FOLDER [--home HOME] [--set KEY=VALUE]
 
-The machine must be idle. Homes must be empty; a given one is kept.
+The machine must be idle. A home that you name must be empty, and is kept afterwards.
 """
 
 from __future__ import annotations
@@ -46,7 +46,10 @@ CURATION = "t2i/*,understanding/*,edit/*,subject/*,video/*,text/*,thinking/*"
 
 
 def sources(size: int, **counts: int) -> list[str]:
-    """Settings for so many drawn records of each family, with a shard for each core."""
+    """Return recipe overrides that give each named family one shard of synthetic records per CPU core.
+
+    `counts` gives each family's records per shard, and `size` the side of the images in pixels.
+    """
     cores = hardware()["cores"]
     sizes = [f"sources.{name}.size={size}" for name in counts if name != "text"]
     each = [f"sources.{name}.shard_records={count}" for name, count in counts.items()]
@@ -58,22 +61,22 @@ RUNS = [
     (CURATION, [*sources(384, t2i=50, edit=30, subject=50, video=4, text=100), READ]),
     (f"{CURATION},packs/one", sources(64, t2i=2000, edit=500, subject=500, video=40, text=2000)),
 ]
-"""Selection and settings: almost nothing, large records, and many."""
+"""The asset selection and overrides of the three calibration runs: almost no data, large and many records."""
 
 
 @dataclass(frozen=True)
 class Seen:
-    """An asset of one run."""
+    """The measurements of an asset in a calibration run: records read and kept, seconds, and output size."""
 
     records: float
     kept: int
     seconds: float
     bytes: int
-    """Without tars."""
+    """The total size of the asset's output files, excluding tars."""
 
 
 def measure_rates() -> None:
-    """Fit each job's rate to the three runs."""
+    """Run the three calibration runs, fit each job's rate to them, and write `jobs/estimate/rates.json`."""
     recipes, runs = [], []
     for selection, settings in RUNS:
         with TemporaryDirectory() as home:
@@ -105,7 +108,11 @@ def measure_rates() -> None:
 
 
 def fit(points: list[tuple[Work, Seen]]) -> Rate:
-    """The rate that best explains the seconds which a job's networks leave."""
+    """Fit a job's start-up time and its seconds per record and per megapixel, by non-negative least squares.
+
+    The estimated time of the job's neural networks is subtracted first. A training job, or a job with only
+    one measurement, gets only a start-up time.
+    """
     terms, seconds = [], []
     for work, seen in points:
         cores = min(work.workers, hardware()["cores"])
@@ -114,7 +121,7 @@ def fit(points: list[tuple[Work, Seen]]) -> Rate:
     work, seen = max(points, key=lambda point: point[0].records)
     if work.is_training or len(points) == 1:
         return Rate(start=round(mean(seconds), 1))
-    known = min(3, len(points))  # no more unknowns than runs
+    known = min(3, len(points))  # Fit no more unknowns than there are runs.
     found = dict(
         zip(
             ("start", "per_record", "per_megapixel"),
@@ -127,7 +134,10 @@ def fit(points: list[tuple[Work, Seen]]) -> Rate:
 
 
 def compare(recipe: str, home: str, changes: list[str], pictures: str | None) -> None:
-    """Plan a recipe, then run it; time the whole command from outside."""
+    """Estimate a recipe with `nextscale plan`, run it, and write the estimated and actual time and storage.
+
+    The run is timed as a whole command, from outside.
+    """
     settings = [*changes, *([f"sources.t2i.uri={pictures}"] if pictures else [])]
     planned = json.loads(nextscale("plan", *options(recipe, home, settings)))
     start = time.monotonic()
@@ -156,12 +166,12 @@ def compare(recipe: str, home: str, changes: list[str], pictures: str | None) ->
 
 
 def options(recipe: str, home: str, settings: list[str]) -> list[str]:
-    """What `plan` and `run` are both told."""
+    """Return the command-line arguments that `nextscale plan` and `nextscale run` share."""
     return ["--recipe", recipe, "--home", home, "--json", *(f"--set={one}" for one in settings)]
 
 
 def main() -> None:
-    """Do what the command line says."""
+    """Calibrate the rates, or compare a plan with a real run, depending on the command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("what", nargs="?", default="demo", choices=("rates", "demo", "folder"))
     parser.add_argument("--pictures")

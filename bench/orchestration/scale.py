@@ -1,12 +1,13 @@
-"""How the bookkeeping grows with the data: each step on a large home, and on a tenth of it.
+"""Measure how the pipeline's bookkeeping scales, by timing each step on a large home and on a tenth of it.
 
     python -m bench.orchestration.scale [s3] [million]
 
-s3       a million tiny records in 10,000 files, source and home on rclone's S3 server
-million  two billion records in a million empty files, in a local folder, without Dagster's records
+s3       a million tiny records in 10,000 files, with the source and the home on rclone's S3 server
+million  two billion records in a million empty files, in a local folder, without Dagster's database
 
-Sources are listed for real. No job runs: each output up to the tokens is only a manifest, which names a file
-per shard where the real one does. Each step has its own process; the S3 server's CPU time is not counted.
+The sources are really listed, but no job runs. Each output up to the tokens is only a manifest, which lists
+one file per shard if the real output does. Each step runs in its own process. The S3 server's CPU time is not
+counted.
 """
 
 from __future__ import annotations
@@ -62,11 +63,11 @@ PER_SHARD = {"t2i/scored": "scores.parquet", "t2i/captioned": "tar", TOKENS: "pa
 
 Figures = dict[str, Any]
 Step = Callable[[str], Figures | None]
-"""Works on a home, and may return figures of its own."""
+"""A benchmark step: a function that takes a home's location and may return extra metrics."""
 
 
 def main() -> None:
-    """Write a result for each part that is named, or for all."""
+    """Run the parts named on the command line, or all parts, and write a result file for each."""
     parts = {"s3": (on_s3, 10_000), "million": (in_folder, 1_000_000)}
     if not set(sys.argv[1:]) <= parts.keys():
         raise SystemExit(__doc__)
@@ -80,7 +81,10 @@ def main() -> None:
 
 
 def on_s3(folder: Path, shards: int) -> Figures:
-    """What people and sensors do, with Dagster's records in SQLite."""
+    """Measure the operations that users and sensors trigger, on a home in a local S3 server.
+
+    Dagster stores its events in SQLite.
+    """
     os.environ["XDG_STATE_HOME"], home = str(folder), "s3://bucket/home"
     Image.effect_mandelbrot((64, 64), (-2, -1, 1, 1), 20).save(picture := io.BytesIO(), "JPEG")
     content = table_bytes(pa.table({"jpg": [picture.getvalue()] * 100, "caption": ["a fractal"] * 100}))
@@ -104,7 +108,10 @@ def on_s3(folder: Path, shards: int) -> Figures:
 
 
 def in_folder(folder: Path, shards: int) -> Figures:
-    """The parts that hold something for every shard."""
+    """Measure source listing and the search for packing inputs on a local home with `shards` shards.
+
+    These are the steps that hold data for every shard.
+    """
     write_source(folder / "source", shards, b"")
     project = new_project(str(folder / "home"), str(folder / "source"), 1000)
     figures = measure(project.home, listing=listing)
@@ -113,19 +120,22 @@ def in_folder(folder: Path, shards: int) -> Figures:
 
 
 def listing(home: str) -> None:
-    """Discovery alone."""
+    """List the files of the home's sources, without reporting the drops to Dagster."""
     discover(resume(home).recipe, home)
 
 
 def report(home: str) -> Figures:
-    """The start of a run, and a tick of the sensor `discover`."""
+    """Discover the source's drops and report them to Dagster, and return their number.
+
+    This happens at the start of every run, and on each tick of the `discover` sensor.
+    """
     workspace = resume(home)
     with workspace.open_instance() as instance:
         return {"drops": len(report_drops(workspace.project(), instance)["t2i"])}
 
 
 def planning(home: str) -> None:
-    """A run finds that everything up to the tokens is fresh."""
+    """Plan a run up to token extraction, and assert that it reuses every output."""
     workspace = resume(home)
     project = workspace.project()
     with workspace.open_instance() as instance:
@@ -135,12 +145,12 @@ def planning(home: str) -> None:
 
 
 def estimate(home: str) -> None:
-    """`nextscale plan`, which also times the networks."""
+    """Run `nextscale plan` on the home. Its time includes timing the neural networks."""
     plan(home=home)
 
 
 def first_page(home: str) -> Figures:
-    """The overview of `nextscale up`, twice."""
+    """Request the web UI's overview page twice, and return the seconds of the second response."""
     with resume(home).open_instance() as instance, open_site(home, instance) as site:
         client = TestClient(create_app(site))
         _, again = (client.get("/").raise_for_status() for _ in range(2))
@@ -148,21 +158,25 @@ def first_page(home: str) -> Figures:
 
 
 def backlog(home: str) -> None:
-    """A tick of the sensor `pack_new_drops`."""
+    """Find the outputs that remain to be built, as one tick of the `pack_new_drops` sensor does."""
     workspace = resume(home)
     with workspace.open_instance() as instance:
         assert all(key.startswith("packs/") for key in find_backlog(workspace.project(), instance).ready)
 
 
 def last_drop(home: str) -> None:
-    """A run of a backfill finds the place of the last drop's documents."""
+    """Locate the last drop's `t2i/captioned` output, as a run in a backfill does."""
     project = resume(home).project()
     drops = drops_of(project)
     assert locate(project, drops, "t2i/captioned", drops["t2i"][-1]).manifest
 
 
 def packing_inputs(home: str) -> Figures:
-    """Every output up to the packs is located, and the packer lists its files."""
+    """Locate every output upstream of the packs, and list the token files as the packing job does.
+
+    Returns:
+        The number of records in those files, and the size of the serialised job spec in bytes.
+    """
     project = resume(home).project()
     spec = spec_of(locate(project, drops_of(project), "packs/alignment"), project)
     records = sum(file.rows for file in find_files(spec.inputs[TOKENS]))
@@ -170,7 +184,10 @@ def packing_inputs(home: str) -> Figures:
 
 
 def measure(home: str, **steps: Step) -> Figures:
-    """The figures of each step, from a new process that has imported what this one has."""
+    """Run each step on the home in a new process, and return its time, peak memory and request counts.
+
+    The new process preloads this process's `nextscale` modules, so that import time is not counted.
+    """
     found, context = {}, get_context("forkserver")
     context.set_forkserver_preload([name for name in sys.modules if name.startswith("nextscale")])
     for name, step in steps.items():
@@ -198,26 +215,29 @@ def _measure(step: Step, home: str, environment: dict[str, str]) -> Figures:
 
 
 def write_source(folder: Path, shards: int, content: bytes) -> None:
-    """The same file for every shard."""
+    """Write a source folder with one `.parquet` file per shard, all with the same content."""
     folder.mkdir(parents=True)
     for number in range(shards):
         (folder / f"{number:07d}.parquet").write_bytes(content)
 
 
 def new_project(home: str, source: str, drop_shards: int) -> Project:
-    """The recipe `folder` on Parquet files."""
+    """Create a home for the `folder` recipe with a Parquet source, and return its project."""
     t2i = f"{{kind: parquet, uri: '{source}', image_column: jpg, drop_shards: {drop_shards}}}"
     return begin(home, "folder", [f"sources={{t2i: {t2i}}}", "curation={}"]).project()
 
 
 def drops_of(project: Project) -> Drops:
-    """The drops of the last discovery, without asking Dagster."""
+    """Return the names of the drops that the last discovery found, without querying Dagster."""
     count = len(raw_outputs(project.recipe, project.home, "t2i"))
     return {family: [f"t2i-{n:04d}" for n in range(count) if family == "t2i"] for family in DROPS}
 
 
 def publish(project: Project, shards: int, records: int) -> Iterator[Place]:
-    """A manifest for each output up to the tokens, with this many records in a shard."""
+    """Commit a manifest without data for each output up to the tokens, and yield the output locations.
+
+    Each manifest claims `records` records per shard.
+    """
     drops = drops_of(project)
     locator, size = Locator(project, drops), project.recipe.sources.t2i.drop_shards
     for asset in select(job_assets(project.recipe), f"+{TOKENS}"):
@@ -241,7 +261,10 @@ def publish(project: Project, shards: int, records: int) -> Iterator[Place]:
 
 @contextmanager
 def rclone(folder: Path) -> Iterator[None]:
-    """An S3 server on loopback, whose buckets are the subfolders."""
+    """Run rclone's S3 server on loopback within the context, with the subfolders of `folder` as buckets.
+
+    The AWS environment variables are set to point at the server.
+    """
     if not shutil.which("rclone"):
         raise SystemExit("rclone 1.65 or later is not installed")
     port = next_free(9100)

@@ -1,10 +1,10 @@
-"""A backfill of 10,000 drops through `nextscale up`, with Dagster's records in a real PostgreSQL.
+"""Time a Dagster backfill of 10,000 drops through `nextscale up`, with Dagster's storage in PostgreSQL.
 
     python -m bench.orchestration.scale_backfill [--drops 10000] [--seconds 60]
 
-Each drop is one scene. The daemon queues runs for `--seconds`, with the pool closed. Then the pool opens
-until two runs have succeeded. The sensor `discover` is off.
-Needs PostgreSQL's server and the extra `postgres`.
+Each drop is one synthetic scene. The daemon queues runs for `--seconds` while the concurrency pool has no
+slots. The pool then gets one slot until two runs have succeeded. The `discover` sensor is off. The script
+needs the PostgreSQL server and the `postgres` extra.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ SENSOR = f"""{{ sensorOrError(sensorSelector: {{sensorName: "discover", reposito
 
 
 def main() -> None:
-    """List the drops, serve the home, launch the backfill, and write the result."""
+    """List the drops, serve the home, launch the backfill, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--drops", type=int, default=10_000)
     parser.add_argument("--seconds", type=int, default=60)
@@ -68,7 +68,10 @@ def main() -> None:
 
 
 def backfill(instance: dg.DagsterInstance, address: str, drops: int, seconds: int) -> dict[str, Any]:
-    """What each phase took, in all processes together, and the number of runs after it."""
+    """Launch a backfill of all drops, and return each phase's wall time, CPU time and final number of runs.
+
+    The CPU time is summed over all child processes.
+    """
     figures: dict[str, Any] = {"drops": drops, "storage": type(instance.run_storage).__name__}
 
     def ask(query: str) -> Any:
@@ -113,7 +116,7 @@ def backfill(instance: dg.DagsterInstance, address: str, drops: int, seconds: in
 
 
 def cpu_seconds() -> float:
-    """Of all processes that this one has started, and those that they have waited for."""
+    """Return the total CPU seconds of this process's descendants, including their reaped children."""
     own = {process.pid for process in psutil.Process().children(recursive=True)}
     return float(
         sum(sum(p.info["cpu_times"][:4]) for p in psutil.process_iter(["cpu_times"]) if p.pid in own)
@@ -122,11 +125,14 @@ def cpu_seconds() -> float:
 
 @contextmanager
 def postgres() -> Iterator[None]:
-    """A server on loopback, which all homes use."""
+    """Run a temporary PostgreSQL server on loopback within the context, as Dagster's storage.
+
+    All homes use this server, because `NEXTSCALE_DAGSTER` is set to point at its configuration.
+    """
     path = os.pathsep.join([os.environ["PATH"], *glob("/usr/lib/postgresql/*/bin")])
     if not shutil.which("initdb", path=path):
         raise SystemExit("PostgreSQL's server is not installed")
-    user, port = None if os.getuid() else "nobody", next_free(5500)  # it refuses to run as root
+    user, port = None if os.getuid() else "nobody", next_free(5500)  # PostgreSQL refuses to run as root.
     with TemporaryDirectory() as folder:
         shutil.chown(folder, user or os.getuid())
         start = partial(

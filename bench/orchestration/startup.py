@@ -1,12 +1,12 @@
-"""How long commands take from start to end, beside `python -c "import torch"` and an earlier checkout.
+"""Time nextscale's commands from start to exit, beside `python -c "import torch"` and an earlier checkout.
 
     git worktree add --detach /tmp/before 2854385
     python -m bench.orchestration.startup --before /tmp/before
 
-All commands run in turn, each in a new process, after one round that fills the caches. `curate` takes ten
-images through `t2i/captioned` in a new home, which `status` and `up` then use. `up` counts until its first
-page has arrived, `up-dagster` until Dagster has answered. CPU time is that of all processes of a command;
-wall time means something only on an idle machine.
+All commands run in turn, each in a new process, after one round that fills the caches. `curate` runs ten
+images through `t2i/captioned` in a new home, which `status` and `up` then use. `up` is timed until its first
+page arrives, and `up-dagster` until Dagster responds. CPU time is summed over all processes of a command.
+Wall time is only meaningful on an idle machine.
 """
 
 from __future__ import annotations
@@ -40,14 +40,18 @@ MAIN = "import sys; from nextscale.pipelines.cli.main import main; sys.exit(main
 SAMPLING_SECONDS = 0.2
 
 Seconds = tuple[float, float]
-"""Wall and CPU time."""
+"""A pair of wall-clock seconds and CPU seconds."""
 
 Command = Callable[[Path, Path], Seconds]
-"""Runs with the code of a checkout, in a folder that is kept between rounds."""
+"""A function that times one command, given a checkout and a working folder that all rounds share."""
 
 
 def python(code: str, checkout: Path, folder: Path, *arguments: str, until: str | None = None) -> Seconds:
-    """Run a program that imports nextscale from a checkout: to its end, or until a URL has answered."""
+    """Run Python code against a checkout's nextscale, and return its wall-clock and CPU seconds.
+
+    The code runs until it exits or, if `until` is given, until that URL responds. If it fails, this script
+    exits with its output.
+    """
     changed = {"PYTHONPATH": str(checkout / "src"), "NEXTSCALE_HOME": str(folder / "home")}
     environment = os.environ | changed | {"PYTHONDONTWRITEBYTECODE": ""}
     log, command = folder / "log", [sys.executable, "-c", code, *arguments]
@@ -78,14 +82,20 @@ def _answers(url: str) -> bool:
 
 
 def _cpu_of_children() -> float:
-    """Exact, but only of processes that have ended and were waited for, which Ray's workers are not."""
+    """Return the exact CPU seconds of the child processes that have exited and been waited for.
+
+    This leaves out Ray's workers, because nothing waits for them.
+    """
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime
 
 
 @contextmanager
 def _cpu_of_family(pid: int) -> Iterator[Callable[[], float]]:
-    """A function that gives the CPU time of a process and its descendants, each as it was last seen."""
+    """Yield a function that returns the total CPU seconds of a process and its descendants.
+
+    A background thread samples the processes, so one that has exited counts with its last sampled time.
+    """
     seen: dict[int, float] = {}
     over = threading.Event()
 
@@ -108,12 +118,12 @@ def _cpu_of_family(pid: int) -> Iterator[Callable[[], float]]:
 
 
 def nextscale(*arguments: str) -> Command:
-    """The command line with these arguments."""
+    """Return a function that times the `nextscale` command with these arguments."""
     return lambda checkout, folder: python(MAIN, checkout, folder, *arguments)
 
 
 def curate(checkout: Path, folder: Path) -> Seconds:
-    """Curate ten captioned images of 512 pixels in a new home."""
+    """Curate ten captioned 512x512 images in a new home, and return the wall-clock and CPU seconds."""
     shutil.rmtree(folder / "home", ignore_errors=True)
     (folder / "images").mkdir(exist_ok=True)
     for number in range(10):
@@ -125,7 +135,7 @@ def curate(checkout: Path, folder: Path) -> Seconds:
 
 
 def up(path: str, checkout: Path, folder: Path) -> Seconds:
-    """Start the web server, and wait for one of its pages."""
+    """Start `nextscale up`, and return the wall-clock and CPU seconds until the page at `path` responds."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     return python(MAIN, checkout, folder, "up", "--port", str(port), until=f"http://127.0.0.1:{port}{path}")
@@ -139,11 +149,11 @@ COMMANDS: dict[str, Command] = {
     "up": partial(up, "/"),
     "up-dagster": partial(up, "/dagster/server_info"),
 }
-"""In the order in which they run."""
+"""The commands to time, by name and in running order. Later commands use the outputs of earlier ones."""
 
 
 def measure(calls: Mapping[str, Callable[[], Seconds]], rounds: int) -> dict[str, dict[str, float]]:
-    """Median wall and CPU seconds of each call, after a round that is not counted."""
+    """Return the median wall-clock and CPU seconds of each call, after one uncounted warm-up round."""
     found: dict[str, list[Seconds]] = {name: [] for name in calls}
     for _ in range(rounds + 1):
         for name, call in calls.items():
@@ -157,7 +167,7 @@ def measure(calls: Mapping[str, Callable[[], Seconds]], rounds: int) -> dict[str
 
 
 def main() -> None:
-    """Measure, print a table, and write the result."""
+    """Time the commands, print a table, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--before", type=Path, help="an earlier checkout to compare with")
     parser.add_argument("--rounds", type=int, default=5)
