@@ -1,9 +1,9 @@
-"""Run one tool over pictures, in the Python that has it; print seconds and peak memory as JSON.
+"""Run one curation tool over a list of images, and print its seconds and peak memory as JSON.
 
     python bench/peers/curation.py WAY LIST      # LIST: a file with one path per line
 
-Each tool (WAY) runs in one process and one thread, picture by picture, and does what its project does to
-judge a picture; nothing is written.
+WAY names the tool; use a Python in which that tool is installed. The tool runs in one process and one thread,
+image by image. It does the same checks on each image as its own project does, and writes no files.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ Look = Callable[[str], Any]
 
 
 def main() -> None:
-    """Warm up on the first pictures, then time all."""
+    """Warm the tool up on the first 20 images, then time it on all images and print the result as JSON."""
     way, listing = sys.argv[1:]
     paths = Path(listing).read_text(encoding="utf-8").splitlines()
     look = WAYS[way]()
@@ -33,14 +33,17 @@ def main() -> None:
 
 
 def peak_mib() -> float:
-    """Peak memory of this process alone; the usual figure includes its parent's memory at the start."""
+    """Return this process's peak resident memory in MiB.
+
+    This reads `VmHWM`, because `ru_maxrss` includes the parent's memory at the time this process started.
+    """
     status = Path("/proc/self/status").read_text(encoding="utf-8").splitlines()
     (peak,) = (line.split()[1] for line in status if line.startswith("VmHWM:"))
     return round(int(peak) / 1024, 1)
 
 
 def decoding() -> Look:
-    """Bare decoding to RGB, with Pillow."""
+    """Return a function that only decodes an image file to RGB with Pillow, as the baseline."""
     from PIL import Image
 
     def look(path: str) -> Any:
@@ -51,7 +54,11 @@ def decoding() -> Look:
 
 
 def nextscale() -> Look:
-    """`t2i/scored`: limits, decoding, all measures, both hashes, a thumbnail."""
+    """Return a function that scores an image file as `t2i/scored` does.
+
+    It checks the size limits, decodes the image, and computes all quality measures, both hashes and a
+    thumbnail.
+    """
     import cv2
 
     from nextscale.jobs.curate.pictures.measures import score_row
@@ -67,7 +74,10 @@ def nextscale() -> Look:
 
 
 def img2dataset() -> Look:
-    """img2dataset's resizer to 256 pixels with its own defaults, which filters by size and aspect."""
+    """Return a function that runs an image file through img2dataset's resizer, with a target of 256 pixels.
+
+    The resizer also filters by size and aspect ratio. Its other options keep their defaults.
+    """
     import io
 
     from img2dataset.resizer import Resizer
@@ -81,7 +91,10 @@ def img2dataset() -> Look:
 
 
 def data_juicer() -> Look:
-    """Data-Juicer's filters of size, shape and aspect, and its perceptual hash, on one loaded picture."""
+    """Return a function that runs Data-Juicer's image filters and perceptual hash on an image file.
+
+    The filters check file size, shape and aspect ratio. They and the hash share one loaded image.
+    """
     from data_juicer.ops.deduplicator.image_deduplicator import ImageDeduplicator
     from data_juicer.ops.filter.image_aspect_ratio_filter import ImageAspectRatioFilter
     from data_juicer.ops.filter.image_shape_filter import ImageShapeFilter

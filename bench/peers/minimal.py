@@ -1,4 +1,4 @@
-"""Our own transformer, as `examples/train_minimal.py` builds it, for trials under the peers' clock.
+"""Wrap our transformer, as `examples/train_minimal.py` builds it, for the same timed trials as the peers.
 
 Shapes: B batch, N tokens of an image.
 """
@@ -25,11 +25,14 @@ train_minimal.DEVICE = "cpu"
 
 START = {"width": 48, "layers": 2, "heads": 2, "rate": 2e-2, "batch": 16}
 CHANGES: list[tuple[str, list[Any]]] = [("width", [64, 96]), ("layers", [1, 3]), ("rate", [1e-2])]
-"""What the search tries, in order. It is short because `fashion_trials.py` has found its start."""
+"""The settings and values that the hyperparameter search tries, in order.
+
+The list is short because `fashion_trials.py` has already tuned the starting point.
+"""
 
 
 class Minimal(Peer):
-    """Prompted by the names of the classes."""
+    """A small nextscale transformer used as a class-conditional model, with class names as its prompts."""
 
     def __init__(
         self, tokenizer: ImageTokenizer, schedule: ScaleSchedule, classes: Sequence[str], **size: int
@@ -39,11 +42,14 @@ class Minimal(Peer):
         self.captions = [TextPart(train_minimal.TEXT.encode(name), loss=False) for name in classes]
 
     def optimizers(self) -> list[torch.optim.Optimizer]:
-        """Muon and AdamW."""
+        """Return the Muon and AdamW optimizers that `train_minimal.py` uses for the network."""
         return train_minimal.new_optimizers(self.network)
 
     def loss(self, codes_BN: Tensor, labels_B: Tensor) -> Tensor:
-        """The training's weighted loss; in evaluation, nats per code."""
+        """Return the weighted loss of a batch in training mode, or its nats per code in evaluation mode.
+
+        In training mode, 10% of the captions are dropped for classifier-free guidance.
+        """
         documents: list[list[Part]] = []
         for codes_N, label in zip(codes_BN.numpy(), labels_B.tolist(), strict=True):
             image = ImagePart(self.schedule, codes_N, codes_N)

@@ -1,4 +1,4 @@
-"""Run the job `t2i/scored` over a folder of pictures: `python bench/peers/scored_job.py FOLDER OUTPUT`."""
+"""Run the `t2i/scored` job over a folder of images: `python bench/peers/scored_job.py FOLDER OUTPUT`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nextscale.jobs.sources.shards import publish_shards
 
 
 def main() -> None:
-    """List the folder as one drop, and score it."""
+    """List the images of the folder on the command line as one drop, and run the scoring job on them."""
     folder, output = sys.argv[1:]
     source = FolderSource(uri=folder, drop_shards=1_000)
     publish_shards(Output(f"{output}/raw"), list_shards("t2i", source))

@@ -1,4 +1,4 @@
-"""Train a model for a given CPU time, with a rate that falls to zero as the time runs out."""
+"""Train a model for a given CPU time, with a learning rate that decays to zero as the time runs out."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ import torch
 from torch import Tensor, nn
 
 WARMUP, DECAY = 0.03, 0.6
-"""Shares of the time in which the rate rises, at the start, and falls, at the end."""
+"""The fractions of the training time for the learning rate's initial warm-up and its final decay."""
 
 
 class Peer(nn.Module):
-    """A class-conditional model."""
+    """The base class for the class-conditional image generators that are compared at equal CPU time."""
 
     def loss(self, inputs: Tensor, labels_B: Tensor, /) -> Tensor:
-        """The loss of a batch of images or codes."""
+        """Return the loss on a batch of labelled inputs, which are images or codes depending on the model."""
         raise NotImplementedError
 
     def optimizers(self) -> list[torch.optim.Optimizer]:
-        """AdamW, with VAR's betas and weight decay."""
+        """Return the model's optimizers: by default one AdamW, with VAR's betas and weight decay."""
         matrices = [weight for weight in self.parameters() if weight.ndim > 1]
         others = [weight for weight in self.parameters() if weight.ndim <= 1]
         groups = [{"params": matrices, "weight_decay": 0.05}, {"params": others, "weight_decay": 0.0}]
@@ -30,7 +30,10 @@ class Peer(nn.Module):
 def train(
     model: Peer, inputs: Tensor, labels_N: Tensor, stops: Sequence[float], rate: float, batch: int
 ) -> Iterator[int]:
-    """Yield the number of images seen after each of `stops`, in CPU seconds. The clock stands meanwhile."""
+    """Train a model, and yield the number of images seen whenever its CPU seconds reach one of `stops`.
+
+    The clock is paused while the caller handles a yielded value.
+    """
     optimizers, batches, seen, seconds = model.optimizers(), _batches(len(labels_N), batch), 0, 0.0
     for stop in stops:
         model.train()
@@ -50,7 +53,7 @@ def train(
 
 @torch.no_grad()
 def held_out_loss(model: Peer, inputs: Tensor, labels_N: Tensor) -> float:
-    """The mean loss, with the same noise for every model."""
+    """Return a model's mean held-out loss, with a fixed seed so that every model gets the same noise."""
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(0)
         losses = map(model.eval().loss, torch.split(inputs, 50), torch.split(labels_N, 50))

@@ -1,6 +1,6 @@
-"""A small class-conditional diffusion model of diffusers.
+"""A small class-conditional diffusion model built with diffusers, as a baseline for `race.py`.
 
-Shapes: B batch, C channels, H W pixels, P numbers of a patch, h w patches.
+Shapes: B batch, C channels, H W pixels, P values in a patch, h w patches.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from torch.nn import functional
 
 from bench.peers.timed_training import Peer
 
-diffusers = import_module("diffusers")  # its annotations describe placeholders, not its classes
+# A static import would give mypy the types of diffusers' placeholders instead of its real classes.
+diffusers = import_module("diffusers")
 
 LABEL_DROPOUT = 0.1
 START = {"width": 32, "layers": 1, "patch": 2, "growth": 2, "attention": True, "rate": 2e-3, "batch": 32}
@@ -29,12 +30,15 @@ CHANGES: list[tuple[str, list[Any]]] = [
     ("rate", [3e-3, 6e-3, 1.2e-2]),
     ("batch", [12, 24]),
 ]
-"""What the search tries, in order."""
+"""The settings and values that the hyperparameter search tries, in order."""
 NOISE = {"beta_schedule": "squaredcos_cap_v2", "prediction_type": "v_prediction"}
 
 
 class Unet(Peer):
-    """`UNet2DModel` with a cosine schedule and v-prediction; the label `classes` stands for no class."""
+    """A class-conditional diffusion model: a `UNet2DModel` with a cosine noise schedule and v-prediction.
+
+    The label whose value is `classes` means "no class", for classifier-free guidance.
+    """
 
     def __init__(
         self,
@@ -47,7 +51,11 @@ class Unet(Peer):
         growth: int,
         attention: bool,
     ) -> None:
-        """`patch` pixels a side are folded into channels. The coarser level is `growth` times as wide."""
+        """Build a UNet with two resolution levels.
+
+        Patches of `patch` x `patch` pixels are folded into channels. The coarser level is `growth` times as
+        wide as the finer one.
+        """
         super().__init__()
         self.side, self.classes, self.patch = side, classes, patch
         self.noise = diffusers.DDPMScheduler(**NOISE)
@@ -65,7 +73,7 @@ class Unet(Peer):
         ).to(memory_format=torch.channels_last)
 
     def loss(self, images_BCHW: Tensor, labels_B: Tensor) -> Tensor:
-        """The denoising loss of images in bytes."""
+        """Return the v-prediction loss on a batch of uint8 images, at random noise levels."""
         clean_BPhw = functional.pixel_unshuffle(images_BCHW / 127.5 - 1, self.patch)
         noise_BPhw = functional.pixel_unshuffle(torch.randn(images_BCHW.shape), self.patch)
         times_B = torch.randint(len(self.noise), labels_B.shape)
@@ -80,7 +88,10 @@ class Unet(Peer):
     def sample(
         self, labels_B: Tensor, seed: int, guidance: float, algorithm: str, steps: int, guided: float = 1
     ) -> Tensor:
-        """Images [B, C, H, W] in [-1, 1], by DPM-Solver++. `guided`: the first share of the steps."""
+        """Generate an image [B, C, H, W] in [-1, 1] for each label, with DPM-Solver++.
+
+        Guidance is applied only during the first fraction `guided` of the steps.
+        """
         solver = diffusers.DPMSolverMultistepScheduler(
             **NOISE, algorithm_type=algorithm, thresholding=True, timestep_spacing="trailing"
         )

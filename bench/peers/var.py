@@ -1,4 +1,6 @@
-"""VAR's own transformer (arXiv 2404.02905), from a checkout of FoundationVision/VAR, on our codes.
+"""Wrap VAR's own transformer (arXiv 2404.02905) so that it trains on our tokenizer's codes.
+
+The model's code is imported from a checkout of FoundationVision/VAR.
 
 Shapes: B batch, N tokens of an image, V codebook rows, H W pixels.
 """
@@ -29,11 +31,11 @@ CHANGES: list[tuple[str, list[Any]]] = [
     ("rate", [6e-3, 1.2e-2, 2.4e-2]),
     ("batch", [12, 24]),
 ]
-"""What the search tries, in order."""
+"""The settings and values that the hyperparameter search tries, in order."""
 
 
 class Var(Peer):
-    """The transformer with the defaults and the initialisation of VAR's `build_vae_var`, in a small size."""
+    """A small VAR transformer, with the defaults and the initialisation of VAR's `build_vae_var`."""
 
     def __init__(
         self,
@@ -76,16 +78,20 @@ class Var(Peer):
             self.network.init_weights(init_std=-1)
 
     def loss(self, codes_BN: Tensor, labels_B: Tensor) -> Tensor:
-        """The cross-entropy of all codes."""
-        self.network.cond_drop_rate = 0.1 if self.training else 0  # VAR drops labels in either mode
+        """Return the mean cross-entropy over all codes of the batch."""
+        self.network.cond_drop_rate = 0.1 if self.training else 0  # VAR would also drop labels in evaluation.
         inputs = self.vae.quantize.idxBl_to_var_input(torch.split(codes_BN, self.lengths, dim=1))
         return functional.cross_entropy(self.network(labels_B, inputs).flatten(0, 1), codes_BN.flatten())
 
     def sample(
         self, labels_B: Tensor, seed: int, guidance: float, temperature: float, final_temperature: float
     ) -> Tensor:
-        """Images [B, 3, H, W] in [-1, 1]. VAR's guidance rises from 1 by scale; `guidance` is its mean."""
-        # VAR's sampler has no temperature of its own.
+        """Generate an image [B, 3, H, W] in [-1, 1] for each label.
+
+        VAR's guidance starts at 1 and rises with each scale, and `guidance` is its mean. The temperature
+        changes linearly from `temperature` to `final_temperature`.
+        """
+        # VAR's sampler has no temperature, so a hook scales the logits.
         by_scale = iter(torch.linspace(temperature, final_temperature, len(self.lengths)))
         with self.network.head.register_forward_hook(lambda _, __, logits_BNV: logits_BNV / next(by_scale)):
             images_B3HW: Tensor = self.network.autoregressive_infer_cfg(
