@@ -1,8 +1,9 @@
-"""Right answers of the server to chats as clients send them: read as they are, and in the form of training.
+"""Measure how often the server answers correctly when chats arrive in the forms that clients send.
 
     python -m bench.quality.chat_forms [--model builtin] [--scenes 32]
 
-Scenes have one shape. A description is right if it has claims and all are true of the scene.
+Each chat is answered twice: verbatim, and converted to the form that the model was trained on. Every scene
+has one shape. A description is correct if it makes at least one claim and all its claims are true.
 """
 
 from __future__ import annotations
@@ -25,28 +26,32 @@ from nextscale.jobs.serve.engine import Engine
 from nextscale.jobs.serve.order import Order
 
 SEED = 4_000_000
-"""Of scenes that no recipe trains on."""
+"""The seed of the test scenes. No recipe trains on scenes with this seed."""
 
 Message = dict[str, Any]
 
 
 class OneByOne:
-    """Answers each request when it comes."""
+    """A backend for the server's API that runs each request immediately in this process, without batching."""
 
     def __init__(self, model: str) -> None:
         self._engine = Engine(nextscale.load(model).trained, 1)
 
     def names(self) -> list[str]:
-        """Its only model."""
+        """Return a list with the name of the only model that is served."""
         return [self._engine.trained.name]
 
     async def write(self, order: Order) -> None:
-        """Answer one."""
+        """Generate the response to one request, blocking until it is complete."""
         self._engine.write([order])
 
 
 def chats(scene: Scene, other: Scene) -> Iterator[tuple[str, list[Message]]]:
-    """Each form by name, with what it asks for first."""
+    """Yield the name and messages of each chat form that asks about `scene`.
+
+    A name starts with the expected kind of answer, `description` or `colour`. The multi-turn form shows
+    `other` in its first turn.
+    """
     question = f"What colour is the {scene.shapes[0].kind}?"
     system = {"role": "system", "content": "You are a helpful assistant."}
     answer = {"role": "assistant", "content": f"a {other.shapes[0].color} {other.shapes[0].kind}"}
@@ -59,7 +64,7 @@ def chats(scene: Scene, other: Scene) -> Iterator[tuple[str, list[Message]]]:
 
 
 def user(*parts: str | Scene) -> Message:
-    """A message with texts and the images of scenes."""
+    """Build a user message in OpenAI's chat format from texts and scenes, with the scenes as PNG images."""
 
     def content(part: str | Scene) -> Message:
         if isinstance(part, str):
@@ -71,7 +76,7 @@ def user(*parts: str | Scene) -> Message:
 
 
 def is_right(form: str, answer: str, scene: Scene) -> bool:
-    """Whether an answer is what was asked for, and true."""
+    """Return whether an answer is the kind that the chat form asks for, and is true of the scene."""
     if form.startswith("colour"):
         return answer.lower().strip(" .") == scene.shapes[0].color
     verdicts = list(claims(answer.lower(), scene))
@@ -79,7 +84,7 @@ def is_right(form: str, answer: str, scene: Scene) -> bool:
 
 
 def main() -> None:
-    """Ask, count and write the result."""
+    """Send every chat form for every scene, count the correct answers, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--model", default="builtin")
     parser.add_argument("--scenes", type=int, default=32)

@@ -1,10 +1,11 @@
-"""A small diffusion decoder against the tokenizer's own, on the same codes: fidelity, looks, text and edits.
+"""Compare a small diffusion decoder with the tokenizer's decoder on fidelity, realism, lettering and edits.
 
-    python -m bench.quality.diffusion HOME                    # the drawn world, with the codes of `builtin`
-    python -m bench.quality.diffusion HOME --pictures FOLDER  # pictures with a .txt caption each
+    python -m bench.quality.diffusion HOME                    # synthetic scenes, with the codes of `builtin`
+    python -m bench.quality.diffusion HOME --pictures FOLDER  # images with a .txt caption each
 
-Both train `scenes-refine.yaml` in HOME, and continue there if they are run again. The tokenizer's decoder
-learns from the same pictures, some of which have a word on them. Looks are judged by DINOv2, a download.
+Both commands train `scenes-refine.yaml` in HOME, and resume there if they are run again. The two decoders get
+the same codes and train on the same images, some of which have a word written on them. Realism is measured
+with DINOv2, which is downloaded.
 """
 
 from __future__ import annotations
@@ -58,7 +59,10 @@ SAMPLINGS = {
     "8 steps": Denoising(steps=8),
     "8 steps, guidance 2": Denoising(steps=8, guidance=2, code_guidance=2),
 }
-"""One step draws the mean of all that the codes allow; more steps and guidance commit to one picture."""
+"""The denoising settings to compare.
+
+One step gives the mean of all images that the codes allow. More steps and guidance commit to one image.
+"""
 
 ON_SCENES = ["tokenizer.decoder={start_from: builtin/decoder, steps: 600, learning_rate: 3e-4}"]
 ON_PICTURES = [
@@ -74,7 +78,7 @@ ON_PICTURES = [
 
 @dataclass(frozen=True)
 class Picture:
-    """A picture of SIZE pixels, and what it shows."""
+    """An image of `SIZE` x `SIZE` pixels, with its caption and any ground truth or word written on it."""
 
     image: Image.Image
     caption: str
@@ -83,7 +87,7 @@ class Picture:
 
 
 def main() -> None:
-    """Train, measure on unseen pictures, and write the result and a grid."""
+    """Train the decoders, measure them on held-out images, and write the result file and a sample grid."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("home", type=Path)
     parser.add_argument("--pictures", type=Path, help="a fifth of them is kept back to measure on")
@@ -108,13 +112,13 @@ def main() -> None:
 
 
 def scene(number: int) -> Picture:
-    """An unseen scene."""
+    """Render the held-out synthetic scene with this number, with its caption and ground truth."""
     found = sample_scene(SEED, number)
     return Picture(draw(found, SIZE), caption(found, SEED, number), truth_of(found))
 
 
 def lettered_scenes(seed: int) -> Iterator[Picture]:
-    """Scenes with a word, which their captions name."""
+    """Yield an endless stream of synthetic scenes with a word written on them, which the caption quotes."""
     for number in itertools.count():
         found = sample_scene(seed, number)
         if edit := draw_edit(found, "text", random_for("text", seed, number)):
@@ -123,7 +127,10 @@ def lettered_scenes(seed: int) -> Iterator[Picture]:
 
 
 def read_pictures(folder: Path) -> list[Picture]:
-    """Those that are large enough, in a fixed order; every second gets a word."""
+    """Read a folder's captioned images in a fixed order, padded to squares, skipping those below `SIZE`.
+
+    Every second image gets a word written on it, which is also added to its caption.
+    """
     found: list[Picture] = []
     for text in sorted(folder.rglob("*.txt")):
         files = [path for path in text.parent.glob(f"{text.stem}.*") if path != text]
@@ -141,7 +148,7 @@ def read_pictures(folder: Path) -> list[Picture]:
 
 
 def train(home: Path, pictures: Sequence[Picture], settings: Sequence[str]) -> dict[str, str]:
-    """Run the recipe with these pictures in its folder; return the outputs by asset."""
+    """Write the images under `home`, train the decoders on them, and return each asset's output folder."""
     if not (folder := home / "pictures").exists():
         (unfinished := home / "unfinished").mkdir(parents=True, exist_ok=True)
         for number, picture in enumerate(pictures):
@@ -155,7 +162,10 @@ def train(home: Path, pictures: Sequence[Picture], settings: Sequence[str]) -> d
 
 
 def compare(folders: dict[str, str], unseen: Sequence[Picture], grid: Path) -> dict[str, Any]:
-    """The figures of each decoder; a grid of the first pictures and the last is written."""
+    """Return each decoder's metrics on the held-out images, and save a comparison sheet to `grid`.
+
+    The sheet shows the first three and the last three images.
+    """
     comparison, dino = Comparison(load_tokenizer(folders["tokenizer/decoder"])), Dino()
     cases = [
         Case(
@@ -194,7 +204,7 @@ def compare(folders: dict[str, str], unseen: Sequence[Picture], grid: Path) -> d
 
 
 class Dino(nn.Module):
-    """DINOv2's features, whose distribution says how real pictures look, whatever they were meant to show."""
+    """A DINOv2 feature extractor for the Fréchet distance, which measures realism regardless of prompts."""
 
     num_features = 384
 
@@ -204,14 +214,17 @@ class Dino(nn.Module):
 
     @torch.no_grad()
     def forward(self, images_B3HW: Tensor) -> Tensor:
-        """Features [B, 384] of pictures in [-1, 1]."""
+        """Return the DINOv2 features [B, 384] of images in [-1, 1]."""
         mean_3, deviation_3 = torch.tensor([0.485, 0.456, 0.406]), torch.tensor([0.229, 0.224, 0.225])
         normal_B3HW = ((images_B3HW + 1) / 2 - mean_3[:, None, None]) / deviation_3[:, None, None]
         features_BD: Tensor = self.model(normal_B3HW).pooler_output
         return features_BD
 
     def distance(self, originals: Sequence[Image.Image], drawn: Sequence[Image.Image]) -> float:
-        """The Frechet distance. With few pictures it is too high, but alike for all decoders."""
+        """Return the Fréchet distance between the DINOv2 features of the original and the decoded images.
+
+        With few images the distance is biased upwards, but equally for all decoders.
+        """
         metric = FrechetInceptionDistance(self)
         for pictures, real in ((originals, True), (drawn, False)):
             metric.update(to_tensor([fit(one, 126, 126) for one in pictures]), real)
@@ -219,7 +232,10 @@ class Dino(nn.Module):
 
 
 def edits(folders: dict[str, str], each: int = 25) -> dict[str, Any]:
-    """The builtin model's edits, from the same codes: how many are right, and how much else changes."""
+    """Decode the same edits of the `builtin` model with each decoder, and return metrics by decoder.
+
+    The metrics are the fraction of correct edits, and the PSNR of the regions that should not change.
+    """
     model = find_exported("builtin")
     exported = read_exported(model)
     level = exported.levels[exported.level]
@@ -252,7 +268,10 @@ def edits(folders: dict[str, str], each: int = 25) -> dict[str, Any]:
 
 
 def change_elsewhere(before: Image.Image, after: Image.Image, result: Image.Image) -> float:
-    """The result's PSNR against the input, over 4 pixels away from what the true edit changes."""
+    """Return the PSNR between `result` and `before`, over the pixels far from the true edit.
+
+    A pixel counts if it is more than 4 pixels away from every difference between `before` and `after`.
+    """
     changed = Image.fromarray(np.asarray(ImageChops.difference(before, after)).max(axis=2))
     elsewhere_HW = np.asarray(changed.filter(ImageFilter.MaxFilter(9))) == 0
     errors = (np.asarray(result, np.float64) - np.asarray(before))[elsewhere_HW] / 255

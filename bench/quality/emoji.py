@@ -1,8 +1,8 @@
-"""Measure a model of the `emoji` recipe: does SigLIP recognise its things, also in unseen compositions?
+"""Measure whether SigLIP recognises the emoji that an `emoji` model generates, also in unseen compositions.
 
     python -m bench.quality.emoji ./my-emoji --sheet emoji.png
 
-Takes about a quarter of an hour on one core. docs/pretrained.md#the-emoji-model explains the figures.
+This takes about 15 minutes on one core. docs/pretrained.md#the-emoji-model explains the metrics.
 """
 
 from __future__ import annotations
@@ -44,19 +44,22 @@ KINDS = ("real", "reconstructions", "samples")
 
 @dataclass(frozen=True)
 class Case:
-    """A prompt, the scene that it asks for, and the thing in it that is judged."""
+    """A test case: a prompt, the scene that it describes, and the emoji in that scene to be scored."""
 
     prompt: str
     scene: Scene
     thing: Thing
 
     def crop(self, image: Image.Image) -> Image.Image:
-        """Where the thing should be. One at another place, or swapped with its partner, is not found."""
+        """Crop an image to the box where this case's emoji should be.
+
+        An emoji at another position, or swapped with its partner, is therefore not recognised.
+        """
         return image.crop(self.scene.boxes[self.scene.things.index(self.thing)])
 
 
 class Model:
-    """A trained model with its own sampling settings."""
+    """A trained model that generates and reconstructs images, using its own default sampling settings."""
 
     def __init__(self, name: str | None, home: str | None) -> None:
         found = find_trained(home, name, None, None)
@@ -65,21 +68,21 @@ class Model:
         self.sampling = found.sampling
 
     def sample(self, cases: Sequence[Case], seed: int) -> list[Image.Image]:
-        """An image for each prompt."""
+        """Generate one image for each case's prompt, with consecutive seeds that start at `seed`."""
         return [
             self._generator.sample(case.prompt, [seed + number], self.sampling)[0]
             for number, case in enumerate(cases)
         ]
 
     def reconstruct(self, images: Sequence[Image.Image]) -> list[Image.Image]:
-        """The images through its tokenizer."""
+        """Encode and decode the images with the model's tokenizer, and return the reconstructions."""
         tokenizer, schedule = self._generator.tokenizer, self._generator.schedule
         codes_BN = tokenizer.encode(to_tensor(images).to(tokenizer.code_use.device), schedule)
         return self._generator.pictures(list(codes_BN.cpu().numpy()), len(schedule.grids))
 
 
 def main() -> None:
-    """Write the sheet and the figures."""
+    """Write a sheet of samples if requested, then measure the model and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("model", nargs="?", help="as for `nextscale generate --model`")
     parser.add_argument("--home", help="measure the last model of this home")
@@ -106,7 +109,10 @@ def main() -> None:
 
 
 def sheet_cases(things: Sequence[Thing], seed: int) -> list[Case]:
-    """Prompts chosen by the seed alone: half are things alone, and every second one is held out."""
+    """Choose the prompts for the sample sheet at random from the seed, with no hand-picking.
+
+    Half of them ask for a single large emoji. Every second one describes a held-out scene.
+    """
     rng, layouts = random.Random(seed), ["alone", "alone", "small", "pair"]
     cases = []
     for number, thing in enumerate(rng.sample(things, SHEET)):
@@ -116,7 +122,10 @@ def sheet_cases(things: Sequence[Thing], seed: int) -> list[Case]:
 
 
 def sheet(images: Sequence[Image.Image], prompts: Sequence[str]) -> Image.Image:
-    """Images above their prompts. Made row by row, because `contact_sheet` scales large sheets down."""
+    """Render a contact sheet with each image above its prompt.
+
+    The sheet is built row by row, because `contact_sheet` scales large sheets down.
+    """
     rows = [slice(first, first + _COLUMNS) for first in range(0, len(images), _COLUMNS)]
     encoded = (contact_sheet(images[row], prompts[row], _COLUMNS, label_lines=6) for row in rows)
     return Image.fromarray(
@@ -132,10 +141,12 @@ def choose_cases(
     split: str,
     seed: int,
 ) -> list[Case]:
-    """A case for each judged thing: a scene of the training or a held-out one, in a new wording.
+    """Build a test case with a newly worded prompt for each emoji in `judged`.
+
+    If `split` is `seen`, the scenes come from the training data. Otherwise they are held-out scenes.
 
     Raises:
-        UserError: the training had too few images to show every thing in this layout.
+        UserError: the training data had too few images to show every emoji in this layout.
     """
     rng = random.Random(f"{seed} {layout} {split}")
     seen = {thing: scene for scene in trained if scene.layout == layout for thing in scene.things}
@@ -153,7 +164,10 @@ def choose_cases(
 def measure(
     model: Model, things: Sequence[Thing], trained: Sequence[Scene], count: int, seed: int
 ) -> dict[str, Any]:
-    """The figures of real images, their reconstructions and samples, by layout and split, and their means."""
+    """Measure how often SigLIP names the right emoji in real images, their reconstructions, and samples.
+
+    The result has one row for each layout, split and kind of image, and the means over those rows.
+    """
     named, judge = random.Random(seed).sample(things, NAMES), load_judge(JUDGE)
     assert isinstance(judge, EncoderJudge)
     names_PD = judge.texts([f"an emoji of {thing.name}" for thing in named])
@@ -189,11 +203,12 @@ def measure(
 def compare_pixels(
     cases: Sequence[Case], images: Sequence[Image.Image], things: Sequence[Thing]
 ) -> dict[str, float]:
-    """How closely images repeat the font's drawings, which the model was trained on.
+    """Measure how closely the images reproduce the font's glyphs, which the model was trained on.
 
     Returns:
-        `memorised`, the share that are nearer to their own thing's drawing than to that of any other; the
-        mean `psnr` against it, in dB; and the share that are nearest to it on the right `background`.
+        `memorised` is the fraction of images that are nearer to their own emoji's glyph than to any other.
+        `psnr` is the mean PSNR against that glyph, in dB. `background` is the fraction of images whose
+        nearest background colour is the requested one.
     """
     memorised, backgrounds, errors = [], [], []
     drawings: dict[str, Tensor] = {}
@@ -217,7 +232,7 @@ def compare_pixels(
 
 
 def _flat(images: Sequence[Image.Image]) -> Tensor:
-    """Pixels [N, D] in [-1, 1]."""
+    """Flatten images into pixel vectors [N, D] with values in [-1, 1]."""
     return to_tensor(images).flatten(1)
 
 

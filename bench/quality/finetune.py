@@ -1,8 +1,10 @@
-"""Teach `builtin` a shape that it has never seen, from twenty images, and measure what it learns and forgets.
+"""Fine-tune `builtin` on twenty images of a new shape, and measure what it learns and what it forgets.
 
-Times `nextscale run --recipe finetune` from outside, with and without replay. SigLIP says which shape an
-image shows; the verifier judges random prompts about the old shapes.
-`python -m bench.quality.finetune [FOLDER]`; a given folder is kept, with a sheet of samples.
+The script times `nextscale run --recipe finetune` from outside, with and without replay. SigLIP classifies
+the shape in each image generated for the new shape. The pixel-based verifier checks the images for random
+prompts about the old shapes.
+
+Run `python -m bench.quality.finetune [FOLDER]`. If you name a folder, it is kept, with a sheet of samples.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ VARIANTS = {"with_replay": [], "without_replay": ["--set", "replay.share=0"]}
 
 
 def main() -> None:
-    """Fine-tune each variant in an empty home, and write the figures."""
+    """Fine-tune each variant in an empty home, score the models, and write the result file."""
     with nullcontext(sys.argv[1]) if len(sys.argv) > 1 else TemporaryDirectory() as name:
         folder = Path(name)
         mine = write_hearts(folder / "hearts")
@@ -81,7 +83,7 @@ def main() -> None:
 
 
 def load(model: str) -> tuple[Generator, Exported]:
-    """An export and its settings."""
+    """Load an exported model, and return its generator and its export settings."""
     folder = find_exported(model)
     found = read_exported(folder)
     parts = f"{folder}/transformer", str(export_part(folder, "decoder"))
@@ -89,14 +91,17 @@ def load(model: str) -> tuple[Generator, Exported]:
 
 
 def reconstruct(shown: Sequence[Image.Image]) -> list[Image.Image]:
-    """The images through the tokenizer, which is not trained: no sample can be more faithful."""
+    """Encode and decode the images with `builtin`'s tokenizer, and return the reconstructions.
+
+    Fine-tuning does not change the tokenizer, so no generated image can be more faithful than these.
+    """
     generator, _ = load("builtin")
     codes_BN = generator.tokenizer.encode(to_tensor(shown), generator.schedule)
     return generator.pictures(list(codes_BN.numpy()), len(generator.schedule.grids))
 
 
 def sample(model: str, prompts: Sequence[str]) -> list[Image.Image]:
-    """An image for each prompt, with the model's own settings; every model gets the same seeds."""
+    """Generate an image for each prompt with the model's default settings, and the same seeds each time."""
     generator, found = load(model)
     contexts = (generator.context(Ask(prompt)) for prompt in prompts)
     requests = [generator.request(one, seed, "picture", 0, 1) for seed, one in enumerate(contexts)]
@@ -106,7 +111,7 @@ def sample(model: str, prompts: Sequence[str]) -> list[Image.Image]:
 
 
 def share_of_hearts(judge: Any, shown: Sequence[Image.Image]) -> float:
-    """How many of the images the judge calls a heart, rather than one of the five old shapes."""
+    """Return the fraction of images that the zero-shot judge labels a heart instead of an old shape."""
     answers = judge(list(shown), candidate_labels=["heart", *KINDS], hypothesis_template="a {} shape")
     return round([answer[0]["label"] for answer in answers].count("heart") / len(shown), 3)
 

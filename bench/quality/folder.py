@@ -1,7 +1,7 @@
-"""What `nextscale run --recipe folder` gives for a folder of captioned images, and how soon.
+"""Measure the results and the run time of `nextscale run --recipe folder` on a folder of captioned images.
 
-Times the whole command from outside, in an empty home; run it on an idle machine. Its times are compared with
-the estimate that it prints at its start. To look at the samples, name a home.
+The whole command is timed from outside in an empty home, so run this on an idle machine. The times are
+compared with the estimate that the command prints when it starts. To keep the samples, name a home.
 
     python -m bench.quality.folder IMAGES [--home HOME] [--set KEY=VALUE ...]
 """
@@ -29,7 +29,7 @@ FIT, SAMPLES = "fit: ", "first samples: "
 
 
 def main() -> None:
-    """Run the command once; write its times, its counts and its metrics."""
+    """Run the `folder` recipe once, and write its times, record counts and metrics to the result file."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("images", type=Path)
     parser.add_argument("--home", type=Path, help="an empty one, which is kept; default: a temporary one")
@@ -44,7 +44,7 @@ def main() -> None:
 
 
 def timed_run(arguments: list[str]) -> dict[str, Any]:
-    """The figures of one run, whose progress is passed on."""
+    """Run the `folder` recipe, echoing its progress, and return its times, counts, losses and metrics."""
     program = str(Path(sys.executable).parent / "nextscale")
     command = [program, "run", "--recipe", "folder", "--json", *arguments]
     figures: dict[str, Any] = {}
@@ -73,7 +73,10 @@ def timed_run(arguments: list[str]) -> dict[str, Any]:
 
 
 def _noted(line: str, seconds: int) -> dict[str, Any]:
-    """The figures that a line of progress holds."""
+    """Extract the fitted settings, the time estimate or the time to first samples from a progress line.
+
+    The result is empty for any other line.
+    """
     if line.startswith(FIT):
         return {"fit": line.removeprefix(FIT)}
     if found := ESTIMATE.match(line):
@@ -85,7 +88,10 @@ def _noted(line: str, seconds: int) -> dict[str, Any]:
 
 
 def _busy_seconds() -> float:
-    """CPU time of the whole machine: a parent's own count would leave out Ray's workers."""
+    """Return the busy CPU seconds of the whole machine since boot.
+
+    Counting only child processes would leave out Ray's workers.
+    """
     times = psutil.cpu_times()
     return float(times.user + times.nice + times.system)
 

@@ -1,8 +1,9 @@
-"""How well an exported model reconstructs, edits and describes unseen scenes and tells stories, by pixels.
+"""Measure how well an exported model reconstructs, edits and describes unseen scenes, and tells stories.
 
     python -m bench.quality.scenes [--model builtin] [--scenes 200]
 
-Its drawing from prompts is measured by `evaluation/<stage>/fixed_prompts`; see its model card.
+Generated images are verified from their pixels. General text-to-image accuracy is measured by
+`evaluation/<stage>/fixed_prompts` instead; see the model card.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ from nextscale.jobs.sources.settings import EditTask
 PACKAGES = ["torch", "transformers"]
 TASKS: tuple[EditTask, ...] = ("recolour", "add", "remove", "move")
 SEED = 1_000_000
-"""Of the measured scenes; trainings use small numbers."""
+"""The seed of the test scenes. It is large because trainings use small seeds."""
 SIZE = 64
 RECONSTRUCTED = 1000
 
@@ -57,7 +58,7 @@ BACKGROUND = re.compile(rf"\b({'|'.join(BACKGROUNDS)}) background")
 
 
 def main() -> None:
-    """Measure edits by task and descriptions; write the result."""
+    """Score the model's edits, layouts, stories, descriptions and reconstructions, and record the result."""
     options = parse()
     folder = find_exported(options.model)
     settings = read_exported(folder)
@@ -86,7 +87,7 @@ def main() -> None:
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command-line arguments."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--model", default="builtin", help="a folder that `nextscale export` wrote")
     parser.add_argument("--scenes", type=int, default=200, help="for each task")
@@ -94,7 +95,7 @@ def parse() -> argparse.Namespace:
 
 
 def share(verdicts: Iterable[bool]) -> dict[str, Any]:
-    """How many are right, with Wilson's 95% interval."""
+    """Return the fraction of true verdicts, their total number, and the 95% Wilson confidence interval."""
     right = list(verdicts) or [False]
     interval = binomtest(sum(right), len(right)).proportion_ci(method="wilson")
     return {
@@ -105,14 +106,14 @@ def share(verdicts: Iterable[bool]) -> dict[str, Any]:
 
 
 def reconstructed(generator: Generator, scene: Scene) -> bool:
-    """Whether everything about a scene is still true after the tokenizer has encoded and decoded it."""
+    """Return whether a scene's image still passes the verifier after the tokenizer encodes and decodes it."""
     tokenizer, schedule = generator.tokenizer, generator.schedule
     codes = tokenizer.encode(to_tensor([draw(scene, SIZE)]).to(tokenizer.code_use.device), schedule)
     return verify(to_images(tokenizer.decode(codes, schedule))[0], truth_of(scene)).passed
 
 
 def edited(generator: Generator, settings: Exported, task: EditTask, count: int) -> Iterator[bool]:
-    """Whether the result of each edit shows all that was asked for."""
+    """Have the model make `count` edits of one task, and yield whether each result passes the verifier."""
     edits = (draw_edit(sample_scene(SEED, n), task, random_for(task, SEED, n)) for n in itertools.count())
     for seed, edit in enumerate(itertools.islice(filter(None, edits), count)):
         ask = Ask(edit.instruction, (edit.picture_before(SIZE),))
@@ -121,7 +122,11 @@ def edited(generator: Generator, settings: Exported, task: EditTask, count: int)
 
 
 def drew_groups(generator: Generator, settings: Exported, seed: int) -> bool:
-    """Whether a picture of, say, two red circles left of a blue star has these, there, and nothing else."""
+    """Generate an image of two groups of shapes in a spatial relation, and return whether it is correct.
+
+    An example prompt is "two red circles left of a blue star". The image must show exactly these shapes, in
+    that relation.
+    """
     scene = sample_scene(SEED, seed, groups=1)
     (one, count), (other, others) = groups_of(scene)[:: 1 if seed % 2 else -1]
     relation = relation_between(one, other)
@@ -135,7 +140,13 @@ def drew_groups(generator: Generator, settings: Exported, seed: int) -> bool:
 
 
 def story(generator: Generator, settings: Exported, seed: int) -> dict[str, bool]:
-    """What holds of the first two pictures of a story about one shape, and of the text between them."""
+    """Generate a two-image story about one shape, and return which of four checks it passes.
+
+    Returns:
+        Whether the story has two images (`goes_on`), whether its text says which way the right shape moves
+        (`names_its_shape`), whether both images show only that shape (`keeps_its_shape`), and whether the
+        shape moves that way (`moves_as_told`).
+    """
     scene = sample_scene(SEED, seed)
     kind, color = scene.shapes[0].kind, scene.shapes[0].color
     prompt = f"a story about {phrase(kind, 1, color)} on a {scene.background} background"
@@ -159,14 +170,14 @@ def story(generator: Generator, settings: Exported, seed: int) -> dict[str, bool
 
 
 def describe(generator: Generator, settings: Exported, scene: Scene, seed: int) -> str:
-    """What the model says about a scene."""
+    """Have the model describe the image of a scene, and return the description in lower case."""
     ask = Ask("", (draw(scene, SIZE),), mode="text", max_text=40)
     (written,) = generator.write(ask, [seed], settings.sampling)
     return " ".join(texts(written)).lower()
 
 
 def claims(text: str, scene: Scene) -> Iterator[bool]:
-    """Whether each claim of a description about shapes or the background is true of a scene."""
+    """Parse a description's claims about shapes and the background, and yield whether each is true."""
     for count, size, color, kind in PHRASE.findall(text):
         yield _holds(scene, Clause(kind=kind, count=NUMBERS[count], size=size or None, color=color or None))
     for background in BACKGROUND.findall(text):
