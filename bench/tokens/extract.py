@@ -1,13 +1,14 @@
-"""Speed of extraction compared with the bare tokenizer, and the stored size of documents.
+"""Measure the speed of token extraction relative to the bare tokenizer, and the stored size of documents.
 
-Speed: the same pictures are encoded once as prepared tensors through `encode_corrected` at its best batch
-size, and once as curated JPEGs through the whole path (read, decode, fit, bucket, encode, rows, Parquet),
-alternating. On a CPU both get one core and one thread, like one worker. Extraction is also timed with
-`tokens.batch_size`, and without the thread that decodes; and so is decoding alone.
+Speed: the same images are encoded in two ways, in alternation. The bare tokenizer runs `encode_corrected` on
+prepared tensors at its best batch size. Extraction takes curated JPEGs through the whole path: reading,
+decoding, resizing, bucketing, encoding, building rows and writing Parquet. On a CPU, both get one core and
+one thread, like one worker. The script also times extraction with `tokens.batch_size`, extraction without its
+decoding thread, and decoding alone.
 
-Size: token files of documents with uniformly random codes, which are incompressible, are compared with plain
-uint16 arrays of the same data: the columns of codes with targets and inputs, whole documents with these and
-the ids of the caption.
+Size: token files are compared with plain uint16 arrays of the same data. The codes are uniformly random, and
+so incompressible. The code columns are compared with arrays of targets and inputs. Whole documents are
+compared with those arrays plus the caption's token ids.
 
     python -m bench.tokens.extract [--device cuda --batches 8 16 32 64 --pictures 2000 2000]
 """
@@ -58,20 +59,20 @@ from nextscale.model.tokenizer.tokenizer import draw_ranks
 
 PACKAGES = ["torch", "pyarrow", "pillow"]
 SHAPES = ((512, 512), (640, 480), (480, 640))
-"""Pixels of the curated pictures, used in turn; each matches a different row of Table 14."""
+"""The widths and heights of the test images, used in turn. Each matches a different row of Table 14."""
 
 LEVEL = Level(schedule="table14", scales=12)
 SCALES = {256: 12, 512: 16, 1024: 18}
 CODES = 32768
 CODE_COLUMNS = ("targets", "changed", "changed_values")
 STORED = 1024
-"""Number of documents for measuring sizes."""
+"""The number of documents that are written to measure the stored size."""
 
 Pair = tuple[Document, Media]
 
 
 def main() -> None:
-    """Measure every preset and every level, and write the result."""
+    """Measure the speed for every tokenizer preset and the size at every level, and write the result file."""
     options = parse()
     if options.device == "cpu":
         os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
@@ -89,7 +90,7 @@ def main() -> None:
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command-line arguments."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--device", default="cpu", choices=["cpu", "cuda"])
     parser.add_argument("--presets", nargs="+", default=["photo", "nextflow"])
@@ -111,7 +112,7 @@ def parse() -> argparse.Namespace:
 
 @dataclass(frozen=True)
 class Bench:
-    """A tokenizer with the pictures that it encodes."""
+    """The inputs of a speed test: a tokenizer, its device, and the images as a tar and as arrays."""
 
     tokenizer: ImageTokenizer
     device: Any
@@ -120,7 +121,7 @@ class Bench:
 
 
 class WithEncoder(Extractor):
-    """An extractor with a tokenizer that is already loaded."""
+    """An extractor that uses an already loaded encoder instead of loading the tokenizer itself."""
 
     def __init__(self, plan: Plan, encoder: Encoder) -> None:
         super().__init__(plan)
@@ -128,7 +129,12 @@ class WithEncoder(Extractor):
 
 
 def speed(preset: str, number: int, runs: int, options: argparse.Namespace) -> dict[str, Any]:
-    """Pictures per second of the tokenizer alone at each batch size and of extraction, and their ratio."""
+    """Time the bare tokenizer at each batch size and the whole extraction, on `number` images.
+
+    Returns:
+        The milliseconds per image of each variant, and extraction's speed relative to the bare tokenizer at
+        its best batch size.
+    """
     tokenizer = ImageTokenizer(TokenizerConfig.preset(preset)).eval().to(options.device)
     with tempfile.TemporaryDirectory() as folder:
         pairs = [curated(place) for place in range(number)]
@@ -158,7 +164,10 @@ def speed(preset: str, number: int, runs: int, options: argparse.Namespace) -> d
 
 
 def measure(calls: Mapping[str, Callable[[], object]], runs: int, device: str) -> dict[str, float]:
-    """Median seconds of each call, alternating; on a CPU, processor time, unaffected by other processes."""
+    """Time the calls in alternation, and return each call's median seconds.
+
+    A GPU is timed by the wall clock. A CPU is timed by process time, which other processes do not affect.
+    """
     if device == "cuda":
         for call in calls.values():
             call()
@@ -177,7 +186,7 @@ def measure(calls: Mapping[str, Callable[[], object]], runs: int, device: str) -
 
 @torch.inference_mode()
 def bare(bench: Bench, size: int) -> None:
-    """Run the tokenizer alone on prepared tensors, batch by batch."""
+    """Run only the tokenizer on the prepared images, in batches of `size`."""
     for batch in bucketed(bench.pictures, lambda _: size):
         pixels_B3HW = to_pixels([picture.pixels_HW3 for picture in batch], bench.device)
         generators = [torch.Generator().manual_seed(place) for place in range(len(batch))]
@@ -186,7 +195,7 @@ def bare(bench: Bench, size: int) -> None:
 
 
 def extraction(bench: Bench, folder: Path, size: int | None = None) -> None:
-    """Run the whole path from a curated tar to a published token file."""
+    """Run the whole extraction path once, from a curated tar to a published token file."""
     output = Output(str(folder / new_session()))
     tokens = Tokens(device=bench.device, batch_size=size)
     settings = TokensSettings(
@@ -200,7 +209,7 @@ def extraction(bench: Bench, folder: Path, size: int | None = None) -> None:
 
 
 def curated(place: int) -> Pair:
-    """A scene as a JPEG with the grain of a photograph, and its caption."""
+    """Build a curated text-to-image document and its image, a scene as a JPEG with photo-like grain."""
     sample = make_sample(0, place, 64)
     shape = SHAPES[place % len(SHAPES)]
     scene = np.asarray(Image.open(io.BytesIO(sample.png)).resize(shape, Image.Resampling.BICUBIC), np.float32)
@@ -217,7 +226,7 @@ def curated(place: int) -> Pair:
 
 
 def publish(folder: Path, pairs: list[Pair]) -> str:
-    """Publish a finished curated folder with one tar."""
+    """Write the documents as a finished curation output with one tar, and return its folder."""
     output = Output(str(folder))
     entry = output.publish("data/a.tar", tar_bytes(pairs), len(pairs))
     counts = Counts(total=len(pairs), kept=len(pairs))
@@ -229,7 +238,7 @@ def publish(folder: Path, pairs: list[Pair]) -> str:
 
 
 def sizes(scales: int) -> dict[str, Any]:
-    """Bytes of a document at a level, as stored and as plain arrays."""
+    """Return the bytes per document in a token file and as plain uint16 arrays, for `scales` scales."""
     schedule = next(s for s in table14(scales) if s.width == s.height)
     rows = [random_row(schedule, number) for number in range(STORED)]
     with tempfile.TemporaryDirectory() as folder:
@@ -250,7 +259,7 @@ def sizes(scales: int) -> dict[str, Any]:
 
 
 def column_bytes(path: Path, names: tuple[str, ...]) -> int:
-    """Bytes that the named columns take in a Parquet file."""
+    """Return the compressed size in bytes of the named columns in a Parquet file."""
     about = pq.ParquetFile(path).metadata
     groups = [about.row_group(group) for group in range(about.num_row_groups)]
     columns = [group.column(place) for group in groups for place in range(group.num_columns)]
@@ -258,7 +267,10 @@ def column_bytes(path: Path, names: tuple[str, ...]) -> int:
 
 
 def random_row(schedule: ScaleSchedule, number: int) -> dict[str, Any]:
-    """A document with the caption of a scene, random targets, and inputs sampled as in self-correction."""
+    """Build a token file row for a text-to-image document with a scene's caption and random target codes.
+
+    The input codes differ from the targets at the positions where self-correction would sample another code.
+    """
     rng = np.random.default_rng(number)
     ranks_1N = draw_ranks(schedule, Correction(), [torch.Generator().manual_seed(number)])
     targets, others = (rng.integers(0, CODES, schedule.tokens).astype(np.uint16) for _ in range(2))
@@ -271,7 +283,7 @@ def random_row(schedule: ScaleSchedule, number: int) -> dict[str, Any]:
 
 @lru_cache(maxsize=STORED)
 def caption_ids(number: int) -> tuple[int, ...]:
-    """The ids of a scene's caption."""
+    """Return the text token ids of the caption of the synthetic scene with this number."""
     return tuple(load_text_tokenizer().encode(make_sample(0, number, 64).caption))
 
 

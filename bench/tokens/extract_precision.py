@@ -1,7 +1,10 @@
-"""What bf16 does to the codes of a trained tokenizer, and to the images that they decode to.
+"""Measure how bf16 changes a trained tokenizer's codes, and the images that the codes decode to.
 
-Each image is encoded without self-correction: in fp32; as extraction does on a GPU, with encoders in bf16 and
-the quantiser in fp32; and in fp32 after noise of one grey level, to show how stable codes are anyway.
+Each image is encoded in three ways, all without self-correction:
+
+- in fp32;
+- as extraction does on a GPU, with the encoders in bf16 and the quantiser in fp32;
+- in fp32 after adding noise of one grey level, which shows how stable the codes are in any case.
 
     python -m bench.tokens.extract_precision IMAGES [--tokenizer FOLDER --schedule 1 2 4 8 16]
 """
@@ -33,7 +36,7 @@ BATCH = 16
 
 
 def main() -> None:
-    """Measure generated scenes and the images of a folder, and write the result."""
+    """Compare the precisions on synthetic scenes and on a folder's images, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("images", type=Path, help="a folder with PNG or JPEG files")
     parser.add_argument("--tokenizer", default="builtin/joint")
@@ -61,7 +64,10 @@ def main() -> None:
 def compare(
     tokenizer: ImageTokenizer, schedule: ScaleSchedule, images: list[Image.Image], device: Any
 ) -> dict[str, Any]:
-    """For each way: the share of codes that differ from those in fp32, and the PSNR they decode to."""
+    """Encode the images in fp32, in bf16, and in fp32 with pixel noise, and return metrics for each variant.
+
+    The metrics are the fraction of codes that differ from the fp32 codes, and the reconstruction PSNR.
+    """
     exact_NHW3 = np.stack([np.asarray(fit_to(image, schedule)) for image in images])
     noise_NHW3 = np.random.default_rng(0).integers(-1, 2, exact_NHW3.shape)
     noisy_NHW3 = (exact_NHW3 + noise_NHW3).clip(0, 255).astype(np.uint8)

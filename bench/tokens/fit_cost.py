@@ -1,10 +1,12 @@
 """Fit the packing cost model on a device: seconds of a training step = s * (a * T + eta * b * P) + c.
 
-A pack has T positions and P allowed (query, key) pairs; `a` and `b` count the architecture
-(`model/transformer/cost.py`), so only eta depends on the device: how much more a FLOP of attention costs than
-one of the matrices. Packs of the same length contain documents of many lengths, texts and images, so that T
-and P vary independently; the fit is least squares on relative errors, and one pack in four is held out to
-validate it. Write eta into a recipe as `stages.<stage>.packing.attention_cost`. Needs torch, numpy and
+A pack has T positions and P allowed (query, key) pairs. `a` and `b` are FLOP counts that follow from the
+architecture (`model/transformer/cost.py`). So only eta depends on the device: it is the cost of an attention
+FLOP relative to a FLOP in the linear layers.
+
+Packs of the same length are filled with texts or images of many different lengths, so that T and P vary
+independently. The fit is least squares on relative errors, and one pack in four is held out to validate it.
+Write eta into a recipe as `stages.<stage>.packing.attention_cost`. The script needs torch, numpy and
 safetensors:
 
     python -m bench.tokens.fit_cost [--device cuda --preset 7b --layers 4]
@@ -33,7 +35,10 @@ Floats = npt.NDArray[np.float64]
 
 @dataclass(frozen=True)
 class Workload:
-    """Packs of `lengths` positions, each filled with texts of one length or images of one schedule."""
+    """The model preset and the packs to time.
+
+    For each of the pack `lengths`, there is one pack per text length in `texts` and one per image schedule.
+    """
 
     preset: str
     lengths: tuple[int, ...]
@@ -57,21 +62,25 @@ GPU = Workload(
 
 @dataclass(frozen=True)
 class Fit:
-    """The fitted parameters: seconds per FLOP of the matrices, eta, and constant seconds per step."""
+    """The fitted cost model of a training step.
+
+    Its parameters are the seconds per FLOP in the linear layers, the relative cost `eta` of an attention
+    FLOP, and a constant overhead per step.
+    """
 
     seconds_per_flop: float
     eta: float
     seconds_per_step: float
 
     def predict(self, positions: Floats, pairs: Floats, config: TransformerConfig) -> Floats:
-        """Predicted seconds of each step."""
+        """Predict the seconds of a training step for each pack, from its positions and attention pairs."""
         flops = flops_per_position(config) * positions + self.eta * flops_per_pair(config) * pairs
         seconds: Floats = self.seconds_per_flop * flops + self.seconds_per_step
         return seconds
 
 
 def main() -> None:
-    """Time the packs, fit the model, validate it on held-out packs, and write the result."""
+    """Time the packs, fit the cost model, validate it on held-out packs, and write the result file."""
     options = parse()
     work = GPU if options.device == "cuda" else CPU
     config = shape(options.preset or work.preset, options.layers)
@@ -80,7 +89,7 @@ def main() -> None:
     batches = {name: pack(found, config).to(options.device) for name, found in packs.items()}
     calls = {name: partial(step, model, batch) for name, batch in batches.items()}
     for call in calls.values():
-        call()  # compiles what a step needs
+        call()  # The first call compiles the kernels that a step needs.
     seconds = np.array(list(seconds_in_turn(calls, options.runs, options.device).values()))
     positions, pairs = (
         np.array([sum(count(d, config.context_mode) for d in found) for found in packs.values()], np.float64)
@@ -117,7 +126,7 @@ def main() -> None:
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command-line arguments."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--device", default="cpu", choices=["cpu", "cuda"])
     parser.add_argument("--preset", help="default: tiny on a CPU, 7b on a GPU")
@@ -129,7 +138,10 @@ def parse() -> argparse.Namespace:
 
 
 def shape(preset: str, layers: int | None) -> TransformerConfig:
-    """The preset, optionally with fewer layers, which changes `a` and `b` but hardly eta."""
+    """Return a preset's transformer configuration, optionally with fewer layers.
+
+    Fewer layers change the FLOPs per position and per pair, but hardly change eta.
+    """
     config = TransformerConfig.preset(
         preset, text_vocabulary=4_096, codebook_size=4_096, codebook_width=40, end_id=0
     )
@@ -137,7 +149,7 @@ def shape(preset: str, layers: int | None) -> TransformerConfig:
 
 
 def build(config: TransformerConfig, device: str) -> NextScaleTransformer:
-    """A model with random weights: fp32 on a CPU, bf16 with checkpointed layers on a GPU."""
+    """Build a randomly initialised transformer: fp32 on a CPU, bf16 with checkpointed layers on a GPU."""
     torch.manual_seed(0)
     with torch.device(device):
         model = NextScaleTransformer(config).train()
@@ -147,7 +159,7 @@ def build(config: TransformerConfig, device: str) -> NextScaleTransformer:
 
 
 def fills(work: Workload, length: int) -> dict[str, list[list[Part]]]:
-    """Packs of about `length` positions, each filled with documents of one kind."""
+    """Build named packs of about `length` positions, each filled with texts or with images of one size."""
     rng = np.random.default_rng(length)
     found: dict[str, list[list[Part]]] = {}
     for words in work.texts:
@@ -161,13 +173,16 @@ def fills(work: Workload, length: int) -> dict[str, list[list[Part]]]:
 
 
 def step(model: NextScaleTransformer, batch: PackedBatch) -> None:
-    """Forward and backward pass of one pack."""
+    """Run the forward and backward pass on one pack."""
     model.zero_grad()
     torch.autograd.backward(model(batch).loss_sum)
 
 
 def fit(positions: Floats, pairs: Floats, seconds: Floats, config: TransformerConfig) -> Fit:
-    """Least squares on relative errors: every pack counts equally, however long it takes."""
+    """Fit the cost model to the measured step times.
+
+    The fit is least squares on relative errors, so every pack counts equally however long it takes.
+    """
     columns = [
         flops_per_position(config) * positions,
         flops_per_pair(config) * pairs,
@@ -179,13 +194,13 @@ def fit(positions: Floats, pairs: Floats, seconds: Floats, config: TransformerCo
 
 
 def error(predicted: Floats, seconds: Floats, rows: npt.NDArray[np.bool_]) -> dict[str, float]:
-    """Mean and largest relative error over some packs."""
+    """Return the mean and maximum relative error of the predicted times, for the packs in mask `rows`."""
     off = np.abs(predicted[rows] / seconds[rows] - 1)
     return {"mean": round(float(off.mean()), 4), "max": round(float(off.max()), 4)}
 
 
 def table(figures: dict[str, Any]) -> str:
-    """A table of the packs, with measured and predicted seconds."""
+    """Format a text table of each pack's measured and predicted seconds, followed by the fitted eta."""
     rows = [
         f"{name:32} {p['positions']:>9,} {p['pairs']:>13,} {p['seconds']:>9.4f} {p['predicted']:>9.4f}"
         for name, p in figures["packs"].items()

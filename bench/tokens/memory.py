@@ -15,9 +15,10 @@ MIB = 2**20
 
 
 def run_watched(command: Sequence[str]) -> dict[str, Any]:
-    """Run a command; return the JSON object in its last line of output, with its peak memory in MiB.
+    """Run a command, and return the JSON object on its last line of output, with its peak memory added.
 
-    `peak_rss_mib` counts a shared page once per process, `peak_pss_mib` only once.
+    The memory is in MiB and includes child processes. `peak_rss_mib` counts a shared page once per process,
+    and `peak_pss_mib` counts it only once.
 
     Raises:
         SystemExit: the command failed.
@@ -35,7 +36,7 @@ def run_watched(command: Sequence[str]) -> dict[str, Any]:
 
 
 def _watch(pid: int, peaks: dict[str, float]) -> None:
-    """Record the peak memory of a process and all its children, until it ends."""
+    """Record in `peaks` the peak memory of a process and its descendants, sampling until the process ends."""
     root = psutil.Process(pid)
     while root.is_running() and root.status() != psutil.STATUS_ZOMBIE:
         sums = {"peak_rss_mib": 0.0, "peak_pss_mib": 0.0}

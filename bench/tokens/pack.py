@@ -1,15 +1,15 @@
-"""The benefit of packing, and the speed and memory of planning it.
+"""Measure the throughput gained by sequence packing, and the speed and memory of planning the packs.
 
-All packers get the same documents: the mix of the paper's 512-level pretraining (its table 2), described in
-`pack_mix.py`. A training of 1,024 ranks is simulated in which every step waits for its most expensive pack,
-and the results are shown beside the throughput measured in the paper's table 3:
+All packers get the same documents: the mix of the paper's 512-level pretraining (its table 2), which
+`pack_mix.py` describes. The script simulates a training on 1,024 ranks, in which every step waits for its
+most expensive pack. The results are shown beside the measured throughput in the paper's table 3:
 
     python -m bench.tokens.pack [--captions FOLDER_OR_FILE] [--documents 4000000] [--ranks 1024]
         [--attention-cost 2]
 
-Then planning itself runs as in a job, on Ray, over token files without payload: rows per second from reading
-them to the finished catalogue, and the memory of all processes together. With `--rows` only this part runs,
-on that many rows, and writes a result file of its own:
+Planning then runs on Ray as in the real job, over token files that hold document lengths but no tokens. The
+script measures the rows per second from reading the files to the finished catalogue, and the total memory of
+all processes. With `--rows`, only this part runs, on that many rows, and it writes a separate result file:
 
     python -m bench.tokens.pack --rows 100000000 [--folder SCRATCH]
 """
@@ -47,13 +47,13 @@ from nextscale.jobs.pack.settings import Packing
 
 PACKAGES = ["numpy", "pyarrow", "ray"]
 PAPER = {"batch_padding": 620.3, "fixed_length": 2109.5, "fixed_budget": 2517.4}
-"""Tokens per second per GPU in the paper's table 3."""
+"""The tokens per second per GPU of each packing strategy, from the paper's table 3."""
 COLUMNS = ("tokens/s", "in paper", "mean/max", "p99", "worst", "fill", "packs", "mix std")
 FILL = 0.95
 
 
 def main() -> None:
-    """Compare packers and plan, or only plan many rows, and write the result."""
+    """Compare the packers and time the planning, or only time the planning, and write the result file."""
     options = parse()
     if options.part:
         plan_part(options)
@@ -69,7 +69,7 @@ def main() -> None:
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command-line arguments."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument(
         "--captions", type=Path, help="texts, a file or a folder of *.txt; default: random lengths"
@@ -88,7 +88,7 @@ def parse() -> argparse.Namespace:
 
 
 def settings(options: argparse.Namespace) -> dict[str, Any]:
-    """The options, and how the mix is generated."""
+    """Return the options and the parameters of the document mix, to be recorded in the result file."""
     return {
         "ranks": options.ranks,
         "max_tokens": options.max_tokens,
@@ -100,7 +100,10 @@ def settings(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def compare_all(mix: Mix, options: argparse.Namespace) -> dict[str, Any]:
-    """Compare all packers on the same documents, relative to the paper's strategy."""
+    """Run all packers on the same documents, and return their metrics and simulated training throughput.
+
+    Throughput is relative to `fixed_budget`, which is the paper's strategy.
+    """
     cost = cost_of(options.attention_cost)
     documents = cost.columns(mix.documents(0, options.documents))
     mean = float(documents.cost.sum() / documents.tokens.sum())
@@ -125,14 +128,14 @@ def compare_all(mix: Mix, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def packing_speed(window: Columns, limits: Limits) -> dict[str, int]:
-    """Documents per second of each packer alone, on one window and one thread."""
+    """Return the documents per second that each packer handles on one window of documents and one thread."""
     calls = {name: partial(pack, window, limits) for name, pack in PACKERS.items()}
     medians = seconds_in_turn(calls, rounds=3, device="cpu")
     return {name: round(len(window) / seconds) for name, seconds in medians.items()}
 
 
 def print_table(found: Mapping[str, PackerFigures], speed: Mapping[str, float]) -> None:
-    """Print a line for each packer; throughputs are relative to the paper's strategy."""
+    """Print a line of metrics for each packer. Throughputs are relative to the paper's strategy."""
     print(f"{'packer':15}" + "".join(f"{name:>10}" for name in COLUMNS))
     for name, f in found.items():
         paper = PAPER.get(name, float("nan")) / PAPER["fixed_budget"]
@@ -142,7 +145,10 @@ def print_table(found: Mapping[str, PackerFigures], speed: Mapping[str, float]) 
 
 
 def one_packer(figures: PackerFigures, speed: float) -> dict[str, Any]:
-    """Figures of a packer, with its throughput relative to the paper's strategy, here and in the paper."""
+    """Return a packer's metrics as a dict, with its simulated throughput and any that the paper reports.
+
+    Both throughputs are relative to the paper's strategy, `fixed_budget`.
+    """
     paper = PAPER[figures.packer] / PAPER["fixed_budget"] if figures.packer in PAPER else None
     return asdict(figures) | {
         "throughput": speed,
@@ -152,14 +158,18 @@ def one_packer(figures: PackerFigures, speed: float) -> dict[str, Any]:
 
 
 def planned(mix: Mix, rows: int, options: argparse.Namespace) -> dict[str, Any]:
-    """Plan token files in a separate process, and measure its memory including its children's."""
+    """Write token files with `rows` documents, plan their packs in a subprocess, and return its metrics.
+
+    The metrics include the peak memory of the subprocess and its children, and the disk bytes per row.
+    """
     with tempfile.TemporaryDirectory(dir=options.folder) as name:
         folder = Path(name)
         write_token_files(mix, rows, folder / "tokens")
         command = [sys.executable, "-m", "bench.tokens.pack", "--part", str(folder)]
         command += ["--ranks", str(options.ranks)]
         command += ["--max-tokens", str(options.max_tokens), "--attention-cost", str(options.attention_cost)]
-        # As numbers, so that the process does not load torch, which planning does not need.
+        # Pass the cost model as plain numbers, so that the subprocess does not import torch. Planning does
+        # not need it.
         cost = cost_of(options.attention_cost)
         command += ["--cost", str(cost.per_position), str(cost.per_pair)]
         found: dict[str, Any] = run_watched(command)
@@ -169,7 +179,7 @@ def planned(mix: Mix, rows: int, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def plan_part(options: argparse.Namespace) -> None:
-    """The measured process: plan, and print the figures."""
+    """Plan the packs and print the metrics as JSON. This runs in the subprocess whose memory is measured."""
     from nextscale.infra.local_ray import ensure_ray
 
     ensure_ray()
@@ -182,7 +192,7 @@ def plan_part(options: argparse.Namespace) -> None:
 
 
 def plan_files(tokens: list[str], output: Path, cost: Cost, options: argparse.Namespace) -> Plan:
-    """Plan the documents of finished token folders, using all of each family."""
+    """Plan the packs for finished token folders, with a mixture that uses all documents of every family."""
     documents = count_documents(tokens)
     request = Request(
         files=find_files(tokens),
@@ -196,7 +206,7 @@ def plan_files(tokens: list[str], output: Path, cost: Cost, options: argparse.Na
 
 
 def planning_figures(plan: Plan, seconds: float, ranks: int) -> dict[str, Any]:
-    """Rows, seconds, and how balanced the packs are."""
+    """Return a plan's row and pack counts, its planning speed, and how evenly its packs load the ranks."""
     rows = sum(receipt.counts.total for receipt in plan.listed)
     kept = sum(receipt.counts.kept for receipt in plan.listed)
     packs = sample_packs(plan.context)

@@ -1,12 +1,12 @@
-"""Documents like those of the paper's 512-level pretraining, as lengths and pairs only.
+"""Simulate the documents of the paper's 512-level pretraining, as counts of tokens and attention pairs.
 
-Volumes are those of the paper's table 2 (text 700M, text to image 345M, editing 20M, interleaved 5M; 1.8T
-tokens in all). What it does not specify is modelled as follows:
+The volumes come from the paper's table 2: text 700M, text to image 345M, editing 20M and interleaved 5M, with
+1.8T tokens in all. The details that the paper does not specify are modelled as follows:
 
-- pictures: the 41 grids of its table 14 at this level, equally often; 3,318 to 3,689 tokens each;
-- captions: lognormal lengths of 16 to 400 tokens, median 120, sigma 0.5; or the lengths of real ones;
-- editing: an instruction of 8 to 40 tokens between two pictures;
-- interleaved: 2 to 5 pictures (5 is the maximum at this level), 20 to 80 tokens of text before each;
+- images: the 41 grids of its table 14 at this level, equally often; 3,318 to 3,689 tokens each;
+- captions: lognormal lengths of 16 to 400 tokens, median 120, sigma 0.5; or the lengths of real captions;
+- editing: an instruction of 8 to 40 tokens between two images;
+- interleaved: 2 to 5 images (5 is the maximum at this level), with 20 to 80 tokens of text before each;
 - text: lognormal lengths of 32 to 8,192 tokens, sigma 1, with a median that gives 1.8T tokens in total.
 """
 
@@ -28,7 +28,7 @@ from nextscale.jobs.pack.records import DOCUMENT, FAMILIES, Columns, Cost, Recor
 from nextscale.model.scales import table14
 
 VOLUMES = {"text": 700_000_000, "t2i": 345_000_000, "edit": 20_000_000, "video": 5_000_000}
-"""Documents of each family; `video` stands for interleaved ones."""
+"""The number of documents of each family in the paper's table 2. `video` stands for interleaved documents."""
 TOKENS = 1.8e12
 ETA = 2.0
 FILE_ROWS = 1 << 20
@@ -40,7 +40,7 @@ _CODES = 32_768
 
 
 class Mix:
-    """Random documents in the paper's proportions, reproducible by their numbers."""
+    """A reproducible generator of random document sizes, with the families in the paper's proportions."""
 
     def __init__(self, captions: Ints | None = None) -> None:
         self._captions = captions
@@ -50,7 +50,10 @@ class Mix:
         self._text_median = self._fit_text()
 
     def documents(self, first: int, count: int) -> Records:
-        """Documents `first` to `first + count`; ids are random."""
+        """Sample `count` documents, each with a random id, a family, and token and attention pair counts.
+
+        `first` is the index of the first document. It seeds the random generator together with `count`.
+        """
         rng = np.random.default_rng([first, count])
         weights = np.array(list(VOLUMES.values())) / sum(VOLUMES.values())
         family = rng.choice([FAMILIES.index(name) for name in VOLUMES], count, p=weights)
@@ -63,7 +66,7 @@ class Mix:
         return made
 
     def shares(self, documents: Columns) -> dict[str, float]:
-        """Each family's share of the tokens."""
+        """Return each family's fraction of the documents' tokens."""
         total = documents.tokens.sum()
         return {
             name: float(documents.tokens[documents.family == FAMILIES.index(name)].sum() / total)
@@ -72,7 +75,7 @@ class Mix:
 
     @staticmethod
     def natural_mixture(folders: Sequence[str]) -> dict[str, float]:
-        """Mixture weights that use all documents: the number of tokens in each family."""
+        """Return each family's token count in the folders, as mixture weights that use all documents."""
         sums: dict[str, float] = {}
         for folder in folders:
             for family, more in read_manifest(folder).metadata["families"].items():
@@ -98,7 +101,10 @@ class Mix:
         return tokens, pairs
 
     def _before(self, family: str, picture: int, count: int, rng: np.random.Generator) -> Ints:
-        """The text before a picture; in an edit, the instruction comes before the second."""
+        """Sample the length of the text before image number `picture`, for `count` documents of a family.
+
+        In an edit, only the second image has text before it, which is the instruction.
+        """
         if family == "t2i":
             return self._caption(count, rng)
         if family == "edit":
@@ -114,7 +120,7 @@ class Mix:
         return np.clip(rng.lognormal(np.log(self._text_median), 1.0, count), 32, 8192).astype(np.int64)
 
     def _fit_text(self) -> float:
-        """The median text length at which all documents together have TOKENS tokens, by bisection."""
+        """Find by bisection the median text length at which the whole mix has `TOKENS` tokens."""
         rng = np.random.default_rng(0)
         others = sum(
             VOLUMES[name] * float(self._sizes(name, 100_000, rng)[0].mean())
@@ -131,7 +137,10 @@ class Mix:
 
 
 def _own_pairs(lengths: Sequence[int]) -> int:
-    """Pairs of a picture at the start of a document: a block attends to itself and all blocks before it."""
+    """Count the attention pairs within one image, given the number of codes in each of its scales.
+
+    Each scale attends to itself and to all earlier scales.
+    """
     from nextscale.model.transformer.cost import allowed_pairs
     from nextscale.model.transformer.layout import ImagePart
 
@@ -142,7 +151,7 @@ def _own_pairs(lengths: Sequence[int]) -> int:
 
 @lru_cache
 def cost_of(attention_cost: float) -> Cost:
-    """The cost model of the 7B transformer."""
+    """Return the 7B transformer's cost per position and per attention pair, for the given attention cost."""
     from nextscale.model.transformer.config import TransformerConfig
     from nextscale.model.transformer.cost import CostModel
 
@@ -154,7 +163,10 @@ def cost_of(attention_cost: float) -> Cost:
 
 
 def read_captions(path: Path) -> Ints:
-    """Lengths of real captions, one per line or file, in tokens: 4 tokens for 3 words, as in English."""
+    """Estimate the token lengths of real captions, at 4 tokens for 3 words as in English.
+
+    `path` is a file with one caption per line, or a folder with one caption per `.txt` file.
+    """
     files = sorted(path.rglob("*.txt")) if path.is_dir() else [path]
     texts = [file.read_text(encoding="utf-8") for file in files]
     lines = texts if path.is_dir() else texts[0].splitlines()
@@ -162,7 +174,7 @@ def read_captions(path: Path) -> Ints:
 
 
 def write_token_files(mix: Mix, rows: int, folder: Path) -> None:
-    """Write one folder of finished tokens, without payloads."""
+    """Write a finished extraction output to `folder/all`, whose `rows` documents have sizes but no tokens."""
     output = Output(str(folder / "all"))
     schema = with_metadata(TOKENS_SCHEMA, [], {})
     entries, sums = [], {name: {"documents": 0, "tokens": 0, "pairs": 0} for name in VOLUMES}
@@ -180,7 +192,7 @@ def write_token_files(mix: Mix, rows: int, folder: Path) -> None:
 def commit_tokens(
     output: Output, files: Sequence[FileEntry], families: Mapping[str, Mapping[str, int]]
 ) -> None:
-    """Commit an extraction, with the documents, tokens and pairs of each family."""
+    """Commit the manifest of an extraction output, with each family's document, token and pair counts."""
     total = sum(entry.rows for entry in files)
     output.commit(
         Manifest(

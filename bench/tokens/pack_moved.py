@@ -1,9 +1,9 @@
-"""Speed and memory of the whole packing job when documents have a payload.
+"""Measure the speed and memory of the whole packing job, on documents that contain real token data.
 
-Token files of documents with a caption and a 256x256 picture of uniformly random, incompressible codes (2,048
-different ones, repeated under other ids) are packed as in a stage: planned, and their rows moved to the packs
-on Ray. Memory is that of all processes together, including Ray's own. It should hardly grow with the number
-of documents:
+Each document has a caption and a 256x256 image of uniformly random, incompressible codes. There are 2,048
+distinct documents, repeated under different ids. They are packed as for a training stage: the job plans the
+packs and then moves the rows into them on Ray. Memory is summed over all processes, including Ray's own. It
+should hardly grow with the number of documents:
 
     python -m bench.tokens.pack_moved [--documents 400000 1600000] [--folder SCRATCH]
 """
@@ -46,7 +46,7 @@ MAX_TOKENS = 16_384
 
 
 def main() -> None:
-    """Pack each number of documents, and write the result."""
+    """Run the packing job for each number of documents, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--documents", type=int, nargs="+", default=[400_000, 1_600_000])
     parser.add_argument("--folder", type=Path, help="for token files and packs; default: a temporary one")
@@ -61,7 +61,10 @@ def main() -> None:
 
 
 def packed(count: int, scratch: Path | None) -> dict[str, Any]:
-    """Pack in a separate process, and measure its memory including its children's."""
+    """Write `count` documents, pack them in a subprocess, and return its speed and peak memory.
+
+    The memory includes the subprocess's children.
+    """
     with tempfile.TemporaryDirectory(dir=scratch) as name:
         folder = Path(name)
         stored = write_tokens(folder / "tokens", count)
@@ -73,7 +76,7 @@ def packed(count: int, scratch: Path | None) -> dict[str, Any]:
 
 
 def write_tokens(folder: Path, count: int) -> int:
-    """Write a finished extraction; return the bytes of its files."""
+    """Write a finished extraction output with `count` documents, and return its size in bytes."""
     schedule = next(s for s in table14(12) if s.width == s.height)
     rows = [random_row(schedule, number) for number in range(DIFFERENT)]
     codes = np.zeros(schedule.tokens, np.uint16)
@@ -102,7 +105,7 @@ def write_tokens(folder: Path, count: int) -> int:
 
 
 def save_tokenizer(folder: Path) -> None:
-    """Write a finished `tokenizer/joint`, whose configuration packing reads."""
+    """Write a tiny tokenizer as a finished `tokenizer/joint` output, whose configuration packing reads."""
     ImageTokenizer(TokenizerConfig.preset("tiny")).save_pretrained(folder / "data")
     output = Output(str(folder))
     files = tuple(
@@ -114,7 +117,7 @@ def save_tokenizer(folder: Path) -> None:
 
 
 def pack_part(folder: Path) -> None:
-    """The measured process: pack, and print the figures."""
+    """Run the packing job and print its metrics as JSON. This is the body of the measured subprocess."""
     from nextscale.infra.local_ray import ensure_ray
     from nextscale.jobs.pack.run import run
 

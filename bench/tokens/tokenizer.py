@@ -1,8 +1,9 @@
-"""Speed of encoding, quantising and decoding, compared with TokenFlow's published quantisation.
+"""Measure the image tokenizer's encoding, quantising and decoding speed, beside TokenFlow's quantiser.
 
-The baseline reimplements what TokenFlow's quantiser does at each scale: two tables of squared distances, one
-for each half of the codes, their sum, and its argmin. Both use the same features and codebook, alternating,
-and must find the same indices. Needs only torch, transformers and safetensors:
+The baseline reimplements what TokenFlow's published quantiser does at each scale. It computes a table of
+squared distances for each half of the codes, sums the two tables, and takes the argmin. Both quantisers run
+in alternation on the same features and codebook, and must find the same indices. The script needs only torch,
+transformers and safetensors:
 
     python -m bench.tokens.tokenizer [--device cuda] [--preset nextflow] [--batch 4] [--sizes 256 512]
 """
@@ -27,11 +28,11 @@ from nextscale.model.tokenizer.tokenizer import draw_ranks
 PACKAGES = ["torch", "transformers"]
 SCALES = {256: 12, 512: 16, 1024: 18}
 SEMANTIC = 32
-"""Width of the semantic half of a code."""
+"""The number of channels in the semantic part of a codebook vector."""
 
 
 def main() -> None:
-    """Measure every size and write the result."""
+    """Measure the tokenizer at every image size, and write the result file."""
     options = parse()
     torch.manual_seed(0)
     tokenizer = ImageTokenizer(TokenizerConfig.preset(options.preset)).eval().to(options.device)
@@ -48,7 +49,7 @@ def main() -> None:
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command-line arguments."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--device", default="cpu", choices=["cpu", "cuda"])
     parser.add_argument("--preset", default="nextflow")
@@ -62,7 +63,10 @@ def parse() -> argparse.Namespace:
 def measure(
     tokenizer: ImageTokenizer, schedule: ScaleSchedule, options: argparse.Namespace
 ) -> dict[str, Any]:
-    """Images per second of each part, the quantisers' ratio, and the memory each part needs."""
+    """Return the images per second and peak memory of encoding, quantising and decoding at one image size.
+
+    The result also compares our quantiser's speed and indices with those of TokenFlow's.
+    """
     shape = (options.batch, 3, schedule.height, schedule.width)
     images_BCHW = torch.rand(shape, device=options.device) * 2 - 1
     features_BChw = tokenizer.features(images_BCHW)
@@ -90,7 +94,7 @@ def measure(
 
 
 def published_quantise(features_BChw: Tensor, schedule: ScaleSchedule, codebook_VC: Tensor) -> Tensor:
-    """Indices [B, N] as TokenFlow's quantiser finds them."""
+    """Quantise features scale by scale with TokenFlow's algorithm, and return the indices [B, N]."""
     with full_float32(features_BChw.device):
         residual_BChw, found = features_BChw, []
         semantic_VS, pixel_VP = codebook_VC[:, :SEMANTIC], codebook_VC[:, SEMANTIC:]
@@ -109,7 +113,7 @@ def published_quantise(features_BChw: Tensor, schedule: ScaleSchedule, codebook_
 
 
 def squared(vectors_MC: Tensor, rows_VC: Tensor) -> Tensor:
-    """All squared distances [M, V]."""
+    """Return the squared Euclidean distances [M, V] between every vector and every codebook row."""
     products_MV: Tensor = torch.einsum("mc,vc->mv", vectors_MC, rows_VC)
     return vectors_MC.square().sum(dim=1, keepdim=True) + rows_VC.square().sum(dim=1) - 2 * products_MV
 
@@ -117,13 +121,19 @@ def squared(vectors_MC: Tensor, rows_VC: Tensor) -> Tensor:
 def time_parts(
     parts: dict[str, Callable[[], Any]], options: argparse.Namespace
 ) -> tuple[dict[str, float], dict[str, int]]:
-    """Median seconds of each part over alternating runs, after a warm-up, and its peak memory in MiB."""
+    """Return each function's median seconds and its peak memory in MiB, as two dicts.
+
+    The memory measurement also serves as the warm-up. The timed runs alternate between the functions.
+    """
     memory = {name: peak_memory(part, options.device) for name, part in parts.items()}
     return seconds_in_turn(parts, options.runs, options.device), memory
 
 
 def peak_memory(part: Callable[[], Any], device: str) -> int:
-    """MiB that a call needs beyond what is held; on a CPU, how far the process's peak rises above it."""
+    """Run a function, and return its peak memory in MiB above what was in use before the call.
+
+    This is allocated tensor memory on a GPU, and the process's resident memory on a CPU.
+    """
     if device == "cuda":
         torch.cuda.reset_peak_memory_stats()
         held = torch.cuda.memory_allocated()
@@ -136,7 +146,7 @@ def peak_memory(part: Callable[[], Any], device: str) -> int:
 
 
 def reset_peak() -> None:
-    """Reset the process's peak, if the system supports it."""
+    """Reset this process's peak resident memory (`VmHWM`), if the system allows it."""
     try:
         with open("/proc/self/clear_refs", "w", encoding="ascii") as file:
             file.write("5")
@@ -145,7 +155,7 @@ def reset_peak() -> None:
 
 
 def resident(field: str) -> int:
-    """A field of the process's status, in MiB."""
+    """Return a memory field of `/proc/self/status` in MiB, or the peak resident memory if it is missing."""
     with open("/proc/self/status", encoding="ascii") as file:
         for line in file:
             if line.startswith(field):
