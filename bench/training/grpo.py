@@ -1,9 +1,10 @@
-"""Where the time of reinforcement goes, and what scoring only the first scales saves.
+"""Measure where GRPO training spends its time, and how much scoring only the first scales saves.
 
     python -m bench.training.grpo [--steps 12]
 
-First, the builtin model is reinforced by the real job: colocated, with actors, and with actors that draw a
-round ahead. Then the update of one picture of 1024x1024 is timed, on its first 8 scales and on all 18.
+First, the real GRPO job trains the builtin model with rollouts in the training process, with rollout actors,
+and with actors that generate one round ahead. Then the script times the update for one 1024x1024 image, on
+its first 8 scales and on all 18.
 """
 
 from __future__ import annotations
@@ -40,12 +41,12 @@ LAYOUTS: dict[str, dict[str, int]] = {
 }
 PARTS = ("rollout", "reward", "sync", "update")
 WARMUP = 2
-"""Steps that are not measured, at the start and at the end, where actors that draw ahead have stopped."""
+"""The number of steps left unmeasured at the start, and also at the end, where look-ahead actors are idle."""
 PREFIX, PROMPT_TOKENS = 8, 100
 
 
 def main() -> None:
-    """Measure, print a table, and write the result."""
+    """Time each rollout layout and the update, print a table, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--steps", type=int, default=12, help="that are measured, of 32 pictures each")
     steps = parser.parse_args().steps
@@ -59,7 +60,10 @@ def main() -> None:
 
 
 def train(changes: dict[str, int], steps: int) -> dict[str, Any]:
-    """Pictures per second of a training, and each part's share of the time that any process spent on them."""
+    """Run a short GRPO training, and return its images per second and the breakdown of its time.
+
+    The breakdown gives the fractions for rollout, reward, weight sync and update, summed over all processes.
+    """
     exported = read_exported(find_exported("builtin"))
     usual = {
         "level": exported.level,
@@ -88,7 +92,7 @@ def train(changes: dict[str, int], steps: int) -> dict[str, Any]:
 
 
 def update_cost() -> dict[str, Any]:
-    """Seconds of the loss and its gradients for one picture, with the prefix alone and with all scales."""
+    """Time the GRPO loss and backward pass for a 1024x1024 image, on the first 8 scales and on all 18."""
     model = load_transformer("builtin/transformer")
     schedule = nearest(Level(schedule="table14", scales=18).schedules(), 1, 1)
     codes_1N = np.random.default_rng(0).integers(model.config.codebook_size, size=(1, schedule.tokens))

@@ -1,9 +1,9 @@
-"""Peak memory and time of the loss, forward and backward, compared with a plain version.
+"""Measure the peak memory and time of our chunked loss, forward and backward, against a plain version.
 
 The plain version computes the logits of all positions, their cross-entropy, and its weighted sum. Each call
-runs in its own process, which has a single peak; the two versions alternate. If the plain one does not fit
-into memory at the full number of tokens, its peak is extrapolated in proportion from the measured ones. Needs
-only torch:
+runs in its own process, so that it has its own memory peak, and the two versions alternate. If the plain
+version does not fit in memory at the full number of tokens, its peak is extrapolated linearly from the
+largest measured size. The script needs only torch:
 
     python -m bench.training.loss [--device cuda --hidden 3584 --plain-tokens 8192 16384]
 """
@@ -27,15 +27,15 @@ from nextscale.model.transformer.loss import OutputHead, weighted_loss
 
 PACKAGES = ["torch"]
 HEADS = (152_064, 32_936)
-"""Rows of the text head and of the visual head: 185,000."""
+"""The vocabulary sizes of the text head and the visual head, which total 185,000."""
 MIB = 2**20
 
 Calls = dict[str, dict[int, list[dict[str, float]]]]
-"""Measurements by version and number of tokens."""
+"""The measurements of repeated calls, keyed by the version of the loss and then by the number of tokens."""
 
 
 def main() -> None:
-    """Measure every size and write the result; in a child process, measure a single call."""
+    """Measure every token count and write the result file. In a child process, measure a single call."""
     options = parse()
     if options.part:
         print(json.dumps(one_call(options.part, options.tokens, options)))
@@ -52,7 +52,7 @@ def main() -> None:
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command-line arguments."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--device", default="cpu", choices=["cpu", "cuda"])
     parser.add_argument("--tokens", type=int, default=16_384)
@@ -64,7 +64,10 @@ def parse() -> argparse.Namespace:
 
 
 def summary(found: Calls, options: argparse.Namespace) -> dict[str, Any]:
-    """Medians by size, ratios where both ran, and the ratio at the full number of tokens."""
+    """Summarise the measurements as medians per token count, and as ratios of the plain to the chunked loss.
+
+    The plain version's peak memory at the full number of tokens is extrapolated if it was not measured.
+    """
     medians = {
         part: {n: {k: statistics.median(c[k] for c in calls) for k in calls[0]} for n, calls in sizes.items()}
         for part, sizes in found.items()
@@ -97,7 +100,7 @@ def summary(found: Calls, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def in_own_process(part: str, tokens: int, options: argparse.Namespace) -> dict[str, float]:
-    """Measure one call in a process of its own."""
+    """Run one forward and backward pass of a loss in a subprocess, and return its measurements."""
     arguments = ["--part", part, "--tokens", tokens, "--hidden", options.hidden, "--device", options.device]
     done = subprocess.run(
         [sys.executable, "-m", "bench.training.loss", *map(str, arguments)],
@@ -110,7 +113,10 @@ def in_own_process(part: str, tokens: int, options: argparse.Namespace) -> dict[
 
 
 def one_call(part: str, tokens: int, options: argparse.Namespace) -> dict[str, float]:
-    """Seconds, the peak in MiB above the memory held before, and the loss as a check."""
+    """Run one forward and backward pass of the loss named `part`, and return its seconds and peak extra MiB.
+
+    The loss value and the gradient norm are returned too, to check that both versions agree.
+    """
     loss = {"plain": plain, "pieces": in_pieces}[part]
     torch.manual_seed(0)
     heads = [OutputHead(options.hidden, rows).to(options.device, torch.bfloat16) for rows in HEADS]
@@ -118,7 +124,7 @@ def one_call(part: str, tokens: int, options: argparse.Namespace) -> dict[str, f
     targets_P = torch.randint(sum(HEADS), (tokens,), device=options.device)
     weights_P = torch.rand(tokens, device=options.device)
     learned = [hidden_PE.requires_grad_(), *(head.weight for head in heads)]
-    torch.autograd.grad(loss(hidden_PE[:64], targets_P[:64], weights_P[:64], heads), learned)  # warms up
+    torch.autograd.grad(loss(hidden_PE[:64], targets_P[:64], weights_P[:64], heads), learned)  # Warm up.
     held = memory(options.device, peak=False)
     start = time.perf_counter()
     total = loss(hidden_PE, targets_P, weights_P, heads)
@@ -138,19 +144,22 @@ def one_call(part: str, tokens: int, options: argparse.Namespace) -> dict[str, f
 
 
 def plain(hidden_PE: Tensor, targets_P: Tensor, weights_P: Tensor, heads: list[OutputHead]) -> Tensor:
-    """All logits at once, in the precision of the weights."""
+    """Compute the weighted cross-entropy sum naively, with all logits in memory in the weights' dtype."""
     weight_VE = torch.cat([head.weight for head in heads])
     losses_P = cross_entropy(hidden_PE @ weight_VE.T, targets_P, reduction="none")
     return (losses_P * weights_P).sum()
 
 
 def in_pieces(hidden_PE: Tensor, targets_P: Tensor, weights_P: Tensor, heads: list[OutputHead]) -> Tensor:
-    """This project's loss."""
+    """Compute the weighted cross-entropy sum with nextscale's chunked loss, which never holds all logits."""
     return weighted_loss(hidden_PE, targets_P, weights_P, heads).loss_sum
 
 
 def memory(device: str, peak: bool) -> int:
-    """Bytes held now, or at the peak; on a GPU, asking for the bytes held now resets the peak."""
+    """Return the bytes of memory in use now, or at the peak if `peak` is true.
+
+    On a GPU, reading the current value also resets the peak.
+    """
     if device == "cuda":
         if peak:
             return torch.cuda.max_memory_allocated()

@@ -1,13 +1,16 @@
-"""Tokens per second of a training on the same documents, packed in four ways, and its waits and start-up.
+"""Measure a training job's tokens per second with four packers, and its data waits and start-up cost.
 
-Two workers of Ray Train share each step, as in a recipe, so that a step takes as long as its slower pack. All
-ways have the same token cap, train on every pack once, and take turns. Only tokens of documents count, never
-padding. Then packs in 100,000 files are opened, as every worker does when it starts. Last, one checkpoint is
-continued by other numbers of workers, which add in another order, as does another number of threads:
+Two Ray Train workers share each step, as in a recipe, so a step takes as long as its slower pack. All packers
+get the same documents and the same token cap. Their trainings run in alternation, and use every pack once.
+Only the documents' tokens count, never padding.
+
+The script then opens packs in 100,000 files, as every worker does when it starts. Last, it resumes one
+checkpoint with different numbers of workers and threads. These sum floats in a different order, so their
+weights drift apart:
 
     python -m bench.training.train [--documents 600] [--rounds 3]
 
-`bench/training/train_step.py` measures a step on a GPU, and `bench/tokens/pack.py` simulates 1,024 of them.
+`bench/training/train_step.py` measures a step on a GPU, and `bench/tokens/pack.py` simulates 1,024 GPUs.
 """
 
 from __future__ import annotations
@@ -47,18 +50,21 @@ from nextscale.model.transformer.cost import CostModel
 
 PACKAGES = ["torch", "deepspeed", "ray", "numpy", "pyarrow"]
 WAYS = ("batch_padding", "fixed_length", "fixed_budget", "balanced")
-"""The paper's table 3 has the first three; the last one is this project's."""
+"""The packers to compare. The first three are in the paper's table 3, and the last is nextscale's own."""
 PRESET = "tiny"
 SCHEDULES = [square([1, 2, 4], 16), square([1, 2, 3, 4, 6, 8], 16), square([1, 2, 3, 4, 6, 8, 10, 12], 16)]
 CAPTION, TEXT = (5, 60), (20, 400)
-"""Numbers of tokens. Three documents in four are a caption with a picture, the others only text."""
+"""The ranges of token counts for captions and for text-only documents.
+
+Three in four documents are a caption with an image, and the rest are text only.
+"""
 LENGTH = 1_536
-"""Token cap of a pack."""
+"""The maximum number of tokens in a pack."""
 FILL = 0.95
-"""Compute budget of a pack, as a share of what one with average documents up to the cap takes."""
+"""A pack's compute budget, as a fraction of the cost of a full pack of average documents."""
 WORKERS = 2
 WARM_UP = 3
-"""First steps, which are not measured."""
+"""The number of initial steps that are left out of the timing."""
 FILES, PACKS_EACH = 100_000, 512
 CONTINUED: dict[str, dict[str, Any]] = {
     "2 workers": {},
@@ -67,25 +73,25 @@ CONTINUED: dict[str, dict[str, Any]] = {
     "2 workers with 2 threads": {"threads": 2},
     "2 workers with ZeRO 3": {"zero_stage": 3},
 }
-"""Ways to continue from a checkpoint of two workers."""
+"""The stage overrides with which a two-worker checkpoint is resumed, by name."""
 CONTINUED_STEPS = 10
 MIB = 2**20
 
 
 class Watch(SilentReporter):
-    """Collects the end of each step, and the shares that it waited for data."""
+    """A reporter that records when each training step ends, and the fraction of it spent waiting for data."""
 
     def __init__(self) -> None:
         self.ends: dict[int, float] = {}
         self.waits: dict[int, float] = {}
 
     def figures(self, step: int, values: dict[str, float]) -> None:
-        """Note a step."""
+        """Record a training step's end time and the fraction of the step spent waiting for data."""
         self.ends[step], self.waits[step] = time.perf_counter(), values["data_wait"]
 
 
 def main() -> None:
-    """Train in turn, open many files, and write the result."""
+    """Time training with each packer, measure start-up and resumption drift, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--documents", type=int, default=600)
     parser.add_argument("--rounds", type=int, default=3, help="runs of each; medians are reported")
@@ -121,7 +127,10 @@ def main() -> None:
 
 
 def document(number: int) -> DocumentTokens:
-    """A random document that depends only on its number."""
+    """Build a random tokenised document, seeded by its number.
+
+    Every fourth document is text only, and the rest are a caption with an image.
+    """
     rng = np.random.default_rng(number)
     has_picture = number % 4 != 3
     low, high = CAPTION if has_picture else TEXT
@@ -135,12 +144,15 @@ def document(number: int) -> DocumentTokens:
 
 
 def positions(one: DocumentTokens) -> int:
-    """How many positions a document takes in a pack."""
+    """Return the number of sequence positions that a document takes in a pack."""
     return sum(len(s.ids) if s.kind == "text" else len(s.targets) + 1 for s in one.segments)
 
 
 def measure(documents: list[DocumentTokens]) -> Columns:
-    """What packers know of the documents; pairs are estimated as if each token were a step of its own."""
+    """Return the documents' ids, families, token counts and compute costs, which packers take as input.
+
+    Attention pairs are estimated as if the mask were causal for every token.
+    """
     config = TransformerConfig.preset(
         PRESET,
         text_vocabulary=load_text_tokenizer().size,
@@ -155,7 +167,7 @@ def measure(documents: list[DocumentTokens]) -> Columns:
 
 
 def publish_packs(folder: Path, way: str, documents: list[DocumentTokens], columns: Columns) -> str:
-    """Pack the documents in one way, and publish them as the packing job does."""
+    """Pack the documents with the packer `way`, write them as the packing job does, and return the folder."""
     mean = columns.cost.sum() / columns.tokens.sum()
     pack: Ints = PACKERS[way](columns, Limits(LENGTH, FILL * LENGTH * float(mean)))
     rows = []
@@ -178,7 +190,7 @@ def publish_packs(folder: Path, way: str, documents: list[DocumentTokens], colum
 
 
 def padded(one: DocumentTokens, longest: int) -> DocumentTokens:
-    """The document with text that nothing learns from, up to a length: what padding in a batch computes."""
+    """Pad a document to `longest` positions with text that has no loss, to imitate batch padding's cost."""
     missing = longest - positions(one)
     if missing <= 0:
         return one
@@ -187,7 +199,7 @@ def padded(one: DocumentTokens, longest: int) -> DocumentTokens:
 
 
 def publish_tokenizer(folder: Path) -> str:
-    """An image tokenizer with random weights, published as its training does."""
+    """Write an image tokenizer with random weights as a finished training output, and return its folder."""
     ImageTokenizer(TokenizerConfig.preset(PRESET)).save_pretrained(folder / "model")
     output, files = Output(str(folder)), sorted((folder / "model").iterdir())
     return commit(
@@ -196,7 +208,7 @@ def publish_tokenizer(folder: Path) -> str:
 
 
 def commit(output: Output, asset: str, files: list[FileEntry], **figures: int) -> str:
-    """Publish the manifest; return the output's folder."""
+    """Commit an output's manifest with these files and metadata, and return the output's folder."""
     manifest = Manifest(
         asset=asset, partition=None, fingerprint="b", files=tuple(files), counts=Counts(), metadata=figures
     )
@@ -205,7 +217,10 @@ def commit(output: Output, asset: str, files: list[FileEntry], **figures: int) -
 
 
 def training(packs: str, tokenizer: str, output: str, **changes: Any) -> JobSpec[TrainSettings]:
-    """A stage that trains on every pack once, one for each worker in a step, but for `changes`."""
+    """Build the job spec of a training that uses every pack once, with one pack per worker in each step.
+
+    `changes` overrides the stage's settings.
+    """
     steps = len(PackReader([packs])) // WORKERS
     usual: dict[str, Any] = {
         "level": "bench",
@@ -227,11 +242,15 @@ def training(packs: str, tokenizer: str, output: str, **changes: Any) -> JobSpec
 
 
 def train(spec: JobSpec[TrainSettings], tokens: int) -> dict[str, float]:
-    """Run the job. Its speed counts the documents' share of the steps after the first ones."""
+    """Run a training job, and return its tokens per second, mean data wait and number of steps.
+
+    The warm-up steps and the last step are not timed. The documents' `tokens` are assumed to be spread evenly
+    over the steps.
+    """
     watch = Watch()
     run(spec, watch)
     steps = len(watch.ends)
-    measured = range(WARM_UP + 1, steps)  # the last step also writes a checkpoint
+    measured = range(WARM_UP + 1, steps)  # The last step also writes a checkpoint.
     return {
         "tokens_per_second": tokens * len(measured) / steps / (watch.ends[steps - 1] - watch.ends[WARM_UP]),
         "data_wait": statistics.mean(watch.waits[step] for step in measured),
@@ -240,18 +259,23 @@ def train(spec: JobSpec[TrainSettings], tokens: int) -> dict[str, float]:
 
 
 def medians(runs: list[dict[str, float]]) -> dict[str, float]:
-    """The median of each figure."""
+    """Return the median of each metric over the runs."""
     return {name: round(statistics.median(one[name] for one in runs), 4) for name in runs[0]}
 
 
 def continue_otherwise(packs: str, tokenizer: str, folder: Path) -> dict[str, float]:
-    """How far apart weights are after some steps from one checkpoint, as a share of how far they moved."""
+    """Resume one checkpoint with each setup in `CONTINUED`, and return how far the final weights diverge.
+
+    Each value is the distance from the two-worker result, divided by the distance that the two-worker weights
+    moved after the checkpoint.
+    """
     alike: dict[str, Any] = {"packs_per_step": 6, "checkpoint_every": CONTINUED_STEPS, "decay": 0.0}
     first = training(packs, tokenizer, str(folder / "first" / "run"), steps=CONTINUED_STEPS, **alike)
     run(first, SilentReporter())
     ends = {}
     for name, how in CONTINUED.items():
-        shutil.copytree(folder / "first", folder / name)  # trainings beside each other share checkpoints
+        # A training resumes from the checkpoints of trainings in sibling folders, so give each its own copy.
+        shutil.copytree(folder / "first", folder / name)
         place = str(folder / name / "continued")
         run(training(packs, tokenizer, place, steps=2 * CONTINUED_STEPS, **(alike | how)), SilentReporter())
         ends[name] = weights(place)
@@ -261,13 +285,13 @@ def continue_otherwise(packs: str, tokenizer: str, folder: Path) -> dict[str, fl
 
 
 def weights(output: str) -> torch.Tensor:
-    """All weights of a finished training."""
+    """Load all weights of a finished training as one flat float64 vector."""
     found = load_file(f"{output}/model/model.safetensors")
     return torch.cat([found[name].flatten() for name in sorted(found)]).double()
 
 
 def open_many(folder: Path) -> dict[str, Any]:
-    """Seconds and memory for opening the packs of a stage with very many files."""
+    """Measure the seconds and memory that `PackReader` needs to open a manifest with `FILES` pack files."""
     entries = [
         FileEntry(path=f"data/packs-{number:06d}.parquet", sha256="0" * 64, bytes=1, rows=PACKS_EACH)
         for number in range(FILES)

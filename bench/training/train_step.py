@@ -1,9 +1,11 @@
-"""Tokens per second of a training step: packed documents compared with batches padded to the longest.
+"""Compare a training step's tokens per second on packed documents and on batches padded to the longest.
 
-Both compute the same losses of the same documents, forward and backward, alternating; the optimizer's update,
-the same for both, is left out. Only tokens of documents count, never padding. A padded batch contains the
-documents of one pack. On a GPU, packs use FlexAttention and padded batches SDPA with a mask, both with
-checkpointed layers, and packs are padded to one length. Needs torch, numpy and safetensors:
+Both versions compute the same losses on the same documents, forward and backward, in alternation. The
+optimizer update is the same for both, and is left out. Only the documents' tokens count, never padding. A
+padded batch contains the documents of one pack.
+
+On a GPU, packs use FlexAttention and are padded to one length, while padded batches use SDPA with a mask.
+Both use gradient checkpointing there. The script needs torch, numpy and safetensors:
 
     python -m bench.training.train_step [--device cuda --preset 7b --layers 28 --peak-tflops 989]
 """
@@ -36,9 +38,9 @@ Document = list[Part]
 
 @dataclass(frozen=True)
 class Workload:
-    """What is trained: a model's vocabularies, the length of packs, and the sizes of images and texts.
+    """A synthetic training workload: the model and its vocabularies, the packs, and the image and text sizes.
 
-    Three documents in four are a caption with an image, the others only text.
+    Three in four documents are a caption with an image, and the rest are text only.
     """
 
     preset: str
@@ -74,7 +76,7 @@ GPU = Workload(
 
 
 def main() -> None:
-    """Time both versions and write the result."""
+    """Time the packed and the padded training step, and write the result file."""
     options = parse()
     work = GPU if options.device == "cuda" else CPU
     config = shape(work, options)
@@ -103,7 +105,7 @@ def main() -> None:
 
 
 def parse() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command-line arguments."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--device", default="cpu", choices=["cpu", "cuda"])
     parser.add_argument("--preset", help="default: tiny on a CPU, 7b on a GPU")
@@ -114,7 +116,7 @@ def parse() -> argparse.Namespace:
 
 
 def shape(work: Workload, options: argparse.Namespace) -> TransformerConfig:
-    """The preset, optionally with fewer layers."""
+    """Return the workload's transformer configuration, with any preset or layer count from the options."""
     config = TransformerConfig.preset(
         options.preset or work.preset,
         text_vocabulary=work.text_vocabulary,
@@ -126,7 +128,10 @@ def shape(work: Workload, options: argparse.Namespace) -> TransformerConfig:
 
 
 def build(config: TransformerConfig, options: argparse.Namespace) -> NextScaleTransformer:
-    """A model with random weights: fp32 on a CPU, bf16 with checkpointed, compiled layers on a GPU."""
+    """Build a transformer with random weights.
+
+    It uses fp32 on a CPU. On a GPU, it uses bf16 with gradient checkpointing and compiled layers.
+    """
     torch.manual_seed(0)
     with torch.device(options.device):
         model = NextScaleTransformer(config).train()
@@ -137,7 +142,7 @@ def build(config: TransformerConfig, options: argparse.Namespace) -> NextScaleTr
 
 
 def documents(work: Workload) -> list[Document]:
-    """Random but reproducible documents, more than fit into the packs."""
+    """Build reproducible random documents, about 1.5 times as many as fit into the workload's packs."""
     rng = np.random.default_rng(0)
     found: list[Document] = []
     while sum(map(rough_length, found)) < 1.5 * work.length * work.packs:
@@ -151,12 +156,12 @@ def documents(work: Workload) -> list[Document]:
 
 
 def rough_length(document: Document) -> int:
-    """Positions of a document."""
+    """Return the number of sequence positions that a document takes."""
     return sum(len(p.ids) if isinstance(p, TextPart) else p.schedule.tokens + 1 for p in document)
 
 
 def fill(found: list[Document], length: int) -> list[list[Document]]:
-    """Pack documents in order, starting a new pack if one does not fit; leave out the last, partial one."""
+    """Pack the documents in order, starting a new pack when one does not fit. The last pack is discarded."""
     packs: list[list[Document]] = [[]]
     for document in found:
         if sum(map(rough_length, [*packs[-1], document])) > length:
@@ -166,7 +171,7 @@ def fill(found: list[Document], length: int) -> list[list[Document]]:
 
 
 def padded_loss(model: NextScaleTransformer, batch: PackedBatch) -> LossReport:
-    """The loss of a pack whose documents go through the layers as rows padded to one length."""
+    """Compute a pack's loss as a padded batch would, with each document in its own row of equal length."""
     starts_B = torch.tensor([start for start, _ in batch.spans], device=batch.document_T.device)
     lengths = [stop - start for start, stop in batch.spans]
     rows, longest, used = len(lengths), max(lengths), sum(lengths)
@@ -190,7 +195,7 @@ def padded_loss(model: NextScaleTransformer, batch: PackedBatch) -> LossReport:
 
 
 class PaddedAttention:
-    """Attention for B documents padded to L positions each, with one mask shared by all layers."""
+    """An attention function for B documents padded to L positions each, with one mask for all layers."""
 
     def __init__(self, document_R: Tensor, step_R: Tensor, rows: int) -> None:
         document_BL, step_BL = document_R.view(rows, -1), step_R.view(rows, -1)
@@ -198,10 +203,10 @@ class PaddedAttention:
         self.mask_B1LL = (same_BLL & (step_BL[:, None] <= step_BL[:, :, None]))[:, None]
 
     def __call__(self, _layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
-        """[B * L, heads, D] -> [B * L, H, D]."""
+        """Apply masked attention to queries, keys and values [B * L, heads, D], and return [B * L, H, D]."""
         rows = len(self.mask_B1LL)
         queries, keys, values = (x.view(rows, -1, *x.shape[1:]) for x in (queries, keys, values))
-        if queries.is_cuda:  # the memory-efficient kernel supports a mask, but not grouped heads
+        if queries.is_cuda:  # The memory-efficient kernel supports a mask, but not grouped-query attention.
             repeats = queries.shape[2] // keys.shape[2]
             keys, values = (x.repeat_interleave(repeats, dim=2) for x in (keys, values))
         return dot_product_attention(queries, keys, values, self.mask_B1LL).flatten(0, 1)
@@ -210,7 +215,7 @@ class PaddedAttention:
 def step(
     model: NextScaleTransformer, way: Callable[[PackedBatch], LossReport], batches: list[PackedBatch]
 ) -> float:
-    """Compute the gradients of all batches; return their mean loss."""
+    """Accumulate the gradients of all batches with the loss function `way`, and return the mean loss."""
     model.zero_grad()
     total = sum(float(batch.weights_T.sum()) for batch in batches)
     losses = []
@@ -222,7 +227,7 @@ def step(
 
 
 def warm_up(run: Callable[[], float], device: str) -> dict[str, float]:
-    """Run a step to compile what it needs; return the loss, and on a GPU the peak memory, of the next one."""
+    """Run a step once to compile it, and return the loss and any GPU peak memory of a second run."""
     run()
     if device == "cpu":
         return {"loss": run()}
@@ -231,7 +236,7 @@ def warm_up(run: Callable[[], float], device: str) -> dict[str, float]:
 
 
 def summary(batches: list[PackedBatch], seconds: dict[str, float]) -> dict[str, Any]:
-    """Tokens per second, their ratio, and how many positions the layers saw."""
+    """Return the tokens per second and position counts of the packed and padded steps, and the speed-up."""
     lengths = [[stop - start for start, stop in batch.spans] for batch in batches]
     tokens = sum(map(sum, lengths))
     return {
@@ -247,7 +252,7 @@ def summary(batches: list[PackedBatch], seconds: dict[str, float]) -> dict[str, 
 
 
 def settings(work: Workload, config: TransformerConfig, options: argparse.Namespace) -> dict[str, Any]:
-    """The settings of the measurement."""
+    """Return the model, workload and hardware settings to record in the result file."""
     found = {"preset": options.preset or work.preset, "layers": config.layers, "pack_length": work.length}
     found |= {"packs": work.packs, "runs": options.runs, "vocabulary": config.vocabulary}
     found |= {"caption": work.caption, "text": work.text, "threads": torch.get_num_threads()}

@@ -1,16 +1,16 @@
-"""Time of a training step, as a share of the time that VAR's own code takes at equal size.
+"""Time a training step, relative to VAR's own code at the same model size.
 
     python -m bench.training.train_step_var VAR_CHECKOUT [--cases 4x192 ...]
 
-Both sides have the same depth, width, heads, codebook and scales, and the same arithmetic in a layer: ours
-gets a key and value head for each head, and SwiGLU of 8/3 of the width. Both start from the codes of the same
-images and one token for each, sum the scales through a frozen codebook and four residual convolutions, and
-compute the loss over the codes, its gradient, the clipping and a fused AdamW update. Ours also packs the
-documents, which have two more positions each. They run in turn in one process, so with the same allocator, on
-one thread; the figures are medians of CPU time.
+Both models have the same depth, width, heads, codebook and scales. Their layers do the same arithmetic: ours
+gets one key and value head per query head, and a SwiGLU of 8/3 times the width. Both start from the same
+image codes with one conditioning token per image, and sum the scales through a frozen codebook and four
+residual convolutions. A step includes the loss over the codes, the backward pass, gradient clipping and a
+fused AdamW update. Our step also packs the documents, which have two more positions each.
 
-`shares` divides the time that each side spends in torch's operators by their kind. `compiled` is ours with
-a stage's `compile: true`; VAR is not compiled.
+The models run in alternation on one thread in one process, so they share the allocator. The results are
+medians of CPU time. `shares` breaks down each model's time in torch operators by kind of operator. `compiled`
+is our model with a stage's `compile: true`; VAR is not compiled.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ CASES = {
 
 
 def main() -> None:
-    """Measure and write the result."""
+    """Time both models on the selected cases, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("var_checkout", type=Path, help="a checkout of FoundationVision/VAR")
     parser.add_argument("--cases", nargs="+", default=list(CASES), choices=CASES)
@@ -69,30 +69,33 @@ def main() -> None:
 
 
 def compare(case: Case) -> dict[str, Any]:
-    """The seconds of both sides, their ratio, and where the time goes."""
+    """Return the CPU seconds of our training step and VAR's, their ratio, and a breakdown by operator."""
     codes_BN = torch.randint(case.codes, (case.images, sum(side**2 for side in case.sides)))
     steps = {"ours": ours(case, codes_BN), "compiled": ours(case, codes_BN, True), "var": var(case, codes_BN)}
-    first = {name: timed(step, "cpu") for name, step in steps.items()}  # to warm up and compile
+    first = {name: timed(step, "cpu") for name, step in steps.items()}  # Warm up and compile.
     rounds = [{name: cpu_seconds(step) for name, step in steps.items()} for _ in range(case.rounds)]
     figures: dict[str, Any] = {
         f"{name}_over_var": round(median(one[name] / one["var"] for one in rounds), 3)
         for name in ("ours", "compiled")
     } | {"seconds_to_compile": round(first["compiled"])}
-    del steps["compiled"]  # its operators cannot be timed one by one
+    del steps["compiled"]  # Compiled operators cannot be timed one by one.
     for name, step in steps.items():
         figures[name] = {"seconds": round(median(one[name] for one in rounds), 3), "shares": shares(step)}
     return figures
 
 
 def shares(step: Callable[[], object]) -> dict[str, float]:
-    """Of linear layers and heads, of attention, and of all other operators but views."""
+    """Run a step, and return the fractions of its time in linear, attention and other operators.
+
+    Output heads count as linear operators. View operators are left out.
+    """
     seconds: dict[str, float] = defaultdict(float)
 
     class Timed(TorchDispatchMode):  # type: ignore[no-untyped-call]
         def __torch_dispatch__(self, operator: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
             start = time.process_time()
             result = operator(*args, **(kwargs or {}))
-            if not operator.is_view:  # whose time is nearly all that of measuring it
+            if not operator.is_view:  # A view's time is nearly all measurement overhead.
                 seconds[kind_of(operator.overloadpacket.__name__)] += time.process_time() - start
             return result
 
@@ -102,7 +105,7 @@ def shares(step: Callable[[], object]) -> dict[str, float]:
 
 
 def kind_of(operator: str) -> str:
-    """What an operator of either side is for."""
+    """Classify a torch operator by its name as `linear`, `attention` or `other`."""
     if operator in ("mm", "addmm", "addmm_"):
         return "linear"
     is_attention = "bmm" in operator or "attention" in operator or operator.lstrip("_").startswith("softmax")
@@ -110,7 +113,7 @@ def kind_of(operator: str) -> str:
 
 
 def ours(case: Case, codes_BN: Tensor, compiled: bool = False) -> Callable[[], object]:
-    """Our step, by the engine that trains on a CPU."""
+    """Build our transformer, and return a function that runs one training step with the CPU engine."""
     config = TransformerConfig(
         hidden=case.width,
         layers=case.layers,
@@ -138,7 +141,11 @@ def ours(case: Case, codes_BN: Tensor, compiled: bool = False) -> Callable[[], o
 
 
 def var(case: Case, codes_BN: Tensor) -> Callable[[], object]:
-    """VAR's, built as by its `build_vae_var`, and trained as by its `train_step` after the tokenizer."""
+    """Build VAR's transformer, and return a function that runs one training step on the codes.
+
+    The model follows VAR's `build_vae_var`. The step follows its `train_step`, without the tokenizer's
+    encoding.
+    """
     from models.quant import VectorQuantizer2  # type: ignore[import-not-found]
     from models.var import VAR  # type: ignore[import-not-found]
 
