@@ -1,4 +1,7 @@
-"""The page of the public Python API, read from the source so that torch is not imported."""
+"""Generate the reference page of the public Python API.
+
+The source is parsed instead of imported, so that torch is not loaded.
+"""
 
 from __future__ import annotations
 
@@ -15,18 +18,20 @@ from docs.tools.sampling_keywords import KEYWORDS_FILE, keywords_source
 
 
 def api_page(root: Path) -> str:
-    """Everything in `nextscale.__all__`, with its public methods and attributes."""
+    """Return the Markdown page that documents every name in `nextscale.__all__`, with its public members."""
     blocks = [
         "# Python API reference",
         "Everything that `import nextscale` exports. For examples, see [Python](../python.md). "
         "For other names, see [what is public](../upgrading.md#what-is-public).",
     ]
-    for name in sorted(nextscale.__all__, key=lambda name: name[0].isupper()):  # functions first
+    # Functions come before classes.
+    for name in sorted(nextscale.__all__, key=lambda name: name[0].isupper()):
         module = nextscale._MODULES[name]
         file = root / f"{module.replace('.', '/')}.py"
         source = griffe.visit(module, file, file.read_text(encoding="utf-8"))
         if name == "Options":
-            # The inherited keywords are not read from their file, which the same run may be about to update.
+            # Generate the inherited keywords instead of reading their file, which this same run may be about
+            # to update.
             keywords = griffe.visit("keywords", root / KEYWORDS_FILE, keywords_source())
             source[name].members.update(keywords["SamplingKeywords"].members)
         blocks += [f"## `nextscale.{name}`", *_described(source[name])]

@@ -1,4 +1,4 @@
-"""The page of commands, made from their help."""
+"""Generate the reference page of the command line from the commands' help texts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from docs.tools.markdown import anchor, page, prose, table
 
 
 def commands_page(app: typer.Typer) -> str:
-    """Every command with its arguments and options."""
+    """Return the Markdown page that documents every visible command, with its arguments and options."""
     root: Any = typer.main.get_command(app)
     commands = {f"nextscale {name}": one for name, one in root.commands.items() if not one.hidden}
     overview = (
@@ -62,7 +62,8 @@ def _name(parameter: Any) -> str:
     if parameter.is_flag:
         return flags
     value = parameter.metavar or parameter.display_type(None).replace("|", "/").replace(" range", "")
-    value = re.sub(r"<list\[(\w+)\]>", lambda item: f"<{item[1].lower()}>", value)  # each use gives one item
+    # A repeatable option takes one item each time it is given, so show the item's type.
+    value = re.sub(r"<list\[(\w+)\]>", lambda item: f"<{item[1].lower()}>", value)
     return f"{flags} {value}"
 
 

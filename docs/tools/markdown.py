@@ -1,4 +1,4 @@
-"""Pieces of Markdown that GitHub and the site render alike."""
+"""Helpers that build Markdown which GitHub and the documentation site render alike."""
 
 from __future__ import annotations
 
@@ -9,12 +9,15 @@ GENERATED = "<!-- Generated from the source by `make reference`. Do not edit. --
 
 
 def anchor(heading: str) -> str:
-    """The fragment of a link to a heading."""
+    """Return the URL fragment that links to a Markdown heading, without the leading `#`."""
     return re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
 
 
 def prose(text: str) -> str:
-    """A docstring as Markdown for `docs/reference/`: the pages that it names become links."""
+    """Convert a docstring to Markdown for a page in `docs/reference/`.
+
+    Outside code spans, paths of documentation pages become links, and `<` is escaped.
+    """
     parts = re.split(r"(`[^`]*`)", text)
     for index in range(0, len(parts), 2):
         plain = parts[index].replace("<", "&lt;")
@@ -23,7 +26,7 @@ def prose(text: str) -> str:
 
 
 def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """A table with each cell on one line; empty if it has no rows."""
+    """Format a Markdown table with each cell on one line, or return an empty string if there are no rows."""
     lines = [
         "| " + " | ".join(" ".join(cell.split()).replace("|", r"\|") for cell in row) + " |" for row in rows
     ]
@@ -31,6 +34,6 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def page(blocks: Iterable[str]) -> str:
-    """A generated page of paragraphs, headings and tables."""
+    """Join the non-empty Markdown blocks into a page, with a "do not edit" note after the title."""
     title, *rest = filter(None, blocks)
     return "\n\n".join([title, GENERATED, *rest]) + "\n"

@@ -1,4 +1,4 @@
-"""The page of recipe keys, made from their JSON Schema."""
+"""Generate the reference page of the recipe keys from the recipe's JSON Schema."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ COMMON = {
     "stages.NAME.packing.max_tokens stages.NAME.packing.held_out",
     "evaluation": "evaluation.stages evaluation.prompts evaluation.sampling.guidance metrics",
 }
-"""The keys that most projects need, by topic."""
+"""The recipe keys that most projects need, as a space-separated string for each topic."""
 
 EDITORS = """\
 ## Autocompletion in an editor (JSON Schema)
@@ -53,13 +53,13 @@ TOP = "Top-level keys"
 
 _COLUMNS = ("key", "type", "default", "meaning")
 _Row = tuple[str, str, str, str]
-"""Key, type, default and meaning."""
+"""A row in a table of recipe keys: the key, its type, its default and its meaning."""
 
 _LIMITS = {"minimum": "≥", "exclusiveMinimum": ">", "maximum": "≤", "exclusiveMaximum": "<"}
 
 
 def undescribed(schema: Schema) -> list[str]:
-    """The sections and keys without a description, as `Class` and `Class.key`."""
+    """Return the schema's sections and keys that have no description, as `Class` and `Class.key`."""
     missing = []
     for section in (schema, *schema["$defs"].values()):
         if "properties" in section:
@@ -70,7 +70,10 @@ def undescribed(schema: Schema) -> list[str]:
 
 
 def recipe_page(schema: Schema) -> str:
-    """A table for each section, under the first path at which it occurs."""
+    """Return the Markdown page that documents every recipe key, with one table per section.
+
+    A section that occurs at several paths is documented under the first.
+    """
     sections = _Sections(schema)
     common = ((topic, ", ".join(map(sections.link, keys.split()))) for topic, keys in COMMON.items())
     first = ["## The keys that most projects need", table(("topic", "keys"), common)]
@@ -99,7 +102,7 @@ class _Sections:
             yield from self._keys(section, heading)
 
     def link(self, path: str) -> str:
-        """A link to the first section that has a key."""
+        """Return a Markdown link to the first section that documents the key at a dotted path."""
         parent, _, name = path.rpartition(".")
         headings = [TOP] if not parent and name in self._root["properties"] else []
         headings += [
@@ -112,14 +115,15 @@ class _Sections:
         return f"[`{path}`](#{anchor(headings[0])})"
 
     def _place(self, section: Schema, path: str) -> None:
-        """Give a heading to each section below this one that has none yet."""
+        """Assign a heading to every section nested in this one that has none yet, and record its paths."""
         found = [
             place
             for name, key in section["properties"].items()
             for place in self._held(key, f"{path}.{name}".lstrip("."))
         ]
         for reference, where in found:
-            if ".parts." not in where:  # the parts of a mix are sources again
+            # The parts of a mix are sources again, so their paths would only repeat.
+            if ".parts." not in where:
                 self._paths[reference].append(where)
             if reference not in self._headings:
                 tag = _tag(self._defined[reference])
@@ -135,7 +139,7 @@ class _Sections:
         self._place(self._defined[reference], path)
 
     def _held(self, node: Schema, path: str) -> Iterator[tuple[str, str]]:
-        """The sections in a type, with their paths."""
+        """Yield the `$ref` and dotted path of each section that a type holds, also inside unions and maps."""
         if node.get("$ref") in self._defined:
             yield node["$ref"], path
         for choice in (*node.get("anyOf", ()), *node.get("allOf", ())):
@@ -144,13 +148,14 @@ class _Sections:
             yield from self._held(values, f"{path}.NAME")
 
     def _keys(self, section: Schema, heading: str) -> Iterator[str]:
-        """Links to the keys that an earlier section has too, and a table of the others."""
+        """Yield Markdown for a section's keys: links to keys documented earlier, and a table of the rest."""
         rows = self._rows(section)
         by_heading: dict[str, list[_Row]] = defaultdict(list)
         for row in rows:
             by_heading[self._first_heading.setdefault(row, heading)].append(row)
         for earlier, shared in by_heading.items():
-            if earlier != heading and len(shared) > 1:  # a single row is no longer than its link
+            # Repeat a single shared row, because a link to it would be no shorter.
+            if earlier != heading and len(shared) > 1:
                 names = (name + " (required)" * (default == "required") for name, _, default, _ in shared)
                 yield f"As in [`{earlier}`](#{anchor(earlier)}): {', '.join(names)}."
                 rows = [row for row in rows if row not in shared]
@@ -189,13 +194,13 @@ class _Sections:
 
 
 def _values(node: Schema) -> Schema:
-    """The type of a map's values; empty for anything else."""
+    """Return the schema of a map's values, or an empty schema if the node is not a map."""
     found = next(iter(node.get("patternProperties", {}).values()), node.get("additionalProperties"))
     return found if isinstance(found, dict) else {}
 
 
 def _tag(section: Schema) -> tuple[str, str] | None:
-    """The key that selects the section, and its value or values."""
+    """Return the name and values of the discriminator key that selects a section, or None if it has none."""
     keys = section["properties"]
     values = {name: keys[name].get("enum") or [keys[name]["const"]] for name in TAGS if name in keys}
     return next(((name, ", ".join(values[name])) for name in values), None)

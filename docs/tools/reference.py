@@ -1,4 +1,7 @@
-"""Write the generated files. They are committed, so that editors and readers of the repository have them."""
+"""Write the generated files: the reference pages, the recipe's JSON Schema and the sampling keywords.
+
+The files are committed, so that code editors and readers of the repository can use them without a build.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ ROOT = Path(__file__).parents[2]
 
 
 def generated() -> dict[str, str]:
-    """The text of each file, by its path in the repository."""
+    """Return the text of every generated file, keyed by its path in the repository."""
     return {
         "docs/reference/recipe.md": recipe_page(recipe_schema()),
         "docs/reference/commands.md": commands_page(app),

@@ -1,6 +1,7 @@
 """Generate the source of the base class that gives `nextscale.Options` its sampling options.
 
-Editors and type checkers do not run code, so these keywords cannot be derived at import as the flags are.
+Editors and type checkers do not run code. So these keywords cannot be derived at import time, as the
+command-line flags are.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ class SamplingKeywords(TypedDict, total=False):
 
 
 def keywords_source() -> str:
-    """Return the text of `KEYWORDS_FILE`."""
+    """Return the Python source of `KEYWORDS_FILE`: a `TypedDict` with one field per sampling option."""
     lines = [_HEADER]
     for name, option in OPTIONS.items():
         lines.append(f"    {name}: {TYPES[name].__name__} | None")

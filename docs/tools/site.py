@@ -1,7 +1,9 @@
-"""Build the site into `build/docs/site`; fail on a broken link or anchor, or a page not in the index.
+"""Build the documentation site into `build/docs/site`.
 
-Pages link to each other and to source files by their paths in the repository. So that the site stands
-alone, each linked file outside `docs/` becomes a page below `repository/`.
+The build fails on a broken link or anchor, and on a page that the index does not list.
+
+Pages link to each other and to source files by their paths in the repository. To make the site
+self-contained, each linked file outside `docs/` becomes a page below `repository/`.
 """
 
 from __future__ import annotations
@@ -20,14 +22,14 @@ TOOLS = Path(__file__).parent
 
 _CODE = r"^ *(?P<fence>`{3,}).*?^ *(?P=fence)|(?P<ticks>`+)[^`].*?(?P=ticks)"
 _LINK = re.compile(_CODE + r"|\]\((?![a-z]+:)(?P<path>[^)#\s]+)(?P<anchor>#[^)\s]*)?\)", re.M | re.S)
-"""Matches code too, to skip over it; only a link has a `path`."""
+"""The pattern for relative Markdown links. It also matches code, to skip it; only a link sets `path`."""
 
 _IMAGES = (".png", ".jpg", ".webp", ".gif", ".svg")
 _LANGUAGES = {".py": "python", ".yaml": "yaml", ".sbatch": "bash"}
 
 
 def build(root: Path, output: Path) -> list[str]:
-    """Build `output/site` from `root/docs`; return the problems."""
+    """Build the site from `root/docs` into `output/site`, and return a message for each problem found."""
     shutil.rmtree(output, ignore_errors=True)
     shutil.copytree(TOOLS / "theme", output / "pages/theme")
     docs = root / "docs"
@@ -55,19 +57,23 @@ def build(root: Path, output: Path) -> list[str]:
 
 
 def _navigation(index: str) -> dict[str, list[str]]:
-    """The pages that begin the rows of the index's tables, by the heading above them."""
+    """Parse the site's navigation from `index.md`, mapping each heading to the pages in its table."""
     sections = (section.partition("\n") for section in index.split("\n## ")[1:])
     return {name: re.findall(r"^\| \[.*?\]\((\w[^)#]*\.md)\)", text, re.M) for name, _, text in sections}
 
 
 def _stage(root: Path, pages: list[Path], folder: Path) -> list[str]:
-    """Write the pages and all that they link to into a folder; return the links to missing files."""
+    """Copy the pages and every file that they link to into a folder, rewriting the links.
+
+    Returns:
+        An error message for each link to a missing file.
+    """
     problems: list[str] = []
     files = list(pages)
 
     def relinked(file: Path, match: re.Match[str]) -> str:
         if match["path"] is None:
-            # In a table, GitHub needs `|` escaped even inside code; here the backslash would show.
+            # In a table, GitHub needs `|` escaped even inside code, but the site would show the backslash.
             return match[0].replace(r"\|", "|") if match["ticks"] else match[0]
         target = Path(os.path.normpath(file.parent / match["path"]))
         if not (target.exists() and target.is_relative_to(root)):
@@ -79,7 +85,7 @@ def _stage(root: Path, pages: list[Path], folder: Path) -> list[str]:
         path = os.path.relpath(_place(root, target), _place(root, file).parent)
         return f"]({path}{match['anchor'] or ''})"
 
-    for file in files:  # grows with the linked files
+    for file in files:  # This list grows as `relinked` finds linked files.
         staged = folder / _place(root, file)
         staged.parent.mkdir(parents=True, exist_ok=True)
         if file.suffix in _IMAGES:
@@ -93,14 +99,14 @@ def _stage(root: Path, pages: list[Path], folder: Path) -> list[str]:
 
 
 def _place(root: Path, file: Path) -> Path:
-    """Where a file or folder of the repository is in the site."""
+    """Return the path within the site for a file or folder of the repository."""
     inside = file.is_relative_to(root / "docs")
     path = file.relative_to(root / "docs") if inside else "repository" / file.relative_to(root)
     return path if file.suffix in (".md", *_IMAGES) else Path(f"{path}.md")
 
 
 def _source_page(root: Path, file: Path) -> str:
-    """A file's text or a folder's listing, which the search leaves out."""
+    """Return a Markdown page that shows a source file's text or a folder's listing, hidden from search."""
     if file.is_dir():
         text = "\n".join(sorted(one.name for one in file.iterdir() if one.name != "__pycache__"))
     else:
