@@ -1,6 +1,7 @@
-"""A mypy plugin that has the top-level folders checked as the subpackages of `nextscale`.
+"""A mypy plugin that makes mypy check the top-level folders as subpackages of `nextscale`.
 
-mypy names a module after its path and ignores `__path__`, so this lays the package out in its `mypy_path`.
+mypy names a module after its path and ignores `__path__`. The plugin therefore builds the `nextscale` package
+from symlinks in `.mypy_cache/layers`, which is mypy's `mypy_path`.
 """
 
 from contextlib import suppress
@@ -27,14 +28,20 @@ class _Layers(Plugin):
         self._checked = [f"nextscale.{name}" for name in names]
 
     def get_additional_deps(self, file: MypyFile) -> list[tuple[int, str, int]]:
-        """Every module is checked, even if nothing imports it: as an import of a file that nothing needs."""
+        """Add every module of the package as a dependency of `_nextscale_finder`, so that mypy checks it.
+
+        This covers modules that nothing imports. No checked code needs `_nextscale_finder` itself.
+        """
         return [(10, module, -1) for module in self._checked] if file.fullname == "_nextscale_finder" else []
 
     def report_config_data(self, context: object) -> list[str] | None:
-        """A new file invalidates the cached imports."""
+        """Return the module list as cache data for `_nextscale_finder`, and None for other modules.
+
+        Adding a file changes the list, which invalidates the dependencies that mypy has cached.
+        """
         return self._checked if getattr(context, "id", None) == "_nextscale_finder" else None
 
 
 def plugin(_version: str) -> type[Plugin]:
-    """What mypy calls."""
+    """Return the plugin class. This is the entry point that mypy calls when it loads the plugin."""
     return _Layers
