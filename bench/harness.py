@@ -1,4 +1,7 @@
-"""Shared by all benchmarks: timing, and results that name their hardware, versions, commit and command."""
+"""Helpers that all benchmarks share, for timing calls, caching results and writing result files.
+
+Each result file records the hardware, package versions, commit and command that produced it.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,11 @@ RESULTS = Path(__file__).parent / "results"
 
 
 def write_result(name: str, figures: dict[str, Any], packages: list[str], device: str = "cpu") -> None:
-    """Write `bench/results/<name>-<device>.json` and print it as the last line, `RESULT {json}`."""
+    """Write a benchmark's metrics to `bench/results/<name>-<device>.json`.
+
+    The file also records the hardware, the versions of `packages`, the commit and the command. The same JSON
+    is printed on one line, as `RESULT {json}`.
+    """
     result = {
         "benchmark": name,
         "device": device,
@@ -39,7 +46,7 @@ def write_result(name: str, figures: dict[str, Any], packages: list[str], device
 
 
 def kept(folder: Path, key: str, compute: Callable[[], Any]) -> Any:
-    """A result that is computed once, and then read from its JSON file."""
+    """Return the result cached in `<folder>/<key>.json`, calling `compute` first if the file is missing."""
     path = folder / f"{key}.json"
     if not path.exists():
         text = json.dumps(compute())
@@ -50,7 +57,10 @@ def kept(folder: Path, key: str, compute: Callable[[], Any]) -> Any:
 
 
 def seconds_in_turn(calls: Mapping[str, Call], rounds: int, device: str) -> dict[str, float]:
-    """Median seconds of each call; calls alternate in every round. Warm them up first."""
+    """Time the calls in alternation for several rounds, and return each call's median wall-clock seconds.
+
+    There is no warm-up round, so the caller should warm the calls up first.
+    """
     found: dict[str, list[float]] = {name: [] for name in calls}
     for _ in range(rounds):
         for name, call in calls.items():
@@ -60,7 +70,7 @@ def seconds_in_turn(calls: Mapping[str, Call], rounds: int, device: str) -> dict
 
 
 def timed(call: Call, device: str) -> float:
-    """Seconds of one call, until the device has finished."""
+    """Return the wall-clock seconds of one call, including the wait for any GPU kernels to finish."""
     start = time.perf_counter()
     call()
     if device == "cuda":
@@ -71,12 +81,15 @@ def timed(call: Call, device: str) -> float:
 
 
 def peak_mib() -> int:
-    """Peak resident memory of this process. Unlike `ru_maxrss`, it does not start at the parent's."""
+    """Return the peak resident memory of this process, in MiB.
+
+    This reads `VmHWM`, because `ru_maxrss` starts at the value of the parent process.
+    """
     return int(re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())[0]) >> 10
 
 
 def hardware() -> dict[str, Any]:
-    """This machine: processor, cores available to this process, memory in GiB."""
+    """Return the processor's name, the number of cores available to this process, and the RAM in GiB."""
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
     return {"processor": _processor(), "cores": len(os.sched_getaffinity(0)), "memory_gib": round(memory, 1)}
 
@@ -89,14 +102,17 @@ def _processor() -> str:
 
 
 def _commit() -> str:
-    """The commit, marked if anything but results differs from it."""
+    """Return the short hash of HEAD, with `-dirty` appended if any file outside `results/` has changed."""
     commit = _git("rev-parse", "--short=12", "HEAD") or "unknown"
     changed = _git("status", "--porcelain", "--", ":/", ":!results")
     return f"{commit}-dirty" if changed else commit
 
 
 def _command() -> str:
-    """How the script was called, with PATH for paths, which would mean nothing on another machine."""
+    """Return the command line that started the script, with `PATH` in place of its path arguments.
+
+    The paths would mean nothing on another machine.
+    """
     arguments = (re.sub(r"(^|=)\.{0,2}/.*", r"\1PATH", one) for one in sys.argv[1:])
     script = Path(sys.argv[0])
     return shlex.join(["python", "-m", f"bench.{script.parent.name}.{script.stem}", *arguments])
