@@ -3,7 +3,7 @@
 This reads only the stored measures of `t2i/located`. Photos beyond their class's quota are rejected as
 `atypical`.
 
-Shapes: N photos of a class, D width of an embedding.
+Shapes: N photos of a class, M its close-ups, R some of its photos, D width of an embedding.
 """
 
 from __future__ import annotations
@@ -53,6 +53,12 @@ MIN_PROMINENCE = 0.25
 PROMINENCE_WEIGHT = 0.5
 """Photos are ranked by their typicality plus this multiple of their prominence."""
 
+_NEIGHBOURS = 30
+"""The largest number of neighbours by which a photo's typicality is measured."""
+
+_ROWS_AT_ONCE = 1024
+"""The number of photos whose similarities are in memory at once."""
+
 
 def run(spec: JobSpec[TypicalSettings], report: Reporter) -> Manifest:
     """Add the crops and the typicality to the catalogue, apply the quotas, and publish contact sheets."""
@@ -86,15 +92,27 @@ def split_quota(sizes: Mapping[str, int], total: int) -> dict[str, int]:
     return quotas
 
 
-def measure_typicality(embeddings_ND: npt.NDArray[np.float64]) -> npt.NDArray[np.float64]:
-    """Return the cosine similarity [N] of unit embeddings to the centre of their class.
+def measure_typicality(
+    embeddings_ND: npt.NDArray[np.float64], prominences_N: npt.NDArray[np.float64]
+) -> npt.NDArray[np.float64]:
+    """Return the mean cosine similarity [N] of each photo of a class to its nearest neighbours.
 
-    The centre is the mean of the half that is nearest to the mean of all, so that outliers do not move it.
+    Neighbours are taken from the half of the photos with the clearest subjects, so close-ups count as more
+    typical than scenes. Unlike the distance to one centre, this keeps every common variety of a class, such
+    as dandelions in flower and in seed. In a class of fewer than four photos, all have a typicality of 1.
+
+    Args:
+        embeddings_ND: the photos' embeddings, of unit length.
     """
-    similarities_N = embeddings_ND @ embeddings_ND.mean(axis=0)
-    centre_D = embeddings_ND[similarities_N >= np.median(similarities_N)].mean(axis=0)
-    typicality_N: npt.NDArray[np.float64] = embeddings_ND @ centre_D / max(np.linalg.norm(centre_D), 1e-12)
-    return typicality_N.round(4)
+    if len(embeddings_ND) < 4:
+        return np.ones(len(embeddings_ND))
+    close_ups_M = np.flatnonzero(prominences_N >= np.median(prominences_N))
+    count, close_ups_MD = min(_NEIGHBOURS, max(1, len(close_ups_M) // 5)), embeddings_ND[close_ups_M]
+    means = []
+    for rows_R in np.array_split(np.arange(len(embeddings_ND)), -(-len(embeddings_ND) // _ROWS_AT_ONCE)):
+        similarities_RM = np.where(rows_R[:, None] == close_ups_M, -1, embeddings_ND[rows_R] @ close_ups_MD.T)
+        means.append(np.partition(similarities_RM, -count, axis=1)[:, -count:].mean(axis=1))
+    return np.concatenate(means).round(4)
 
 
 def _add_crops(catalogue: pa.Table, rows: Sequence[Row], crops: bool) -> pa.Table:
@@ -112,7 +130,8 @@ def _apply_quotas(catalogue: pa.Table, rows: Sequence[Row], max_images: int | No
     typicality, details = np.zeros(len(rows)), list[str | None]([None] * len(rows))
     for name, numbers in members.items():
         embeddings_ND = np.stack([np.frombuffer(rows[number][EMBEDDING], "<f2") for number in numbers])
-        typicality[numbers] = measure_typicality(embeddings_ND.astype(np.float64))
+        prominences_N = np.array([rows[number][PROMINENCE] for number in numbers])
+        typicality[numbers] = measure_typicality(embeddings_ND.astype(np.float64), prominences_N)
         ranked = sorted(numbers, key=lambda one: -typicality[one] - PROMINENCE_WEIGHT * rows[one][PROMINENCE])
         for rank, number in enumerate(ranked[quotas[name] :], quotas[name] + 1):
             details[number] = f"rank {rank} of {len(numbers)}, the quota is {quotas[name]}"

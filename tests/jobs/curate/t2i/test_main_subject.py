@@ -51,12 +51,23 @@ def test_quotas_use_the_whole_total_and_are_even_among_the_larger_classes(sizes,
     assert all(quotas[name] >= max(quotas.values()) - 1 for name in sizes if quotas[name] < sizes[name])
 
 
-def test_outliers_are_least_typical_and_a_lone_photo_is_typical():
-    embeddings_ND = np.eye(8)[[0] * 7 + [1, 2, 3]] + np.random.default_rng(0).normal(0, 0.05, (10, 8))
-    embeddings_ND /= np.linalg.norm(embeddings_ND, axis=1, keepdims=True)
-    typicality_N = measure_typicality(embeddings_ND)
-    assert typicality_N[:7].min() > 0.9 > 0.3 > typicality_N[7:].max()
-    assert measure_typicality(embeddings_ND[:1]).tolist() == [1.0]
+def embed_varieties(varieties):
+    embeddings_ND = np.eye(8)[varieties] + np.random.default_rng(0).normal(0, 0.03, (len(varieties), 8))
+    return embeddings_ND / np.linalg.norm(embeddings_ND, axis=1, keepdims=True)
+
+
+@pytest.mark.parametrize("scale", [1, 60])
+def test_both_common_varieties_are_typical_and_outliers_are_not(scale):
+    embeddings_ND = embed_varieties([0] * 12 * scale + [1] * 6 * scale + [2, 3, 4])
+    typicality_N = measure_typicality(embeddings_ND, np.ones(len(embeddings_ND)))
+    assert typicality_N[:-3].min() > 0.9 > 0.3 > typicality_N[-3:].max()
+
+
+def test_a_variety_without_clear_subjects_is_not_typical_but_a_tiny_class_is():
+    embeddings_ND = embed_varieties([0] * 10 + [1] * 10)
+    typicality_N = measure_typicality(embeddings_ND, np.repeat([0.6, 0.1], 10))
+    assert typicality_N[:10].min() > 0.9 > 0.3 > typicality_N[10:].max()
+    assert measure_typicality(embeddings_ND[8:11], np.ones(3)).tolist() == [1, 1, 1]
 
 
 def test_a_crop_applies_to_the_upright_photo_and_drops_its_metadata():
