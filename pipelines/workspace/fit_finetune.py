@@ -1,4 +1,4 @@
-"""Suit the recipe `finetune` to its model and its sources, with overrides that go before the user's."""
+"""Adapt the recipe `finetune` to its model and sources, with overrides that precede the user's own."""
 
 from __future__ import annotations
 
@@ -8,29 +8,13 @@ from typing import Any
 
 from nextscale.infra.yaml_model import _split, _value
 from nextscale.jobs.curate.edit.settings import even_target
-from nextscale.jobs.fingerprints.shipped_models import find_shipped
+from nextscale.jobs.models.finetune_settings import read_finetune_settings
 from nextscale.jobs.recipe import Recipe
 
 FINETUNE = "finetune"
 
-_FROM_FLOWERS: dict[str, Any] = {
-    # The codes of a scale are sampled independently, so a model that has memorised a few images mixes them.
-    # From inputs that are this wrong, it learns to find its way back to one.
-    "tokens.views": {"count": 64, "crop": 1, "flip": False},
-    "tokens.self_correction.share": 0.25,
-    "tokens.self_correction.top_k": 256,
-    "curation.t2i.captions.fallback": "{folder} photo",
-    "replay.share": 0,  # so small a model has no room for both
-    "stages.finetune.steps": 700,
-    "stages.finetune.caption_dropout": 0,
-    "evaluation.sampling.guidance": 1,
-    "evaluation.sampling.final_guidance": 1,
-    "evaluation.sampling.final_temperature": 0.1,
-}
-_OF_ALL_WEIGHTS = {"stages.finetune.optimizer": "muon", "stages.finetune.learning_rate": 1e-2}
-
 _WITH_EDITS: dict[str, Any] = {
-    # As with images, the user has chosen these, so only broken ones are rejected.
+    # The user has chosen these edits, so only broken edits are rejected.
     "curation.edit": {
         "target": even_target() | {"other": 1},
         "met": 0,
@@ -44,14 +28,18 @@ _WITH_EDITS: dict[str, Any] = {
 
 
 def for_model(recipe: Recipe) -> dict[str, Any]:
-    """The recipe's own values suit the models of shapes; these suit `flowers`."""
-    if recipe.model.pretrained != "flowers" or not find_shipped("flowers") or FINETUNE not in recipe.stages:
+    """Return the settings that the pretrained model's own files recommend for fine-tuning it, if any."""
+    if FINETUNE not in recipe.stages or not recipe.model.pretrained:
         return {}
-    return _FROM_FLOWERS | ({} if recipe.stages[FINETUNE].lora else _OF_ALL_WEIGHTS)
+    return read_finetune_settings(recipe.model.pretrained, has_lora=bool(recipe.stages[FINETUNE].lora))
 
 
 def for_sources(overrides: Sequence[str], stored: Recipe | None) -> dict[str, Any]:
-    """Train on edits if some are given. `stored` is the home's recipe, if the overrides apply to that."""
+    """Return the settings that add edits to the training, if the overrides name a new source of edits.
+
+    Args:
+        stored: the home's recipe if the overrides apply to it, or None if they apply to the shipped file.
+    """
     given: dict[str, Any] = {key: _value(text) for key, text in map(_split, overrides)}
     edit = given.get("sources.edit") or {"uri": given.get("sources.edit.uri")}
     uri = edit.get("uri") if isinstance(edit, dict) else None
@@ -71,7 +59,7 @@ def for_sources(overrides: Sequence[str], stored: Recipe | None) -> dict[str, An
 
 
 def padded(recipe: Recipe, stored: Recipe | None) -> dict[str, Any]:
-    """Pad images with a plain background, unless the home has cropped them at this level so far."""
+    """Return the setting that pads images with a plain background, unless the home already crops them."""
     if FINETUNE not in recipe.stages:
         return {}
     name = recipe.stages[FINETUNE].level

@@ -1,0 +1,60 @@
+"""A model's `finetune.json` sets the defaults of the recipe `finetune`."""
+
+import json
+import shutil
+
+import pytest
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.fingerprints.shipped_models import shipped_models
+from nextscale.pipelines.workspace.fit import fitted
+
+
+@pytest.fixture
+def model(tmp_path):
+    return shutil.copytree(shipped_models()["flowers"], tmp_path / "renamed")
+
+
+def read_recipe(model, *settings):
+    return fitted(str(model.parent / "home"), "finetune", [f"model.pretrained={model}", *settings]).recipe
+
+
+def test_the_settings_follow_the_file_and_not_the_name(model):
+    assert read_recipe(model).stages["finetune"].optimizer == "muon"
+    (model / "finetune.json").unlink()
+    assert read_recipe(model).stages["finetune"].optimizer == "adamw"
+
+
+def test_the_users_settings_win_and_a_lora_gets_only_the_general_ones(model):
+    content = {"always": {"stages.finetune.steps": 7}, "without_lora": {"stages.finetune.warmup_steps": 3}}
+    (model / "finetune.json").write_text(json.dumps(content), encoding="utf-8-sig")
+
+    def read_stage(*settings):
+        stage = read_recipe(model, *settings).stages["finetune"]
+        return stage.steps, stage.warmup_steps
+
+    assert read_stage() == (7, 3)
+    assert read_stage("stages.finetune.steps=9") == (9, 3)
+    assert read_stage("stages.finetune.lora={rank: 2}") == (7, 10)
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        (
+            '{"always": {"curation.t2i.captioner": {"target": "os:getcwd"}}}',
+            "may not set 'curation.t2i.captioner'",
+        ),
+        ('{"without_lora": {"sources.t2i.uri": "elsewhere"}}', "may not set 'sources.t2i.uri'"),
+        ('{"always": []}', "cannot be read"),
+        ("{", "cannot be read"),
+        ('{"format": 2}', "[Uu]pgrade"),
+        (" " * 70_000 + "{}", "more than 65,536 bytes"),
+    ],
+    ids=["code", "path", "type", "syntax", "newer", "size"],
+)
+def test_a_bad_file_is_refused_by_name(model, content, message):
+    (model / "finetune.json").write_text(content)
+    with pytest.raises(UserError, match=message) as refusal:
+        read_recipe(model)
+    assert refusal.value.where == str(model / "finetune.json")
