@@ -103,7 +103,7 @@ _MAIN_SUBJECT = {
     "crop_top": "Top edge of that square, in pixels.",
     "crop_side": "Side of that square, in pixels.",
     "subject_prominence": "How clearly one subject stands out: near 0 for a scene, above 0.5 for a close-up.",
-    "subject_typicality": "Cosine similarity of the image's embedding to the centre of its folder's images.",
+    "subject_typicality": "Mean cosine similarity of the image's embedding to its neighbours in its folder.",
 }
 
 _FOUND_TEXT = {

@@ -20,7 +20,7 @@ _CHANGED_IN_PAPER = (
     "curation.t2i.selection.min_similarity",
     "tokens.only_used",
 )
-"""Keys to which `paper-7b` gives other values since 0.2.0. A home keeps its own, whatever they are."""
+"""The keys whose values in `paper-7b` changed in 0.2.0. A home keeps the values that it has stored."""
 
 _WATERMARKED = {"one-node": ("t2i",), "paper-7b": ("t2i", "edit", "subject", "video", "understanding")}
 """The families whose watermark limit was 0.5 before 0.3.0."""
@@ -63,18 +63,18 @@ def _undo_folder_changes(stored: Recipe) -> list[str]:
     # Before 0.2.0, `folder` had no section for videos; today's crops bars and has no classes.
     if stored.sources.video is not None and curation.video.classes and not curation.video.crop_bars:
         overrides.append("curation.video={}")
-    if curation.subject.min_similarity == 0.3:  # today's is `auto`, which differs for a published encoder
+    if curation.subject.min_similarity == 0.3:  # The current value, `auto`, gives another threshold.
         overrides.append("curation.subject.min_similarity=0.3")
     return overrides
 
 
 def _is_todays_paper(recipe: Recipe) -> bool:
-    """Whether it has something of today's `paper-7b` that no recipe could have before 0.2.0."""
+    """Return whether a recipe uses a feature of the current `paper-7b` that did not exist before 0.2.0."""
     t2i = recipe.curation.t2i
     return (
         _has_messages(recipe.sources.text)
         or t2i.topics._has_subtopics
-        # So that a home with safety filters never falls back to a recipe without them.
+        # A home with safety filters must never fall back to a recipe without them.
         or recipe.curation.redact is not None
         or any(score._is_builtin for score in t2i.scores.values())
     )

@@ -3,9 +3,16 @@
 #
 #     nextscale run --recipe photos --set sources.t2i.uri=./holiday
 #
-# No tokenizer is trained: a published autoencoder gets a multi-scale codebook. As written, this is for a CPU,
-# at 128 pixels. With a GPU, `--recipe photos` fits it to 256 pixels and a larger transformer.
-# See docs/photos.md; demo.yaml explains each section.
+# No tokenizer is trained: a published autoencoder gets a multi-scale codebook. See docs/photos.md; demo.yaml
+# explains each section.
+#
+# In a new home, `--recipe photos` adds these settings. Add them yourself if you copy this file:
+#
+#     model.passes: 16                              # sample each scale in passes, which keeps detail sharp
+#     curation.t2i.main_subject: {max_images: 400}  # crop to the subject, and keep the most typical photos
+#     stages.pretrain.steps: 1800
+#
+# With a GPU, it keeps all photos, and trains a larger transformer at 256 pixels.
 
 format: 2
 name: photos

@@ -1,8 +1,8 @@
-"""Fit the shipped recipes `folder` and `photos` to a home's images and machine, once.
+"""Adapt the shipped recipes `folder`, `photos` and `finetune` to a home's data, model and machine.
 
-The file stays what every release has run. A fit is a list of overrides that go before the user's own. It is
-stored in the home, so neither new images, another machine nor a later release change it; a home that began
-without one runs the file as it is written.
+A *fit* is a list of overrides that are applied to the recipe's file before the user's own overrides. The fit
+of `folder` or `photos` is chosen once and stored in the home, so new images, another machine or a later
+release do not change it. A home that began without a fit runs the file as it is written.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ def fitted(
     asked: str | None = None,
     downloads: bool = False,
 ) -> Workspace:
-    """`draft`, with the home's fit if the recipe is one of `FITTED`; in a new home, one is chosen.
+    """Load a recipe as `draft` does, and apply the home's fit to it. A new home gets a new fit.
 
     Args:
-        asked: the value of `--fit`, which replaces the home's.
-        downloads: whether a published encoder may be downloaded to see if it can be had.
+        asked: the value of `--fit`. If it is given, a new fit replaces the stored one.
+        downloads: whether a published encoder may be downloaded to check that it is available.
 
     Raises:
-        UserError: as `draft`, or `--fit` does not go with the recipe or an override.
+        UserError: the recipe is invalid, or `--fit` conflicts with the recipe or with an override.
     """
     place, own = resolve_home(home), list(overrides or ())
     stored = _find_stored(place)
@@ -59,17 +59,17 @@ def fitted(
                 "only the recipes `folder` and `photos` can be fitted", "--fit", "Add --recipe folder"
             )
         if recipe == FINETUNE or (recipe is None and own and stored and stored.recipe.name == FINETUNE):
-            return _finetuning(home, recipe, own, stored.recipe if stored else None)
+            return _draft_finetuning(home, recipe, own, stored.recipe if stored else None)
         return draft(home, recipe, own)
     fit = find_fit(place, name)
-    yielded = _yielded([*(_own_models(resumed) if resumed and asked else ()), *own])
+    yielded = _find_disabled_parts([*(_list_model_overrides(resumed) if resumed and asked else ()), *own])
     if LEVEL in yielded and asked not in (None, "off"):
         raise UserError(f"cannot be combined with {yielded[LEVEL]}", "--fit", "Leave one of them out")
 
     before: list[str] = []
-    if fit and resumed:  # whose values hold the fit already
+    if fit and resumed:  # The stored recipe already contains the fit's values.
         written = read_recipe(str(select_recipe_file(SHIPPED, name, stored)))
-        before = _undone(fit.settings_of(fit.parts if asked else yielded), resumed, written)
+        before = _undo_fit(fit.settings_of(fit.parts if asked else yielded), resumed, written)
     is_new = fit is None and LEVEL not in yielded and not began_unfitted(place, name)
     holds_out = asked != "off" and (asked or is_new or (fit and "held_out" in fit.parts))
     if name == FOLDER and holds_out and LEVEL not in yielded:
@@ -78,13 +78,15 @@ def fitted(
         fit = _choose(name, draft(home, recipe, [*before, *own]).recipe, asked or "auto", downloads)
     if fit and (asked or not resumed):
         before += _as_overrides(fit.settings_of(part for part in fit.parts if part not in yielded))
-    # The stored recipe may have left its fit long ago, so a run that only resumes it says nothing.
-    note = _note(name, fit, yielded) if asked or before or not resumed else ""
+    # The stored recipe may no longer match its fit, so a run that only resumes it prints no note.
+    note = _describe_fit(name, fit, yielded) if asked or before or not resumed else ""
     return replace(draft(home, recipe, [*before, *own]), fit=fit, fit_note=note, fitted_recipe=name)
 
 
-def _finetuning(home: str | None, recipe: str | None, own: list[str], stored: Recipe | None) -> Workspace:
-    """`finetune`, or the home's copy of it, whose values follow its model unless the user has set others."""
+def _draft_finetuning(
+    home: str | None, recipe: str | None, own: list[str], stored: Recipe | None
+) -> Workspace:
+    """Load the recipe `finetune` with the settings that its model recommends, except those the user set."""
     resumed = None if recipe else stored
     sources = for_sources(own, resumed)
     own = [
@@ -96,10 +98,10 @@ def _finetuning(home: str | None, recipe: str | None, own: list[str], stored: Re
     if resumed and for_model(resumed) != suited:
         keys = {**for_model(resumed), **suited}
         old, new = (
-            {key: _at(_as_shipped(one, home), key) for key in keys} | for_model(one)
+            {key: _read_value(_read_shipped_finetune(one, home), key) for key in keys} | for_model(one)
             for one in (resumed, plain.recipe)
         )
-        suited = {key: new[key] for key in keys if _at(resumed, key) == old[key]}
+        suited = {key: new[key] for key in keys if _read_value(resumed, key) == old[key]}
     elif resumed:
         suited = {}
     if any(one.startswith("replay") for one in own):
@@ -130,31 +132,39 @@ def _align_held_out(overrides: Iterable[str], resumed: Recipe | None) -> dict[st
     elif first not in wanted and max(wanted.values(), default=0) > DEFAULT_HELD_OUT:
         values = FITTED_HELD_OUT | {first: max(FITTED_HELD_OUT[first], wanted.get(second, 0))}
     # A value that the user has set in an earlier run stays.
-    return {key: values[key] for key in values if not resumed or _at(resumed, key) == FITTED_HELD_OUT[key]}
+    return {
+        key: values[key] for key in values if not resumed or _read_value(resumed, key) == FITTED_HELD_OUT[key]
+    }
 
 
-def _as_shipped(recipe: Recipe, home: str | None) -> Recipe:
-    """The file of `finetune` with a recipe's model and LoRA."""
+def _read_shipped_finetune(recipe: Recipe, home: str | None) -> Recipe:
+    """Read the shipped file of `finetune`, with only the model and the LoRA taken from the given recipe."""
     keys = ("model.pretrained", f"stages.{FINETUNE}.lora")
-    overrides = _as_overrides({key: _at(recipe, key) for key in keys})
+    overrides = _as_overrides({key: _read_value(recipe, key) for key in keys})
     return read_recipe(str(SHIPPED / f"{FINETUNE}.yaml"), overrides, home=resolve_home(home))
 
 
 def _choose(name: str, recipe: Recipe, asked: str, downloads: bool) -> Fit:
-    if fit := unfitted(recipe, asked):
-        return fit
-    return choose(recipe, asked, downloads) if name == FOLDER else fit_photos.choose(recipe, asked)
+    if name == fit_photos.PHOTOS:
+        return fit_photos.choose(recipe, asked)
+    return unfitted(recipe, asked) or choose(recipe, asked, downloads)
 
 
-def _own_models(stored: Recipe) -> list[str]:
-    """Overrides for the models that a home was given earlier, which a new fit must yield to as well."""
+def _list_model_overrides(stored: Recipe) -> list[str]:
+    """Return overrides for the models that the user chose earlier, which a new fit must not replace."""
     written = read_recipe(str(SHIPPED / f"{stored.name}.yaml"))
     keys = [f"{section}.{key}" for section in ("model", "tokenizer") for key in ("preset", "pretrained")]
-    return _as_overrides({key: _at(stored, key) for key in keys if _at(stored, key) != _at(written, key)})
+    return _as_overrides(
+        {
+            key: _read_value(stored, key)
+            for key in keys
+            if _read_value(stored, key) != _read_value(written, key)
+        }
+    )
 
 
-def _yielded(overrides: Iterable[str]) -> dict[str, str]:
-    """The parts of a fit that overrides rule out, each with the key that does."""
+def _find_disabled_parts(overrides: Iterable[str]) -> dict[str, str]:
+    """Return the parts of a fit that the overrides disable, each with the key that disables it."""
     settings = ((name, dict(_flatten(name, _value(text)))) for name, text in map(_split, overrides))
     keys = [key for name, values in settings for key in (*values, f"{name}=")]
     found = {
@@ -177,14 +187,14 @@ def _flatten(key: str, value: Any) -> Iterator[tuple[str, Any]]:
         yield key, value
 
 
-def _undone(settings: Mapping[str, Any], stored: Recipe, written: Recipe) -> list[str]:
-    """Overrides that restore the file's values, except where the user has since set others."""
-    unchanged = (key for key, value in settings.items() if _at(stored, key) == value)
-    return _as_overrides({key: _at(written, key) for key in unchanged})
+def _undo_fit(settings: Mapping[str, Any], stored: Recipe, written: Recipe) -> list[str]:
+    """Return overrides that reset a fit's keys to the file's values, unless the user has changed them."""
+    unchanged = (key for key, value in settings.items() if _read_value(stored, key) == value)
+    return _as_overrides({key: _read_value(written, key) for key in unchanged})
 
 
-def _at(recipe: Recipe, key: str) -> Any:
-    """The value at a dotted key, as in JSON and without nulls in it; None if there is no such key."""
+def _read_value(recipe: Recipe, key: str) -> Any:
+    """Return the value at a dotted key as JSON data without nulls, or None if the key does not exist."""
     node: Any = recipe
     for name in key.split("."):
         node = node.get(name) if isinstance(node, dict) else getattr(node, name, None)
@@ -195,7 +205,7 @@ def _as_overrides(settings: Mapping[str, Any]) -> list[str]:
     return [f"{key}={json.dumps(value)}" for key, value in settings.items()]
 
 
-def _note(name: str, fit: Fit | None, yielded: Mapping[str, str]) -> str:
+def _describe_fit(name: str, fit: Fit | None, yielded: Mapping[str, str]) -> str:
     if LEVEL in yielded:
         return f"fit: off, since you set {yielded[LEVEL]}: the recipe runs as it is written"
     if fit is None:

@@ -1,4 +1,4 @@
-"""The size of the recipe `photos`, and what it can learn."""
+"""Choose the settings of the recipe `photos` for a new home, and say what its data can teach."""
 
 from __future__ import annotations
 
@@ -6,13 +6,17 @@ from typing import Any
 
 from nextscale.assets.home.history.fit import Fit
 from nextscale.infra.errors import UserError
+from nextscale.jobs.curate.t2i.settings import MainSubject
 from nextscale.jobs.recipe import Recipe
-from nextscale.pipelines.workspace.fit_choice import LEVEL, _count, _one_worker, _size, uses_gpu
+from nextscale.pipelines.workspace.fit_choice import LEVEL, _count, _one_worker, _size, unfitted, uses_gpu
 
 PHOTOS = "photos"
 
 _SIZES = (128, 256)
-"""Pixels per side. Below them, the autoencoder's 8x8 cells are too few for a photograph."""
+"""The supported image sides, in pixels. A smaller photograph has too few of the autoencoder's 8x8 cells."""
+
+_CPU_IMAGES, _CPU_STEPS = 400, 1800
+"""The numbers of photos and of training steps on a CPU, chosen so that two cores finish within 45 minutes."""
 
 _LESSONS = {
     200: "the model will memorise them, and vary them little. For a single subject, --recipe finetune "
@@ -21,7 +25,7 @@ _LESSONS = {
     "scenes, faces or words that the captions rarely use",
     float("inf"): "enough for many kinds of thing, given a GPU, a larger model and more steps: docs/gpus.md",
 }
-"""What fewer than so many images can teach."""
+"""A description of what a dataset can teach, by the number of images that the dataset stays below."""
 
 _FOR_A_GPU: dict[str, Any] = {
     "model.sizes": {"hidden": 512, "layers": 8, "heads": 8, "kv_heads": 8, "intermediate": 1408},
@@ -34,11 +38,18 @@ _FOR_A_GPU: dict[str, Any] = {
 
 
 def choose(recipe: Recipe, asked: str) -> Fit:
-    """The fit for a value of `--fit` other than `off`.
+    """Return the fit of `photos` for this machine and its images.
+
+    Args:
+        recipe: the recipe with the user's overrides, which name the images and the device.
+        asked: the value of `--fit`: `auto`, `off` or an image side in pixels.
 
     Raises:
-        UserError: the size is too small.
+        UserError: the value is unknown, or the size is too small for photographs.
     """
+    if fit := unfitted(recipe, asked):
+        # A cluster's hardware is unknown here, but passes and cropping help on any hardware.
+        return fit if asked == "off" else fit.model_copy(update={"parts": _build_quality_parts(_SIZES[0])})
     if asked != "auto" and int(asked) not in _SIZES:
         raise UserError(f"photographs need more than {asked} pixels", "--fit", "Use 128 or 256")
     pixels, reason = _size(recipe, _SIZES, _SIZES[0]) if asked == "auto" else (int(asked), "you asked for it")
@@ -48,13 +59,35 @@ def choose(recipe: Recipe, asked: str) -> Fit:
         level = {"levels.photo.schedule": sides, "curation.t2i.filters.min_side": pixels // 2}
     if uses_gpu(recipe):
         parts = {LEVEL: level | {"tokens.device": "cuda"}, "transformer": _FOR_A_GPU}
+        parts |= _build_quality_parts(pixels)
     else:
         parts = {LEVEL: level, "workers": _one_worker("pretrain")}
+        parts |= {"transformer": {"stages.pretrain.steps": _CPU_STEPS}}
+        parts |= _build_quality_parts(pixels, _CPU_IMAGES)
     return Fit(pixels=pixels, reason=reason, parts=parts)
 
 
+def _build_quality_parts(pixels: int, max_images: int | None = None) -> dict[str, dict[str, Any]]:
+    """Return the parts of a fit that switch on passes and cropping to the subject.
+
+    These settings are not in the recipe's file, because homes that began without them would train again.
+    """
+    subject = MainSubject(min_side=pixels * 7 // 8, max_images=max_images)
+    return {
+        "passes": {"model.passes": 16},
+        "subject": {"curation.t2i.main_subject": subject.model_dump(mode="json", exclude_none=True)},
+    }
+
+
 def what_it_can_learn(recipe: Recipe) -> str | None:
-    """A line about the number of images, if it is known."""
-    images = _count(recipe)
+    """Return a message about the number of images and what they can teach, or None if it is unknown."""
+    if not (images := _count(recipe)):
+        return None
+    subject = recipe.curation.t2i.main_subject
+    if subject and subject.max_images and images > subject.max_images:
+        return (
+            f"data: about {images:,.0f} images, of which each drop keeps the {subject.max_images:,} most "
+            "typical. To keep more, set curation.t2i.main_subject.max_images and stages.pretrain.steps"
+        )
     lesson = next(text for limit, text in _LESSONS.items() if images < limit)
-    return f"data: about {images:,.0f} images; {lesson}" if images else None
+    return f"data: about {images:,.0f} images; {lesson}"

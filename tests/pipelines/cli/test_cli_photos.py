@@ -18,6 +18,7 @@ from tests.published import SD_VAE
 from tests.waiting import JOB_DEADLINE_SECONDS, child_process, wait_until
 
 import nextscale
+from nextscale.assets.home.history.fit import Fit, store_fit
 from nextscale.infra.notices import Notice
 from nextscale.jobs.formats.schemas import read_format
 from nextscale.model.hub import commit_of
@@ -233,6 +234,43 @@ def test_the_size_follows_the_machine_and_the_photos(monkeypatch, tmp_path, has_
     monkeypatch.setattr(torch.cuda, "is_available", lambda: not has_gpu)
     assert fitted(home, "photos", source).recipe == workspace.recipe
     assert fitted(home, "photos", source, "256").recipe.levels["photo"].pixels == 256**2
+
+
+@pytest.mark.parametrize(
+    ("settings", "asked", "passes", "max_images"),
+    [([], None, 16, 400), (["launcher=ray_jobs"], None, 16, None), (["model.passes=1"], "128", 1, 400)],
+)
+def test_a_new_home_gets_passes_and_crops(photos, tmp_path, settings, asked, passes, max_images):
+    recipe = fitted(str(tmp_path / "home"), "photos", ["sources.t2i.uri=photos", *settings], asked).recipe
+    assert recipe.model.passes == passes
+    assert recipe.curation.t2i.main_subject.crop
+    assert recipe.curation.t2i.main_subject.max_images == max_images
+
+
+def test_crops_can_be_switched_off(photos, tmp_path):
+    home, source = str(tmp_path / "home"), "sources.t2i.uri=photos"
+    assert not fitted(
+        home, "photos", [source, "curation.t2i.main_subject=null"]
+    ).recipe.curation.t2i.main_subject
+    fitted(home, "photos", [source]).keep_recipe()
+    as_written = fitted(str(tmp_path / "other"), "photos", [source], "off").recipe
+    assert not as_written.curation.t2i.main_subject
+    assert fitted(home, None, [], "off").recipe == as_written
+
+
+def test_a_home_from_before_passes_keeps_its_settings_until_it_is_fitted_again(photos, tmp_path):
+    home, source = str(tmp_path / "home"), ["sources.t2i.uri=photos"]
+    workers = {
+        "stages.pretrain.workers": 1,
+        "stages.pretrain.packs_per_step": 1,
+        "stages.pretrain.threads": 2,
+    }
+    store_fit(home, Fit(pixels=128, reason="a CPU", parts={"level": {}, "workers": workers}), "photos")
+    old = fitted(home, "photos", source)
+    assert (old.recipe.model.passes, old.recipe.curation.t2i.main_subject) == (None, None)
+    assert old.recipe.stages["pretrain"].steps == 3000
+    old.keep_recipe()
+    assert fitted(home, None, [], "auto").recipe.model.passes == 16
 
 
 def test_flowers_is_fine_tuned_with_settings_of_its_own_which_yield_to_the_users(tmp_path):
