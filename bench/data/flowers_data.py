@@ -1,12 +1,16 @@
-"""Caption TensorFlow's flower photos with SigLIP, and hold out a tenth of the photographers.
+"""Prepare captioned crops and editing pairs from TensorFlow's flower photos.
 
     curl http://download.tensorflow.org/example_images/flower_photos.tgz | tar xz
-    python -m bench.data.flowers_data flower_photos ./flower-photos
+    python -m bench.data.flowers_data flower_photos ./flower-data
 
-The photos are from Flickr, under CC BY 2.0. A photo's kind is its folder. Whether it is a close-up, its
-colour and its setting are model-labelled, by SigLIP. That takes half an hour of one x86 core, and resumes.
+The recipe `photos` crops the photos and keeps the typical ones. This script then removes the crops that show
+people, captions the others, and holds out a tenth of the photographers. It writes three folders: `train/` and
+`held-out/` with a `metadata.jsonl` each, and `edits/` with pairs that are computed from training photos.
 
-Shapes: N photos, M some of them, D width of an embedding.
+The photos are from Flickr, under CC BY 2.0. A photo's kind is its folder. Its colour and setting are
+model-labelled by SigLIP. An interrupted run resumes.
+
+Shapes: N photos, D width of an embedding.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ from __future__ import annotations
 import argparse
 import hashlib
 import json
+import random
 import re
 import shutil
 from collections.abc import Iterable, Mapping, Sequence
@@ -25,9 +30,15 @@ from PIL import Image
 from safetensors.torch import load_file, save_file
 from torch import Tensor
 
+import nextscale
+from bench.data.flowers_edits import write_edits
 from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
 
+Row = dict[str, Any]
+
 SIGLIP = "google/siglip-base-patch16-224"
+TYPICAL_PHOTOS = 1000
+"""The number of photos that curation keeps, before any are removed or held out."""
 KINDS = {
     "daisy": "daisy",
     "dandelion": "dandelion",
@@ -35,6 +46,7 @@ KINDS = {
     "sunflowers": "sunflower",
     "tulips": "tulip",
 }
+"""The name of each kind of flower, by its folder."""
 COLOURS = {
     "daisy": ("white", "yellow", "pink", "purple", "orange"),
     "dandelion": ("white", "yellow"),
@@ -49,28 +61,25 @@ SETTINGS = {
     "on a pale background": "on a white background",
     "on a blurred background": "on a blurred brown or colourful background",
 }
-"""Each with the words that SigLIP knows it by."""
-CLOSE = ("a close-up photo of a single {kind} flower", "a macro photo of one {kind} blossom")
-FAR = (
-    "a field of {kind} flowers",
-    "a photo of many {kind} flowers",
-    "a photo of a person",
-    "a photo of a building or a street",
-    "a landscape",
-    "a photo of an animal",
-    "a black and white photo",
-    "a collage or a drawing",
-    "a photo of furniture, food or other things",
-    "a close-up photo of a green bud or of a withered plant",
-)
-CLOSE_UPS = 250
-"""Of each kind, so many photos that are most like `CLOSE` and least like `FAR` count as close-ups."""
+"""The settings that captions name, each with the words by which SigLIP recognises it."""
+CAPTION_FORMS = {
+    "a {colour} {kind} {setting}": 8,
+    "a {colour} {kind}": 6,
+    "{colour} {kind}": 2,
+    "a photo of a {colour} {kind}": 1,
+    "a {kind}": 2,
+    "{kind}": 1,
+}
+"""The forms of a caption, with their weights. A small model follows only prompts of the forms that it saw."""
+_PEOPLE = ("a photo of a person", "a photo of a child", "a face", "a person holding flowers", "a hand")
+_PEOPLE_MARGIN = 0.03
+"""A crop is removed unless its similarity to a flower exceeds that to `_PEOPLE` by this much."""
 _ADDRESS = re.compile(r"(?: - )?(https://\S+/photos/([^/\s]+)\S*)(?: - )?")
-_CHUNK, _NEIGHBOURS = 100, 30
+_EMBEDDINGS_PER_FILE = 100
 
 
 def read_credits(photos: Path) -> dict[str, dict[str, str]]:
-    """The `author`, `account` and `url` of each file. Some lines have the address before the name."""
+    """Return the `author`, `account` and `url` of each file. Some lines have the address before the name."""
     credits = {}
     for line in (photos / "LICENSE.txt").read_text("utf-8").splitlines():
         file, mark, credit = line.partition(" CC-BY ")
@@ -80,90 +89,95 @@ def read_credits(photos: Path) -> dict[str, dict[str, str]]:
     return credits
 
 
-def embed(encoder: PublishedEncoder, files: Sequence[Path], folder: Path) -> Tensor:
-    """Embeddings [N, D]; those in `folder` are not computed again."""
-    folder.mkdir(parents=True, exist_ok=True)
+def read_rows(folder: Path) -> list[Row]:
+    """Return the metadata of the photos in `train/` or `held-out/`."""
+    return [json.loads(line) for line in (folder / "metadata.jsonl").read_text("utf-8").splitlines()]
+
+
+def write_caption(form: str, row: Mapping[str, Any]) -> str:
+    """Fill one of the `CAPTION_FORMS` with the labels of a photo."""
+    return re.sub(r"\ba orange", "an orange", form.format_map(row))
+
+
+def curate_crops(photos: Path, out: Path) -> list[str]:
+    """Write the typical photos to `out/crops`, cropped to their subject, and return their names."""
+    overrides = {"sources.t2i.uri": str(photos), "curation.t2i.main_subject.max_images": TYPICAL_PHOTOS}
+    project = nextscale.Project("photos", out / "curation", overrides, fit=128)
+    project.build("t2i/captioned")
+    names = []
+    for sample in project.webdataset():
+        name = json.loads(sample["json"])["metadata"]["source"]
+        (out / "crops" / name).parent.mkdir(parents=True, exist_ok=True)
+        (out / "crops" / name).write_bytes(sample["0.jpg"])
+        names.append(name)
+    return sorted(names)
+
+
+def embed_files(encoder: PublishedEncoder, files: Sequence[Path], cache: Path) -> Tensor:
+    """Return the embeddings [N, D] of image files, reusing those that are stored in `cache`."""
+    cache.mkdir(parents=True, exist_ok=True)
     chunks = []
-    for start in range(0, len(files), _CHUNK):
-        some = files[start : start + _CHUNK]
-        names = " ".join(f"{file.parent.name}/{file.name}" for file in some)
-        path = folder / f"{hashlib.sha256(names.encode()).hexdigest()[:16]}.safetensors"
+    for start in range(0, len(files), _EMBEDDINGS_PER_FILE):
+        chunk = files[start : start + _EMBEDDINGS_PER_FILE]
+        path = cache / f"{hashlib.sha256(b''.join(map(Path.read_bytes, chunk))).hexdigest()[:16]}.safetensors"
         if not path.exists():
-            save_file({"images": encoder.images([Image.open(file).convert("RGB") for file in some])}, path)
-            print(f"embedded {start + len(some):,} of {len(files):,} photos", flush=True)
+            save_file({"images": encoder.images([Image.open(file).convert("RGB") for file in chunk])}, path)
+            print(f"embedded {start + len(chunk):,} of {len(files):,} photos", flush=True)
         chunks.append(load_file(path)["images"])
     return torch.cat(chunks)
 
 
-def similarity(encoder: PublishedEncoder, images_ND: Tensor, texts: Iterable[str]) -> Tensor:
-    """Each image's cosine [N] with the most similar of some texts."""
-    return (images_ND @ encoder.texts(list(texts)).T).amax(dim=1)
+def choose_labels(encoder: PublishedEncoder, images_ND: Tensor, texts: Mapping[str, str]) -> list[str]:
+    """Return, for each image, the key of the most similar text."""
+    best_N = (images_ND @ encoder.texts(list(texts.values())).T).argmax(dim=1)
+    return [list(texts)[number] for number in best_N.tolist()]
 
 
-def choose(encoder: PublishedEncoder, images_ND: Tensor, labels: Mapping[str, str]) -> list[str]:
-    """For each image, the label whose text is the most similar."""
-    best_N = (images_ND @ encoder.texts(list(labels.values())).T).argmax(dim=1)
-    return [list(labels)[number] for number in best_N.tolist()]
+def choose_colours(encoder: PublishedEncoder, images_ND: Tensor, kind: str) -> list[str]:
+    """Return the colour of the flower in each image of one kind."""
+    texts = {colour: f"a photo of a {colour} {kind} flower" for colour in COLOURS[kind]}
+    return choose_labels(encoder, images_ND, texts)
 
 
-def colours_of(encoder: PublishedEncoder, images_ND: Tensor, kind: str) -> list[str]:
-    """The colour of the flower in each image of one kind."""
-    return choose(encoder, images_ND, {one: f"a photo of a {one} {kind} flower" for one in COLOURS[kind]})
+def label_photos(encoder: PublishedEncoder, images_ND: Tensor, names: Sequence[str], kind: str) -> list[Row]:
+    """Return the labels and the caption of each photo of one kind, except for photos of people."""
 
+    def measure_similarity(texts: Iterable[str]) -> Tensor:
+        return (images_ND @ encoder.texts(list(texts)).T).amax(dim=1)
 
-def closeness(encoder: PublishedEncoder, images_ND: Tensor, kind: str) -> Tensor:
-    """How much more each image is like `CLOSE` than like `FAR`: [N]."""
-    close_N, far_N = (
-        similarity(encoder, images_ND, (text.format(kind=kind) for text in texts)) for texts in (CLOSE, FAR)
-    )
-    return close_N - far_N
-
-
-def labels_of(encoder: PublishedEncoder, images_ND: Tensor, kind: str) -> list[dict[str, Any]]:
-    """The `text` and `typicality` of each photo of one kind.
-
-    A close-up's typicality is the share of those of its colour that lie in sparser regions than it does.
-    """
-    close_ups = closeness(encoder, images_ND, kind).argsort(descending=True)[:CLOSE_UPS].tolist()
-    density_N = (images_ND @ images_ND[close_ups].T).topk(_NEIGHBOURS).values.mean(dim=1)
-    colours = colours_of(encoder, images_ND, kind)
-    settings = choose(encoder, images_ND, {k: f"a photo of a {kind} flower {v}" for k, v in SETTINGS.items()})
-    labels = [{"text": f"a scene with {kind} flowers", "typicality": 0.0} for _ in colours]
-    for number in close_ups:
-        colour = colours[number]
-        others_M = density_N[[one for one in close_ups if colours[one] == colour]]
-        labels[number] = {
-            "text": f"{'an' if colour == 'orange' else 'a'} {colour} {kind} {settings[number]}",
-            "typicality": round(float((others_M < density_N[number]).float().mean()), 3),
-        }
-    return labels
-
-
-def typicality(rows: list[dict[str, Any]]) -> list[float]:
-    """The plug-in by which the recipe's curation reads that column."""
-    return [row["typicality"] for row in rows]
+    margins_N = measure_similarity([f"a photo of a {kind}"]) - measure_similarity(_PEOPLE)
+    texts = {setting: f"a photo of a {kind} flower {words}" for setting, words in SETTINGS.items()}
+    colours, settings = choose_colours(encoder, images_ND, kind), choose_labels(encoder, images_ND, texts)
+    rows = []
+    for name, margin, colour, setting in zip(names, margins_N, colours, settings, strict=True):
+        if margin > _PEOPLE_MARGIN:
+            row = {"file_name": name, "kind": kind, "colour": colour, "setting": setting}
+            (form,) = random.Random(name).choices(list(CAPTION_FORMS), list(CAPTION_FORMS.values()))
+            rows.append(row | {"text": write_caption(form, row)})
+    return rows
 
 
 def main(photos: Path, out: Path) -> None:
-    """Write `train/` and `held-out/`, each with the photos and a `metadata.jsonl`."""
-    credits = read_credits(photos)
-    files = sorted(file for folder in KINDS for file in (photos / folder).glob("*.jpg"))
+    """Curate, label and split the photos, and compute the edits."""
+    names, credits = curate_crops(photos, out), read_credits(photos)
     encoder = PublishedEncoder(SIGLIP, int8=True)
-    images_ND = embed(encoder, files, out / "embeddings")
-    rows: dict[str, list[str]] = {"train": [], "held-out": []}
+    splits: dict[str, list[Row]] = {"train": [], "held-out": []}
     for folder, kind in KINDS.items():
-        numbers = [number for number, file in enumerate(files) if file.parent.name == folder]
-        for number, labels in zip(numbers, labels_of(encoder, images_ND[numbers], kind), strict=True):
-            name = f"{folder}/{files[number].name}"
-            credit = credits[name]
+        of_kind = [name for name in names if name.startswith(f"{folder}/")]
+        images_ND = embed_files(encoder, [out / "crops" / name for name in of_kind], out / "embeddings")
+        for row in label_photos(encoder, images_ND, of_kind, kind):
+            credit = credits[row["file_name"]]
             split = "train" if hashlib.sha256(credit["account"].encode()).digest()[0] % 10 else "held-out"
-            (out / split / folder).mkdir(parents=True, exist_ok=True)
-            shutil.copyfile(files[number], out / split / name)
-            row = {"file_name": name, **labels, "license": "cc-by-2.0", **credit}
-            rows[split].append(json.dumps(row, ensure_ascii=False) + "\n")
-    for split, lines in rows.items():
+            splits[split].append(row | {"license": "cc-by-2.0"} | credit)
+    for split, rows in splits.items():
+        shutil.rmtree(out / split, ignore_errors=True)
+        for row in rows:
+            (out / split / row["file_name"]).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(out / "crops" / row["file_name"], out / split / row["file_name"])
+        lines = (json.dumps(row, ensure_ascii=False) + "\n" for row in rows)
         (out / split / "metadata.jsonl").write_text("".join(lines), "utf-8")
-        print(f"{out / split}: {len(lines):,} photos")
+        print(f"{out / split}: {len(rows):,} photos")
+    print(f"{out / 'edits'}: {write_edits(out / 'train', splits['train'], out / 'edits'):,} pairs")
 
 
 if __name__ == "__main__":

@@ -1,66 +1,82 @@
-"""Train the shipped model `flowers` with the recipe `photos`, and export it with its photographers' names.
+"""Train a model that generates, describes and edits flowers, and export it with its photographers' names.
 
-    python -m bench.quality.flowers_train ./flower-photos ./flowers-home ./my-flowers
+    python -m bench.quality.flowers_train ./flower-data ./flowers-home ./my-flowers
 
-The first folder is what `flowers_data.py` and `flowers_crops.py` wrote. An interrupted run resumes.
+The first folder is the output of `bench/data/flowers_data.py`. An interrupted run resumes.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import re
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import nextscale
-from bench.data import flowers_data
+from bench.data.flowers_data import Row, read_rows, write_caption
 from nextscale.pipelines.cli.export import export
 
-LEAST_TYPICAL = 0.6
-_SCORE = {"target": f"{flowers_data.__file__}:typicality", "of": "metadata", "min": LEAST_TYPICAL}
-CURATION = f"curation.t2i.scores.unusual={json.dumps(_SCORE)}"
-"""Keeps the crops that are most like others, since a small model learns little from varied photos."""
+OVERRIDES: dict[str, Any] = {
+    # `flowers_data.py` has already cropped and chosen the photos with this recipe.
+    "curation.t2i.main_subject": None,
+    # Every computed edit is correct, so curation keeps them all.
+    "curation.edit": {"target": {"recolour": 1, "style": 1, "other": 1}, "met": 0, "max_changed": 1},
+    "model.extra_inputs": ["position", "neighbours", "source", "prompt"],
+    "stages.pretrain.mixture": {"t2i": 0.6, "edit": 0.27, "understanding": 0.13},
+    "stages.pretrain.steps": 4000,
+    "stages.pretrain.threads": 1,  # Otherwise the weights would depend on the number of cores.
+    "stages.pretrain.packing.held_out": 0.01,  # The real test set is `held-out/`.
+    "evaluation.prompts": ["a white daisy among green leaves", "a yellow sunflower", "a red rose"],
+}
+"""The differences between this model's recipe and `photos`."""
 
 LIMITS = [
-    "It knows five kinds of flower, one at a time, in prompts like its captions: `a white daisy among green "
-    "leaves`, `a red tulip`, `a yellow sunflower against a blue sky`. Its images look painted, and its "
-    "tulips like roses.",
-    "Colours and settings in its captions are model-labelled, by SigLIP, which also chose its photos.",
-    "It describes every photo as one of these flowers. It was not trained to edit.",
+    "It knows five kinds of flower: daisies, dandelions, roses, sunflowers and tulips. It follows prompts "
+    "like its captions, such as `a red rose` or `a white daisy among green leaves`.",
+    "It knows two edits, which it learnt from computed pairs: `Make the flower blue.`, and for a grey photo "
+    "`Colour the flower red.` The colours are red, orange, yellow, blue, purple, pink and white.",
+    "It describes every photo as one of these flowers.",
+    "The colours and settings in its captions are model-labelled, by SigLIP.",
 ]
 
 
-def credit(rows: list[dict[str, Any]]) -> str:
-    """A sentence in Markdown with the photographers of some photos."""
+def write_credit(rows: Sequence[Row]) -> str:
+    """Return a sentence in Markdown that names the photographers of the given photos."""
     authors = {row["account"]: row["author"] for row in rows}
     names = {account: re.sub(r"([][<>*_`|\\])", r"\\\1", name) for account, name in sorted(authors.items())}
     links = ", ".join(f"[{name}](https://www.flickr.com/photos/{account})" for account, name in names.items())
     licence = "[CC BY 2.0](https://creativecommons.org/licenses/by/2.0/)"
-    return f"Photos from TensorFlow's `flower_photos`, scaled down and cropped, under {licence}, by {links}."
+    changes = "scaled down, cropped and recoloured"
+    return f"Photos from TensorFlow's `flower_photos`, {changes}, under {licence}, by {links}."
+
+
+def open_project(data: Path, home: Path) -> nextscale.Project:
+    """Return the project that trains the model on the prepared data."""
+    rows = read_rows(data / "train")
+    card = {
+        "license": "apache-2.0",
+        "credits": [write_credit(rows)],
+        "limits": LIMITS,
+        "list_words": True,
+        "prompts": sorted({write_caption("a {colour} {kind}", row) for row in rows}),
+    }
+    sources = {
+        "sources.t2i.uri": str(data / "train"),
+        "sources.edit": {"kind": "pairs", "uri": str(data / "edits"), "shard_records": 90},
+    }
+    return nextscale.Project("photos", home, sources | OVERRIDES | {"card": card}, fit=128)
 
 
 def main(data: Path, home: Path, out: Path) -> None:
-    """Build the transformer and what it needs, then export it."""
-    found = map(json.loads, (data / "crops/metadata.jsonl").read_text("utf-8").splitlines())
-    rows = [row for row in found if row["typicality"] >= LEAST_TYPICAL]
-    card = {
-        "license": "apache-2.0",
-        "credits": [credit(rows)],
-        "limits": LIMITS,
-        "list_words": True,
-        "prompts": sorted({row["text"] for row in rows}),
-    }
-    settings = [f"sources.t2i.uri={data / 'crops'}", CURATION, f"card={json.dumps(card, ensure_ascii=False)}"]
-    settings.append("stages.pretrain.threads=1")  # or the weights would depend on the number of cores
-    settings.append("evaluation.prompts=[a white daisy among green leaves, a yellow sunflower, a red rose]")
-    nextscale.Project("photos", home, settings, fit=128).build("training/pretrain,tokenizer/decoder")
+    """Train the model, and export it."""
+    open_project(data, home).build("training/pretrain,tokenizer/decoder")
     export(out, str(home))
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("data", type=Path, help="the folder that has crops/")
+    parser.add_argument("data", type=Path, help="the folder that flowers_data.py wrote")
     parser.add_argument("home", type=Path, help="the project's home")
     parser.add_argument("out", type=Path, help="a new folder for the export")
     main(**vars(parser.parse_args()))
