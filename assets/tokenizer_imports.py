@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nextscale.assets.job_asset import JobAsset
-from nextscale.jobs.tokenizer.pretrained_names import CopySettings, ImportSettings, Part, located
+from nextscale.jobs.tokenizer.pretrained_names import CopySettings, ImportSettings, Part, part_name
 
 _DESCRIPTIONS: dict[Part, str] = {
     "semantic": "The semantic encoder that comes with the pretrained tokenizer, unchanged.",
@@ -17,7 +17,7 @@ def import_asset(name: str, part: Part) -> JobAsset:
 
     The asset has the key and the folder that the part's training would have. It reads no training data.
     """
-    settings = ImportSettings(pretrained=located(name, part), part=part)
+    settings = ImportSettings(pretrained=part_name(name, part), part=part)
     return JobAsset(
         key=f"tokenizer/{part}",
         group="tokenizer",

@@ -19,7 +19,7 @@ def require_bf16(machines: Sequence[Machine]) -> None:
                 raise UserError(what, f"node {machine.address}", fix)
 
 
-def mixed_gpus(machines: Sequence[Machine]) -> str | None:
+def describe_mixed_gpus(machines: Sequence[Machine]) -> str | None:
     """Return a warning if the machines have GPUs of different models or sizes, and otherwise None.
 
     Ray may give a worker any of the GPUs, and each training step waits for the slowest worker.

@@ -23,7 +23,7 @@ _WSL_SMI = "/usr/lib/wsl/lib/nvidia-smi"
 """The location of `nvidia-smi` on WSL, where it is not on the PATH under sudo, ssh or systemd."""
 
 
-class Problem(BaseModel, frozen=True):
+class SetupProblem(BaseModel, frozen=True):
     """A fault in a machine's GPU or compiler setup (`what`), with advice on how to fix it (`fix`)."""
 
     what: str
@@ -37,7 +37,7 @@ def torch_cuda() -> str | None:
     return found.get("cuda")
 
 
-def diagnose_missing_gpu() -> Problem | None:
+def diagnose_missing_gpu() -> SetupProblem | None:
     """Diagnose why torch has found no GPU on this machine.
 
     Returns None if `nvidia-smi` finds no GPU either, or if CUDA_VISIBLE_DEVICES hides all GPUs. Call this
@@ -49,19 +49,19 @@ def diagnose_missing_gpu() -> Problem | None:
     is_listed, names = _query_nvidia_smi("name")
     if not is_listed:
         fix = "Reboot if the driver was updated, else reinstall it; start a container with --gpus all"
-        return Problem(what=f"nvidia-smi fails ({names})", fix=fix)
+        return SetupProblem(what=f"nvidia-smi fails ({names})", fix=fix)
     if not names:
         return None
     # Query one field at a time, because an old driver refuses a whole query with an unknown field.
     driver, capability = (_query_version(field) for field in ("driver_version", "compute_cap"))
     cuda, fix = torch_cuda(), install_advice(capability, driver)
     if cuda is None:
-        return Problem(what=f"torch was built without CUDA, so it cannot use the {names}", fix=fix)
+        return SetupProblem(what=f"torch was built without CUDA, so it cannot use the {names}", fix=fix)
     if driver and driver[0] < (least := MIN_DRIVER.get(int(cuda.partition(".")[0]), 0)):
         what = f"NVIDIA driver {driver[0]} is too old for torch's CUDA {cuda}, which needs {least} or later"
-        return Problem(what=what, fix=fix)
+        return SetupProblem(what=what, fix=fix)
     fix = "Check CUDA_VISIBLE_DEVICES; `python -c 'import torch; torch.cuda.init()'` prints CUDA's reason"
-    return Problem(what=f"nvidia-smi lists the {names}, but torch finds no GPU", fix=fix)
+    return SetupProblem(what=f"nvidia-smi lists the {names}, but torch finds no GPU", fix=fix)
 
 
 def install_advice(capability: tuple[int, int] | None, driver: tuple[int, int] | None = None) -> str:
@@ -107,12 +107,12 @@ def _query_version(field: str) -> tuple[int, int] | None:
     return (int(found[1]), int(found[2])) if found else None
 
 
-def triton_problems() -> dict[str, Problem | None]:
+def triton_problems() -> dict[str, SetupProblem | None]:
     """Check each requirement of Triton, and return a map from its name to its problem, or to None if met."""
     return {"C compiler": compiler_problem(), "Python.h": header_problem(), "kernel cache": cache_problem()}
 
 
-def compiler_problem() -> Problem | None:
+def compiler_problem() -> SetupProblem | None:
     """Check that Triton's C compiler can build a library, and return the problem or None.
 
     Triton uses `CC` if it is set, otherwise gcc, otherwise clang.
@@ -121,9 +121,9 @@ def compiler_problem() -> Problem | None:
     compiler = shutil.which("gcc") or shutil.which("clang") if named is None else shutil.which(named)
     if compiler is None and named is not None:
         fix = "Unset CC, or set it to a C compiler, without arguments"
-        return Problem(what=f"Triton needs a C compiler, but CC={named!r} is no program", fix=fix)
+        return SetupProblem(what=f"Triton needs a C compiler, but CC={named!r} is no program", fix=fix)
     if compiler is None:
-        return Problem(what="Triton needs a C compiler, but there is none", fix=f"{install}, or set CC")
+        return SetupProblem(what="Triton needs a C compiler, but there is none", fix=f"{install}, or set CC")
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "probe.c").write_text("#include <stdlib.h>\nint probe;\n")
         command = [os.path.abspath(compiler), "probe.c", "-shared", "-fPIC", "-o", "probe.so"]
@@ -131,22 +131,22 @@ def compiler_problem() -> Problem | None:
             subprocess.run(command, cwd=folder, capture_output=True, timeout=_TIMEOUT_SECONDS, check=True)
         except (OSError, subprocess.SubprocessError):
             what = f"Triton needs a C compiler, but {compiler} cannot build a library"
-            return Problem(what=what, fix=f"{install}, or set CC to another")
+            return SetupProblem(what=what, fix=f"{install}, or set CC to another")
     return None
 
 
-def cpu_compiler_problem() -> Problem | None:
+def cpu_compiler_problem() -> SetupProblem | None:
     """Return a problem if the C++ compiler or headers for `torch.compile` on a CPU are missing, or None."""
     compiler = os.environ.get("CXX", "clang++" if sys.platform == "darwin" else "g++")
     if not shutil.which(compiler):
         what = f"torch.compile needs a C++ compiler, but {compiler!r} is no program"
-        return Problem(
+        return SetupProblem(
             what=what, fix="Install g++ (apt install build-essential), set CXX to another compiler"
         )
     return header_problem("torch.compile")
 
 
-def header_problem(user: str = "Triton") -> Problem | None:
+def header_problem(user: str = "Triton") -> SetupProblem | None:
     """Return a problem if `Python.h` is not in the folders where Triton and the compiler look, or else None.
 
     `user` is the name of the tool that needs the header, for the message.
@@ -156,10 +156,10 @@ def header_problem(user: str = "Triton") -> Problem | None:
     if any(folder and Path(folder, "Python.h").is_file() for folder in (own, *others)):
         return None
     fix = f"Install Python's headers (apt install python3.{sys.version_info.minor}-dev)"
-    return Problem(what=f"{user} needs Python.h, which is not in {own}", fix=fix)
+    return SetupProblem(what=f"{user} needs Python.h, which is not in {own}", fix=fix)
 
 
-def cache_problem() -> Problem | None:
+def cache_problem() -> SetupProblem | None:
     """Return a problem if Triton's kernel cache is not writable or is mounted with noexec, or else None."""
     variable = "TRITON_CACHE_DIR" if os.environ.get("TRITON_CACHE_DIR") else "TORCHINDUCTOR_CACHE_DIR"
     cache = Path(os.environ.get(variable) or tempfile.gettempdir()).absolute()
@@ -171,4 +171,4 @@ def cache_problem() -> Problem | None:
     else:
         return None
     what = f"Triton keeps its kernels in {cache}, which {why}"
-    return Problem(what=what, fix=f"Set {variable} to another folder")
+    return SetupProblem(what=what, fix=f"Set {variable} to another folder")

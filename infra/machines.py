@@ -18,7 +18,7 @@ from pydantic import BaseModel, TypeAdapter
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.gpu_presence import may_have_gpu
-from nextscale.infra.gpu_setup import Problem, diagnose_missing_gpu, install_advice, triton_problems
+from nextscale.infra.gpu_setup import SetupProblem, diagnose_missing_gpu, install_advice, triton_problems
 from nextscale.infra.nccl import Transport, nccl_transport
 
 T = TypeVar("T")
@@ -59,9 +59,9 @@ class Machine(BaseModel):
     gpus: list[Gpu] = []
     transport: Transport | None = None
     """The network transport that NCCL will use on this machine, or None if the machine has no GPUs."""
-    gpu_problem: Problem | None = None
+    gpu_problem: SetupProblem | None = None
     """The reason why torch cannot use a GPU that is installed in this machine, if there is one."""
-    compile_problems: list[Problem] = []
+    compile_problems: list[SetupProblem] = []
     """The requirements of Triton that this machine does not meet. Empty if the machine has no GPU."""
 
 
@@ -87,12 +87,14 @@ def local_gpus() -> list[Gpu]:
     return _GPUS.validate_json(done.stdout.splitlines()[-1])
 
 
-def gpu_problem(gpus: Sequence[Gpu]) -> Problem | None:
+def gpu_problem(gpus: Sequence[Gpu]) -> SetupProblem | None:
     """Return why torch cannot use a GPU of this machine, or None. `gpus` is the result of `local_gpus`."""
     for gpu in gpus:
         if not gpu.has_kernels:
             what = "torch has no kernels for the {} (compute capability {}.{})"
-            return Problem(what=what.format(gpu.name, *gpu.capability), fix=install_advice(gpu.capability))
+            return SetupProblem(
+                what=what.format(gpu.name, *gpu.capability), fix=install_advice(gpu.capability)
+            )
     return None if gpus else diagnose_missing_gpu()
 
 
@@ -148,7 +150,7 @@ def on_every_node(function: Callable[..., T], *arguments: Any) -> list[T]:
     return results
 
 
-def _ask_torch() -> list[Gpu]:
+def _list_gpus_with_torch() -> list[Gpu]:
     import torch
 
     count = torch.cuda.device_count() if torch.cuda.is_available() else 0
@@ -178,4 +180,4 @@ def _is_built_for(major: int, minor: int, architectures: Sequence[str]) -> bool:
 
 
 if __name__ == "__main__":
-    print(_GPUS.dump_json(_ask_torch()).decode())
+    print(_GPUS.dump_json(_list_gpus_with_torch()).decode())

@@ -44,7 +44,7 @@ def is_out_of_memory(error: BaseException | None) -> bool:
     return False
 
 
-def refuse(problem: UserError) -> None:
+def raise_unless_check_is_off(problem: UserError) -> None:
     """Raise the error of a failed advance check, unless NEXTSCALE_MEMORY_CHECK is set to `off`.
 
     Use this for problems that are only predicted, such as too little memory or a faulty GPU setup.
@@ -66,7 +66,7 @@ def oom_kills() -> int:
 
 
 @contextmanager
-def enough_memory(what: str, where: str, fix: str) -> Iterator[None]:
+def explain_out_of_memory(what: str, where: str, fix: str) -> Iterator[None]:
     """Convert any out-of-memory error in the block into `OutOfMemoryError(what, where, fix)`."""
     try:
         yield

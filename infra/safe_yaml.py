@@ -116,15 +116,15 @@ def construct(node: yaml.Node | None) -> Any:
     return _Loader("").construct_document(node) if node else None
 
 
-def with_types(values: Any) -> Any:
+def convert_unquoted(values: Any) -> Any:
     """Convert the `Unquoted` strings in nested values from `construct` to numbers and booleans.
 
     Use this for values whose types no pydantic model declares, such as a plug-in's options.
     """
     if isinstance(values, dict):
-        return {key: with_types(value) for key, value in values.items()}
+        return {key: convert_unquoted(value) for key, value in values.items()}
     if isinstance(values, list | tuple):
-        return [with_types(value) for value in values]
+        return [convert_unquoted(value) for value in values]
     return json.loads(values.lower()) if isinstance(values, Unquoted) else values
 
 

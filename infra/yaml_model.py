@@ -54,11 +54,11 @@ def load_yaml_model(
     typed = dict(_split(override) for override in overrides or [])
     context = {"path": path, "written": deepcopy(written), "overridden": typed.keys(), **(context or {})}
     for key, text in typed.items():
-        _set(data, key, _value(text))
-    return _validated(model, path, node, data, typed, context)
+        _set(data, key, _parse_override_value(text))
+    return _validate(model, path, node, data, typed, context)
 
 
-def _validated(
+def _validate(
     model: type[M],
     path: str,
     node: yaml.Node | None,
@@ -154,7 +154,7 @@ def _split(override: str) -> tuple[str, str]:
     return key, text
 
 
-def _value(text: str) -> Any:
+def _parse_override_value(text: str) -> Any:
     """Parse the value of an override as YAML, or return the text unchanged if it is a plain string."""
     if not _is_yaml(text):
         return text  # `*.jpg` and `[draft` are invalid YAML, but can be names.

@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 import transformers  # loads a model's code on first access, which takes seconds
 
-from nextscale.model.git_lfs import naming_pointers
+from nextscale.model.git_lfs import explain_lfs_pointers
 from nextscale.model.hub import PIN, local_folder
 from nextscale.model.pretrained import quiet
 
@@ -89,7 +89,7 @@ class EncoderConfig:
         if not any(self.folder.glob("*processor_config.json")):
             return self._usual_processor()
         try:
-            with quiet(), naming_pointers(self.folder):
+            with quiet(), explain_lfs_pointers(self.folder):
                 return transformers.AutoImageProcessor.from_pretrained(self.folder, trust_remote_code=False)
         except (OSError, ValueError, TypeError) as error:
             raise ValueError(f"cannot load the image processor of {self.name!r}: {error}") from error
@@ -99,7 +99,7 @@ class EncoderConfig:
         if not self.has_text:
             raise ValueError(f"{self.name!r} embeds only images, not text")
         try:
-            with quiet(), naming_pointers(self.folder):
+            with quiet(), explain_lfs_pointers(self.folder):
                 tokenizer = transformers.AutoTokenizer.from_pretrained(self.folder, trust_remote_code=False)
         except Exception as error:  # The underlying libraries have no common exception class.
             raise ValueError(f"no tokenizer with a vocabulary at {self.name!r}: {error}") from error
@@ -141,7 +141,7 @@ def read_encoder_config(name: str | Path) -> EncoderConfig:
     """
     folder, shown = local_folder(name, weights=False), str(name).partition(PIN)[0]
     try:
-        with naming_pointers(folder / "config.json"):
+        with explain_lfs_pointers(folder / "config.json"):
             values = json.loads((folder / "config.json").read_bytes())
         found = values.get("model_type")
         if found in _ARCHITECTURES:

@@ -10,7 +10,7 @@ _POINTER = b"version https://git-lfs.github.com/spec/"
 
 
 @contextmanager
-def naming_pointers(place: str | Path) -> Iterator[None]:
+def explain_lfs_pointers(place: str | Path) -> Iterator[None]:
     """Replace an error in the block with a clearer one if `place` is or contains a Git LFS pointer file.
 
     A pointer is no error unless loading fails, because people often download only one of the weight formats

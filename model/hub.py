@@ -21,7 +21,7 @@ import huggingface_hub
 from safetensors import SafetensorError, safe_open
 
 from nextscale.model.download_progress import track_download
-from nextscale.model.git_lfs import naming_pointers
+from nextscale.model.git_lfs import explain_lfs_pointers
 
 PIN = "@@"
 """The separator between a model's name and the commit that nextscale has pinned it to.
@@ -363,7 +363,7 @@ def _require_complete_weights(folder: Path, name: str, fix: str) -> None:
         raise UnavailableError(f"{name} has no weights in safetensors, the only format that is read", fix)
     for file in [*folder.glob("model.safetensors.index.json"), *sorted(files)]:
         try:
-            with naming_pointers(file):
+            with explain_lfs_pointers(file):
                 if file.suffix == ".json":
                     shards = set(json.loads(file.read_bytes())["weight_map"].values())
                     if missing := sorted(shards - {one.name for one in files}):

@@ -1,6 +1,6 @@
 """Measure the memory that tensors take, including fake tensors that have a shape and dtype but no data.
 
-`counting` runs real modules on torch's meta device, which stands in for a GPU.
+`count_memory` runs real modules on torch's meta device, which stands in for a GPU.
 """
 
 from __future__ import annotations
@@ -29,7 +29,9 @@ _AUTOCAST = {
 
 
 @contextmanager
-def counting(*networks: nn.Module, autocast: bool = False, compiled: bool = False) -> Iterator[MemoryCounter]:
+def count_memory(
+    *networks: nn.Module, autocast: bool = False, compiled: bool = False
+) -> Iterator[MemoryCounter]:
     """Count the memory that networks on the meta device would allocate on a GPU, excluding their weights.
 
     Yields the counter. The gradient of a weight is freed once it is complete, as if it were accumulated into

@@ -12,7 +12,7 @@ from torch.overrides import TorchFunctionMode
 
 
 @contextmanager
-def unallocated() -> Iterator[None]:
+def init_on_meta() -> Iterator[None]:
     """Create the modules in the block on the meta device, and skip their weight initialisation.
 
     This is faster than `torch.device("meta")` alone. On that device, torch computes the shapes of most

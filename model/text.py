@@ -14,7 +14,7 @@ from nextscale.model.chat_template import (
     extract_turn_separators,
     processor_template,
 )
-from nextscale.model.git_lfs import naming_pointers
+from nextscale.model.git_lfs import explain_lfs_pointers
 from nextscale.model.hub import local_folder
 
 BUILTIN = "builtin"
@@ -251,7 +251,7 @@ def _read_published(name: str) -> Any:
 
     folder = local_folder(name, weights=False)
     try:
-        with quiet(), naming_pointers(folder):
+        with quiet(), explain_lfs_pointers(folder):
             tokenizer: Any = AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
         tokenizer.chat_template = tokenizer.chat_template or processor_template(folder)
     except Exception as error:  # transformers passes on exceptions of the libraries it uses

@@ -11,7 +11,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import Namespace
-from nextscale.assets.planner.grouping import grouped, narrowed, stage_of
+from nextscale.assets.planner.grouping import grouped, job_name_for_run, stage_of
 from nextscale.pipelines.compat.old_jobs import list_deprecated_jobs
 
 _JOB_DESCRIPTIONS = {
@@ -42,7 +42,7 @@ def asset_jobs(project: Project) -> list[dg.UnresolvedAssetJobDefinition]:
     for name, assets in groups.items():
         if packing := [asset for asset in assets if asset.group in ("packing", "cards")]:
             about = f"Pack the data of stage {stage_of(packing[0])}, without training."
-            jobs.append(_job(names, narrowed(name, packing), packing, about))
+            jobs.append(_job(names, job_name_for_run(name, packing), packing, about))
     for old in list_deprecated_jobs(project, groups):
         jobs.append(_job(names, old.name, old.assets, old.description, old.hook))
     return jobs

@@ -44,9 +44,9 @@ def project_from_environment() -> Project:
 
 
 def _change_stage(stage: str, given: Mapping[str, Any]) -> Recipe:
-    from nextscale.pipelines.workspace.fit import fitted
+    from nextscale.pipelines.workspace.fit import draft_with_fit
     from nextscale.pipelines.workspace.retrain import overrides_of
 
-    workspace = fitted(None, None, overrides_of(load_recipe(), stage, given))
+    workspace = draft_with_fit(None, None, overrides_of(load_recipe(), stage, given))
     workspace.keep_recipe()
     return workspace.recipe

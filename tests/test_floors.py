@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from nextscale._old_names import todays_name
+from nextscale._old_names import resolve_current_name
 
 ROOT = Path(__file__).parents[1]
 
@@ -305,7 +305,7 @@ def test_no_file_or_folder_starts_with_an_underscore() -> None:
 def test_our_code_uses_no_old_name() -> None:
     files = [path for floor in MAY_IMPORT for path in sorted((ROOT / floor).rglob("*.py"))]
     used = [(path, one) for path in files for one in _modules_imported(path, ROOT) if "nextscale." in one]
-    assert [(path, one) for path, one in used if todays_name(one) != one] == []
+    assert [(path, one) for path, one in used if resolve_current_name(one) != one] == []
 
 
 def test_the_planner_is_above_the_declarations() -> None:

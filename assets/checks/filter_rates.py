@@ -14,7 +14,7 @@ from nextscale.infra.manifest import read_table
 from nextscale.infra.terminal_text import printable
 from nextscale.jobs.curate.scores.builtin_settings import Licences
 from nextscale.jobs.curate.scores.licence_settings import UNKNOWN
-from nextscale.jobs.curate.scores.licences import stated
+from nextscale.jobs.curate.scores.licences import read_stated_licence
 from nextscale.jobs.curate.scores.settings import score_name
 
 _TEXTS = ("caption", "instruction", "reasoning")
@@ -49,7 +49,9 @@ def _describe_missing_input(output: Published, found: list[str]) -> str | None:
     keys = sorted({key for one in found[:100] for key in json.loads(one)}) if plugin.of == "metadata" else []
     hint = f"Their metadata has the keys {', '.join(keys)[:200]}" if keys else "See `nextscale inspect`"
     if isinstance(options := plugin._builtin, Licences):
-        if options.declared or any(stated(json.loads(one), options.key) != UNKNOWN for one in found):
+        if options.declared or any(
+            read_stated_licence(json.loads(one), options.key) != UNKNOWN for one in found
+        ):
             return None
         return f"none of {total:,} records states a licence, so all count as {options.default}. {hint}"
     if not found:

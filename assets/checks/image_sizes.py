@@ -33,7 +33,7 @@ Each asset key maps to the family, and to the path of the setting for the minimu
 """
 
 
-def admitted(keys: Iterable[str], recipe: Recipe) -> Iterator[str]:
+def describe_low_size_limits(keys: Iterable[str], recipe: Recipe) -> Iterator[str]:
     """Yield a warning for each stage whose minimum side length admits images too small for every level.
 
     This reads only the recipe, so it works for stages that have not run yet.

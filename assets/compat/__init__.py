@@ -15,6 +15,6 @@ The rest of nextscale calls the following modules. Read `legacy_home` first.
   outputs.
 - `record_names` translates the names of records for lineage.
 - `old_checks` lets the build step report renamed checks under their old names too.
-- `lost_packs` and `text_tokenizers` recognise trainings that a bug in release 0.1.1 affected. `run`, `status`
-  and the check of models call them.
+- `lost_packs.py` and `text_tokenizers.py` recognise trainings that a bug in release 0.1.1 affected. `run`,
+  `status` and the check of models call them.
 """

@@ -13,7 +13,7 @@ from nextscale.assets.home.project import Project
 from nextscale.jobs.train.settings import _ALL_PACKS, _LOSSY_FROM
 
 
-def lost_packs(project: Project, key: str, folder: str | None) -> Iterator[str]:
+def describe_lost_packs(project: Project, key: str, folder: str | None) -> Iterator[str]:
     """Yield a warning if release 0.1.1 trained the stage in `folder` on only some of each step's packs.
 
     The bug required optimizer offloading and a ZeRO stage above 1. This function assumes that the current

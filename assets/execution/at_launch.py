@@ -65,7 +65,7 @@ def form(asset: JobAsset, recipe: Recipe, hyperparameters: bool = False) -> dg.F
     return dg.Field(fields, description=_WITH_HYPERPARAMETERS)
 
 
-def as_launched(project: Project, run_config: Mapping[str, Any]) -> Project:
+def apply_launch_hyperparameters(project: Project, run_config: Mapping[str, Any]) -> Project:
     """Save the hyperparameters in a run's config to the home's recipe, and return the updated project.
 
     Every step of the run must call this, so that all steps use the same recipe.

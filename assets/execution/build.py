@@ -19,7 +19,7 @@ import dagster as dg
 from nextscale.assets.checks import Check, Verdict
 from nextscale.assets.compat.legacy_outputs import is_exempt_from_checks, is_stand_in, retire_legacy_outputs
 from nextscale.assets.compat.old_checks import old_check_results, old_check_specs
-from nextscale.assets.execution.at_launch import as_launched, form, with_given
+from nextscale.assets.execution.at_launch import apply_launch_hyperparameters, form, with_given
 from nextscale.assets.execution.before_training import (
     PREVIEW_JOB,
     describe_data,
@@ -28,16 +28,16 @@ from nextscale.assets.execution.before_training import (
 )
 from nextscale.assets.execution.canceling import mark_canceling
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
-from nextscale.assets.execution.memory_check import check_gpus_of, fitted_to_gpus
+from nextscale.assets.execution.memory_check import check_gpus_of, fit_spec_to_gpus
 from nextscale.assets.execution.metadata import output_metadata, page_description
 from nextscale.assets.execution.model_check import check_models_of
-from nextscale.assets.execution.plugin_check import check_plugins_of, require_named
+from nextscale.assets.execution.plugin_check import check_plugins_of, require_trusted_plugins
 from nextscale.assets.execution.pools import pool_of
 from nextscale.assets.execution.reporter import DagsterReporter
 from nextscale.assets.execution.sources import pin_listings_of_run, raw_assets
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home import running_jobs
-from nextscale.assets.home.checked_output import published
+from nextscale.assets.home.checked_output import build_checked_output
 from nextscale.assets.home.dagster_records import CHECKS_TAG as CHECKS_TAG
 from nextscale.assets.home.dagster_records import InstanceRecords
 from nextscale.assets.home.earlier_outputs import earlier_outputs
@@ -45,7 +45,7 @@ from nextscale.assets.home.forgotten_images import update_signatures
 from nextscale.assets.home.history.causes import why_outdated
 from nextscale.assets.home.history.origins import find_origin, record, remember
 from nextscale.assets.home.history.repeats import refuse_repeat
-from nextscale.assets.home.incomplete_outputs import has_gaps, reopen
+from nextscale.assets.home.incomplete_outputs import is_incomplete, reopen
 from nextscale.assets.home.locate import Locator, Place, describe, find_drops, input_partitioning
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
@@ -58,11 +58,11 @@ from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.launch import submission_id
 from nextscale.infra.manifest import Manifest, find_manifest
-from nextscale.infra.plugins.archive import shipped
+from nextscale.infra.plugins.archive import archive_plugins
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.infra.settings import dagster_home
-from nextscale.jobs.fingerprints.pins import pin, pinned, revisions
+from nextscale.jobs.fingerprints.pins import apply_pins, pin, revisions
 from nextscale.jobs.train.settings import TrainSettings
 
 REUSED = "reused"
@@ -127,7 +127,7 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
     def compute(context: dg.AssetExecutionContext) -> Iterator[dg.MaterializeResult[None]]:
         try:
             with project.around_step():
-                launched, own = as_launched(project, context.run.run_config), asset
+                launched, own = apply_launch_hyperparameters(project, context.run.run_config), asset
                 if launched is not project:
                     own = next(one for one in job_assets(launched.recipe) if one.key == asset.key)
                 launched = pin_listings_of_run(launched, context.instance, context.run)
@@ -150,7 +150,7 @@ def asset_key(key: str) -> dg.AssetKey:
 
 def run_checks(place: Place, manifest: Manifest, project: Project) -> list[tuple[Check, Verdict]]:
     """Run all checks of a finished output, and return each check with its verdict."""
-    output = published(place, manifest, project)
+    output = build_checked_output(place, manifest, project)
     return [(check, check.run(output)) for check in place.asset.checks]
 
 
@@ -167,7 +167,7 @@ def spec_of(place: Place, project: Project) -> JobSpec[Any]:
         inputs=place.inputs,
         output=place.folder,
         cache=storage.join(project.home, "cache"),
-        settings=pinned(project.home, asset.settings(recipe, place.partition)),
+        settings=apply_pins(project.home, asset.settings(recipe, place.partition)),
         resources=asset.resources,
         inference=recipe._inference,
     )
@@ -213,7 +213,7 @@ def _prepare_output(key: str, partition: str | None, project: Project, drops: Dr
     place = locator.place(key, partition)
     locator.remember()
     remember(project, drops)
-    if has_gaps(place.manifest) and place.folder not in project.settled:
+    if is_incomplete(place.manifest) and place.folder not in project.settled:
         place = reopen(place, project)
     if not place.manifest:
         locator.forget(place)
@@ -292,12 +292,12 @@ def _prepare_job(
     settings = asset.settings(project.recipe, place.partition)
     pin(project.home, settings)
     spec = with_given(asset, spec_of(place, project), context.op_execution_context.op_config)
-    spec, job = fitted_to_gpus(project, asset, spec, report), asset.job
+    spec, job = fit_spec_to_gpus(project, asset, spec, report), asset.job
     if isinstance(settings, TrainSettings):
         spec = _inspect_training_data(spec, place, project, context.instance, report)
         job = PREVIEW_JOB if spec.settings.previews else job
-    require_named(project, settings)
-    spec = shipped(project.home, spec)
+    require_trusted_plugins(project, settings)
+    spec = archive_plugins(project.home, spec)
     models = revisions(project.home, settings)
     record(project, place, models)
     earlier, forgotten = earlier_outputs(place, project, models), update_signatures(project.home)

@@ -9,8 +9,8 @@ from nextscale.assets.execution.memory_check import is_cluster, machines_of
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
-from nextscale.infra.gpu_setup import Problem
-from nextscale.infra.out_of_memory import refuse
+from nextscale.infra.gpu_setup import SetupProblem
+from nextscale.infra.out_of_memory import raise_unless_check_is_off
 from nextscale.jobs.recipe import Recipe
 
 
@@ -44,7 +44,7 @@ def check_gpu_setup_of(project: Project, assets: Sequence[JobAsset]) -> list[str
     # A cluster may start GPU nodes later, so its launcher does this check.
     if insists and not is_cluster(project) and not any(one.gpus or one.gpu_problem for one in machines):
         fix = "Check NVIDIA's driver and CUDA_VISIBLE_DEVICES, or change each `device: cuda` to cpu"
-        problem = Problem(what="the recipe needs a GPU, but none is visible", fix=fix)
+        problem = SetupProblem(what="the recipe needs a GPU, but none is visible", fix=fix)
         warnings += _refuse([problem], socket.gethostname())
     return warnings
 
@@ -59,11 +59,11 @@ def _names_cuda(recipe: Recipe) -> bool:
     return any(getattr(section, "device", None) == "cuda" for section in sections)
 
 
-def _refuse(problems: Sequence[Problem], where: str) -> list[str]:
+def _refuse(problems: Sequence[SetupProblem], where: str) -> list[str]:
     """Raise the problems as one `UserError`, or return a warning if the user has turned the check off."""
-    refuse(error := _as_error(problems, where))
+    raise_unless_check_is_off(error := _as_error(problems, where))
     return [f"warning: {error}"]
 
 
-def _as_error(problems: Sequence[Problem], where: str) -> UserError:
+def _as_error(problems: Sequence[SetupProblem], where: str) -> UserError:
     return UserError("; ".join(one.what for one in problems), where, ". ".join(one.fix for one in problems))

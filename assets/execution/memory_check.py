@@ -11,13 +11,13 @@ from nextscale.assets.execution.model_check import settings_of
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
-from nextscale.infra.gpu_checks import mixed_gpus, require_bf16, transport_report
+from nextscale.infra.gpu_checks import describe_mixed_gpus, require_bf16, transport_report
 from nextscale.infra.gpu_presence import may_have_gpu
 from nextscale.infra.job import JobSpec
 from nextscale.infra.machines import Machine
-from nextscale.infra.out_of_memory import refuse
+from nextscale.infra.out_of_memory import raise_unless_check_is_off
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.fingerprints.pins import pinned
+from nextscale.jobs.fingerprints.pins import apply_pins
 from nextscale.jobs.preflight.memory import check_memory, fit_job, hardware_of
 
 
@@ -25,7 +25,7 @@ def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | 
     """Check that the GPUs have enough memory and bf16 support for the assets' jobs.
 
     Args:
-        but: an asset whose memory is not checked here, because `fitted_to_gpus` checks it.
+        but: an asset whose memory is not checked here, because `fit_spec_to_gpus` checks it.
 
     Returns:
         Lines of information and warnings for the user.
@@ -40,21 +40,21 @@ def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | 
         return []
     lines, warnings = [], []
     if any(asset.is_training for asset in assets):
-        lines, warnings = transport_report(machines), [mixed_gpus(machines)]
+        lines, warnings = transport_report(machines), [describe_mixed_gpus(machines)]
         try:
             require_bf16(machines)
         # The user may override this error: torch can emulate bf16, Muon does not need it, and the job may not
         # use this GPU.
         except UserError as problem:
-            refuse(problem)
+            raise_unless_check_is_off(problem)
             warnings.append(str(problem))
-    jobs = {key: pinned(project.home, one) for key, one in settings_of(project, assets).items()}
+    jobs = {key: apply_pins(project.home, one) for key, one in settings_of(project, assets).items()}
     jobs.pop(but.key if but else "", None)
-    warnings += check_memory(pinned(project.home, project.recipe), jobs, hardware)
+    warnings += check_memory(apply_pins(project.home, project.recipe), jobs, hardware)
     return [*lines, *(f"warning: {line}" for line in warnings if line)]
 
 
-def fitted_to_gpus(project: Project, asset: JobAsset, spec: JobSpec[Any], report: Reporter) -> JobSpec[Any]:
+def fit_spec_to_gpus(project: Project, asset: JobAsset, spec: JobSpec[Any], report: Reporter) -> JobSpec[Any]:
     """Return a training's spec with its unset memory settings chosen to fit the GPUs.
 
     The spec is returned unchanged for a job that runs on CPUs, or that is not a training.
@@ -67,7 +67,7 @@ def fitted_to_gpus(project: Project, asset: JobAsset, spec: JobSpec[Any], report
     hardware = hardware_of(project.recipe, machines_of(project), is_cluster(project))
     if hardware is None:
         return spec
-    settings, lines, _ = fit_job(pinned(project.home, project.recipe), asset.key, spec.settings, hardware)
+    settings, lines, _ = fit_job(apply_pins(project.home, project.recipe), asset.key, spec.settings, hardware)
     for line in lines:
         report.log(line)
     return spec.model_copy(update={"settings": settings})

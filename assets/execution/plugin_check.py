@@ -17,7 +17,7 @@ from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.plugins.trust import require_trusted
 
 
-def require_named(project: Project, settings: Any) -> None:
+def require_trusted_plugins(project: Project, settings: Any) -> None:
     """Raise a `UserError` if a job's settings include a plug-in that the user has not trusted.
 
     A plug-in is untrusted if only the home's stored recipe names it, and the user has never named it.
@@ -40,7 +40,7 @@ def check_plugins_of(project: Project, assets: Sequence[JobAsset]) -> None:
     plugins = [plugin for _, plugin in plugins_in(settings_of(project, late))]
     if not plugins:
         return
-    require_named(project, plugins)
+    require_trusted_plugins(project, plugins)
     if project.recipe.launcher == "in_process" and not os.environ.get("RAY_ADDRESS"):
         for plugin in {one.model_dump_json(): one for one in plugins}.values():
             Host(plugin, only_imports=True).close()

@@ -12,7 +12,7 @@ from nextscale.assets.partitions import FAMILIES, level_of, partition_keys
 from nextscale.infra.manifest import Manifest
 
 
-def published(place: Place, manifest: Manifest, project: Project) -> Published:
+def build_checked_output(place: Place, manifest: Manifest, project: Project) -> Published:
     """Build the `Published` object through which checks read a finished output.
 
     Its context also gives access to the recipe, and to the asset's outputs for the other drops.
@@ -33,4 +33,4 @@ def _all_drops(place: Place, project: Project) -> Iterator[Published | None]:
     locator = Locator(project, drops, recall=True)
     for partition in reversed(partition_keys(asset.partitioning, levels, drops[asset.family])):
         other = locator.find(asset.key, partition)
-        yield published(other, other.manifest, project) if other and other.manifest else None
+        yield build_checked_output(other, other.manifest, project) if other and other.manifest else None

@@ -14,7 +14,7 @@ from nextscale.infra.catalogue import SOURCE_CHANGED
 from nextscale.infra.manifest import UNAVAILABLE, Manifest
 
 
-def has_gaps(manifest: Manifest | None) -> bool:
+def is_incomplete(manifest: Manifest | None) -> bool:
     """Return whether an output is incomplete, because a model was unavailable or source files changed.
 
     A run should then start the job again. Only the job can tell whether its machine has the model by now.

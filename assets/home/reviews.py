@@ -43,7 +43,7 @@ def read_decisions(home: str) -> dict[str, Decision]:
         raise UserError(what, uri, "Restore the file, or remove it to review them again") from error
 
 
-def decide(home: str, samples: Iterable[str], decision: Decision | None) -> None:
+def store_decision(home: str, samples: Iterable[str], decision: Decision | None) -> None:
     """Store a review decision for the given benchmark samples. None removes their earlier decisions."""
     with _writing:
         every = read_decisions(home) | dict.fromkeys(samples, decision)

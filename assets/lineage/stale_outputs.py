@@ -7,12 +7,12 @@ from dataclasses import replace
 
 from nextscale.assets.compat.legacy_home import list_legacy_sources
 from nextscale.assets.home.history.origins import find_origin
-from nextscale.assets.home.history.stored import Stored
+from nextscale.assets.home.history.stored import StoredOutput
 from nextscale.assets.home.project import Project
 from nextscale.assets.lineage.home import Home, input_folders
 
 
-def whole_home(stored: Sequence[Stored], project: Project) -> Home:
+def home_with_stale_outputs(stored: Sequence[StoredOutput], project: Project) -> Home:
     """Build the lineage view of the finished outputs of all recipes, and of trainings with a checkpoint."""
     return Home(
         [one.place for one in stored if one.place.manifest or one.place.asset.group == "training"],
@@ -24,7 +24,7 @@ def whole_home(stored: Sequence[Stored], project: Project) -> Home:
     )
 
 
-def behind_models(home: Home) -> Home:
+def without_unused_stale_outputs(home: Home) -> Home:
     """Return the lineage view without the stale outputs that no model was trained on.
 
     This removes, for example, the outputs of thresholds that were only tried. Evaluations are always kept.

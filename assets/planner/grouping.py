@@ -36,7 +36,7 @@ def grouped(assets: Sequence[JobAsset]) -> dict[str, list[JobAsset]]:
     return found
 
 
-def narrowed(job: str, assets: Sequence[JobAsset]) -> str:
+def job_name_for_run(job: str, assets: Sequence[JobAsset]) -> str:
     """Return the Dagster job name for a run that builds only the given assets of `job`.
 
     `train_<stage>` becomes `pack_<stage>` if the run only builds packs and data cards.

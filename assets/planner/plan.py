@@ -27,15 +27,15 @@ from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.execution.runs import execute
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
-from nextscale.assets.home.checked_output import published
+from nextscale.assets.home.checked_output import build_checked_output
 from nextscale.assets.home.dagster_records import CHECKS_TAG, InstanceRecords, Records
-from nextscale.assets.home.incomplete_outputs import has_gaps
+from nextscale.assets.home.incomplete_outputs import is_incomplete
 from nextscale.assets.home.locate import Locator, Place, current_drops, describe, find_drops
 from nextscale.assets.home.pinned_listings import pin_listings
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops, partition_keys
-from nextscale.assets.planner.grouping import grouped, narrowed
+from nextscale.assets.planner.grouping import grouped, job_name_for_run
 from nextscale.assets.planner.status import StageStatus as StageStatus
 from nextscale.assets.planner.status import State as State
 from nextscale.assets.planner.status import all_statuses, status_of
@@ -157,7 +157,7 @@ def _find_usable(
     for asset in assets:
         place = locator.find(asset.key, partition)
         # An incomplete output is built again in place, which may change the outputs after it.
-        if (place and has_gaps(place.manifest)) or not repeated.isdisjoint(asset.inputs):
+        if (place and is_incomplete(place.manifest)) or not repeated.isdisjoint(asset.inputs):
             repeated.add(asset.key)
         usable[asset.key] = (
             asset.key not in repeated and status_of(records, locator, asset, partition).is_usable
@@ -180,7 +180,7 @@ def _materialize(
     """
     run_id = str(uuid.uuid4())
     name, keys = (
-        project.namespace.name(narrowed(job, assets)),
+        project.namespace.name(job_name_for_run(job, assets)),
         [project.namespace.key(asset.key) for asset in assets],
     )
     failure: BaseException | None = None
@@ -219,7 +219,9 @@ def _refuse_empty(place: Place, locator: Locator) -> None:
         UserError: all drops are empty. The message names the responsible stage, which may be an earlier one.
     """
     while KEEPS_RECORDS in place.asset.checks and place.manifest and can_be_checked(place):
-        if not (outputs := outputs_if_all_empty(published(place, place.manifest, locator.project))):
+        if not (
+            outputs := outputs_if_all_empty(build_checked_output(place, place.manifest, locator.project))
+        ):
             return
         if why := explain_empty(outputs):
             raise _check_error(KEEPS_RECORDS.name, why, place)

@@ -23,7 +23,11 @@ import numpy as np
 from PIL import Image, ImageOps
 
 from bench.harness import write_result
-from nextscale.jobs.benchmarks.decontamination.images import looks_of, original_of, reduced
+from nextscale.jobs.benchmarks.decontamination.images import (
+    compute_signatures,
+    decode_for_measures,
+    find_original,
+)
 from nextscale.jobs.benchmarks.decontamination.texts import PromptIndex
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.redaction.apply import redact
@@ -42,7 +46,7 @@ def saved(image: Image.Image, kind: str, share: float = 1, **options: Any) -> Im
     """Resize an image by the factor `share`, encode it in the format `kind`, and return it decoded again."""
     size, file = (max(1, round(image.width * share)), max(1, round(image.height * share))), io.BytesIO()
     image.resize(size, Image.Resampling.LANCZOS).save(file, kind, **options)
-    return reduced(file.getvalue())
+    return decode_for_measures(file.getvalue())
 
 
 def cropped(image: Image.Image, share: float) -> Image.Image:
@@ -167,18 +171,18 @@ def overlap_of_images(paths: Sequence[Path]) -> dict[str, Any]:
 
     To find wrong rejections, each image is checked against a benchmark that consists of all the other images.
     """
-    images, distance = [reduced(path.read_bytes()) for path in paths], Overlap().max_distance
-    known = looks_of(one for image in images for one in (image, ImageOps.mirror(image)))
+    images, distance = [decode_for_measures(path.read_bytes()) for path in paths], Overlap().max_distance
+    known = compute_signatures(one for image in images for one in (image, ImageOps.mirror(image)))
     found, is_large = {}, np.array([min(image.size) >= LARGE for image in images])
     for name, copy in COPIES.items():
-        looks = looks_of(map(copy, images))
-        hits = np.array([original_of(known, looks, n, distance) is not None for n in range(len(images))])
+        looks = compute_signatures(map(copy, images))
+        hits = np.array([find_original(known, looks, n, distance) is not None for n in range(len(images))])
         found[name] = {"all": int(hits.sum()), "large": int(hits[is_large].sum())}
     rejected = {}
     for number, path in enumerate(paths):
         rows = np.flatnonzero(np.arange(len(known)) // 2 != number)
         others = Looks(known.hashes_N[rows], known.colours_NC[rows], known.luminance_NL[rows])
-        if (row := original_of(others, known, 2 * number, distance)) is not None:
+        if (row := find_original(others, known, 2 * number, distance)) is not None:
             rejected[path.name] = paths[rows[row] // 2].name
     return {
         "all": len(images),

@@ -26,7 +26,7 @@ from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generation.device import tokenizer_dtype
 from nextscale.jobs.generation.generator import Ask, Generator
 from nextscale.model.memory import GIB, MemoryCounter
-from nextscale.model.meta_init import allocate, unallocated
+from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import nearest, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
@@ -57,7 +57,7 @@ def gibibytes(images: int, edits: bool = False, skipped_scales: int = 0) -> dict
     config = TransformerConfig.preset(
         "7b", text_vocabulary=152_064, codebook_size=32_768, codebook_width=40, end_id=0
     )
-    with unallocated():
+    with init_on_meta():
         model, tokenizer = NextScaleTransformer(config), ImageTokenizer(TokenizerConfig().enhanced())
     schedules, inputs = table14(18), (Image.new("RGB", (1024, 1024)),) if edits else ()
     generator = Generator(model, tokenizer, load_text_tokenizer(), schedules, nearest(schedules, 1, 1), "7b")

@@ -21,11 +21,11 @@ import torch.distributed as dist
 from bench.harness import timed
 from bench.training import train_step
 from nextscale.infra.nccl import nccl_transport
-from nextscale.jobs.estimate.activations import Learner, coding, generating, weights
+from nextscale.jobs.estimate.activations import Learner, generation_bytes, tokenizer_inference_bytes, weights
 from nextscale.jobs.estimate.gpu_cards import CARDS
 from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS
 from nextscale.jobs.estimate.loads import USABLE
-from nextscale.jobs.estimate.training_memory import TransformerTraining, weights_of
+from nextscale.jobs.estimate.training_memory import TransformerTraining, count_transformer_parameters
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generation.device import tokenizer_dtype
 from nextscale.jobs.generation.generator import Ask, Generator
@@ -33,7 +33,7 @@ from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.jobs.train.world import World
 from nextscale.model.memory import GIB
-from nextscale.model.meta_init import allocate, unallocated
+from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import nearest, square, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
@@ -104,8 +104,10 @@ def generation(device: str) -> dict[str, Any]:
     )
 
     def planned(config: TransformerConfig) -> float:
-        codes = generating(config, schedule, rows=2) + 2 * weights(sizes)
-        return 2 * weights_of(Learner(config)).whole + max(codes, coding("decode", sizes, schedule, 1) / 2)
+        codes = generation_bytes(config, schedule, rows=2) + 2 * weights(sizes)
+        return 2 * count_transformer_parameters(Learner(config)).whole + max(
+            codes, tokenizer_inference_bytes("decode", sizes, schedule, 1) / 2
+        )
 
     with torch.device(device):
         tokenizer = ImageTokenizer(sizes).eval()
@@ -114,7 +116,7 @@ def generation(device: str) -> dict[str, Any]:
     dtype = how_to_compute(torch.device(device))[0]
     for part in tokenizer.children():
         part.to(torch.float32 if part is tokenizer.quantizer else tokenizer_dtype(dtype))
-    with unallocated():
+    with init_on_meta():
         model = NextScaleTransformer(config).eval().requires_grad_(False)
     allocate(model, device, dtype)
     for weight in model.parameters():

@@ -27,7 +27,7 @@ MAX_DATA_BYTES = 10_000_000
 """The maximum total size in bytes of the data (non-Python) files in a plug-in's archive."""
 
 
-def shipped(home: str, settings: T) -> T:
+def archive_plugins(home: str, settings: T) -> T:
     """Archive the files of every plug-in in `settings` in the home, and return settings that point to them.
 
     A job can then load the plug-ins on any machine that can read the home.

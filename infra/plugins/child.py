@@ -24,7 +24,7 @@ from typing import Any, NoReturn
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.out_of_memory import is_out_of_memory
-from nextscale.infra.plugins.return_values import BadValueError, as_list, shown
+from nextscale.infra.plugins.return_values import BadValueError, as_list, describe_value
 
 Frames = tuple[tuple[str, int], ...]
 """A stack trace as `(file, line)` pairs, with the innermost frame first."""
@@ -72,7 +72,7 @@ class _LoadedPlugin:
     def bind(self, options: dict[str, Any], device: str) -> None:
         """Check that the target accepts the options, and store them. Add `device` if the target takes it."""
         if not callable(self._call):
-            raise TypeError(f"the target is {shown(self._call)}, not a function or a class")
+            raise TypeError(f"the target is {describe_value(self._call)}, not a function or a class")
         if "device" in _parameters(self._call):
             options = {"device": device} | options
         _require_accepted(self._call, options)
@@ -108,7 +108,7 @@ class _LoadedPlugin:
         """Call a plug-in that returns a list or generator, and store the result for `advance` to read."""
         values = self._function(method)(*arguments, **keywords)
         if isinstance(values, str | bytes | Mapping) or not isinstance(values, Iterable):
-            raise BadValueError(f"{shown(values)}, not a list or a generator")
+            raise BadValueError(f"{describe_value(values)}, not a list or a generator")
         self._stream = (_check_value(check, value, values) for value in values)
 
     def advance(self) -> list[Any]:
@@ -187,7 +187,7 @@ def _describe_exception(error: BaseException) -> Problem:
     if isinstance(error, BadValueError):
         what = f"returned {error}"
     elif isinstance(error, SystemExit):
-        what = f"called sys.exit({'' if error.code is None else shown(error.code)})"
+        what = f"called sys.exit({'' if error.code is None else describe_value(error.code)})"
     elif isinstance(error, SyntaxError) and error.filename:
         what = f"{type(error).__name__}: {error.msg}"
         frames.append((error.filename, error.lineno or 1))

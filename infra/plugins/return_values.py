@@ -16,7 +16,7 @@ class BadValueError(Exception):
     """A plug-in returned a value of the wrong type or shape."""
 
 
-def shown(value: object) -> str:
+def describe_value(value: object) -> str:
     """Describe a value briefly for an error message, without memory addresses that differ between runs."""
     if value is None or isinstance(value, str | bytes | int | float):
         return reprlib.repr(value)
@@ -31,7 +31,7 @@ def as_list(values: Any, count: int) -> list[Any]:
     if count == 1 and (isinstance(values, int | float) or getattr(values, "ndim", 1) == 0):
         return [values]  # `squeeze()` turns a last batch of one input into a scalar.
     if is_one or not isinstance(values, Iterable):
-        raise BadValueError(f"{shown(values)}, not a list with one value for each input")
+        raise BadValueError(f"{describe_value(values)}, not a list with one value for each input")
     found = list(values.tolist() if hasattr(values, "tolist") else values)
     if len(found) != count:
         raise BadValueError(f"{len(found)} values for {count} inputs")
@@ -44,27 +44,27 @@ def number(value: Any) -> float:
     while isinstance(plain, list | tuple) and len(plain) == 1:
         plain = plain[0]
     if isinstance(plain, str | bytes) or not hasattr(plain, "__float__"):
-        raise BadValueError(f"{shown(value)}, not a number")
+        raise BadValueError(f"{describe_value(value)}, not a number")
     try:
         found = float(plain)
     except (OverflowError, TypeError, ValueError):
         found = math.inf
     if not math.isfinite(found):
-        raise BadValueError(f"{shown(plain)}, not a finite number")
+        raise BadValueError(f"{describe_value(plain)}, not a finite number")
     return found
 
 
 def text(value: Any) -> str:
     """Check that a value is a string that can be encoded as UTF-8, and return it as a plain `str`."""
     if not isinstance(value, str):
-        raise BadValueError(f"{shown(value)}, not a string")
+        raise BadValueError(f"{describe_value(value)}, not a string")
     if value.encode("utf-8", "replace").decode() != value:
         raise BadValueError("a string with lone surrogates")
     return str(value)
 
 
-def labelled(value: Any) -> tuple[float, str]:
+def number_and_text(value: Any) -> tuple[float, str]:
     """Check that a value is a tuple of a finite number and a string, and return it as `(float, str)`."""
     if not isinstance(value, tuple) or len(value) != 2:
-        raise BadValueError(f"{shown(value)}, not a number and a string")
+        raise BadValueError(f"{describe_value(value)}, not a number and a string")
     return number(value[0]), text(value[1])

@@ -9,7 +9,7 @@ from typing import Any, Self, TypeVar, cast
 from pydantic import BaseModel, Field, JsonValue, ValidationInfo, field_validator, model_validator
 
 from nextscale.infra.plugins.source import Source, find_source, is_file, split_target
-from nextscale.infra.safe_yaml import with_types
+from nextscale.infra.safe_yaml import convert_unquoted
 from nextscale.infra.section import Section, is_none
 
 T = TypeVar("T")
@@ -61,7 +61,7 @@ class Plugin(Section):
     @field_validator("options", mode="before")
     @classmethod
     def _with_types(cls, options: Any) -> Any:
-        return with_types(options)
+        return convert_unquoted(options)
 
     @field_validator("target")
     @classmethod

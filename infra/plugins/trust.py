@@ -18,14 +18,14 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import digest
 from nextscale.infra.plugins.settings import Plugin, plugins_in
 
-_NAMED: set[Path] = set()
+_TRUSTED_MARKERS: set[Path] = set()
 """The paths of the trust markers set by this process, in case the user's state folder is not writable."""
 
 
 def trust(settings: Any) -> None:
     """Mark every plug-in in the settings as trusted by this user, for this and later processes."""
     for mark in (mark for _, plugin in plugins_in(settings) for mark in _marker_paths(plugin)):
-        _NAMED.add(mark)
+        _TRUSTED_MARKERS.add(mark)
         with suppress(OSError):
             mark.parent.mkdir(parents=True, exist_ok=True)
             mark.touch()
@@ -36,7 +36,9 @@ def is_trusted(plugin: Plugin) -> bool:
 
     A trusted plug-in must be in the same folder as before, or have the same files.
     """
-    return plugin._is_builtin or any(mark in _NAMED or os.path.exists(mark) for mark in _marker_paths(plugin))
+    return plugin._is_builtin or any(
+        mark in _TRUSTED_MARKERS or os.path.exists(mark) for mark in _marker_paths(plugin)
+    )
 
 
 def require_trusted(settings: Any, recipe: str) -> None:

@@ -22,7 +22,7 @@ from nextscale.jobs.benchmarks.settings import DrawSettings, _AnyKind
 from nextscale.jobs.benchmarks.suite import Case, load_suite
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.diffusion.settings import Refiner
-from nextscale.jobs.generation.device import device_of
+from nextscale.jobs.generation.device import job_device
 from nextscale.jobs.generation.generator import Ask, Generator, refined_by, sample_seeds
 from nextscale.jobs.generation.output_files import images, png_bytes, texts
 from nextscale.jobs.media.images import decode
@@ -63,7 +63,7 @@ class Drawer:
         _, stage, name = spec.asset.split("/")
         models = only_input(spec, f"training/{stage}"), only_input(spec, "tokenizer/decoder")
         generator = Generator.load(
-            *models, spec.settings.level, spec.settings.text_tokenizer, device=device_of(spec)
+            *models, spec.settings.level, spec.settings.text_tokenizer, device=job_device(spec)
         )
         self._generator = generator.refining(Refiner.among(spec.inputs, spec.settings.refinement))
         self._spec, self._prompts, self._keeps_shape = spec, only_input(spec, f"prompts/{name}"), keeps_shape

@@ -10,8 +10,8 @@ from typing import Any
 
 from PIL import Image
 
-from nextscale.infra.plugins.return_values import BadValueError, shown, text
-from nextscale.jobs.media.encoding import encoded
+from nextscale.infra.plugins.return_values import BadValueError, describe_value, text
+from nextscale.jobs.media.encoding import encode_image
 
 
 def prompt_row(value: Any) -> tuple[dict[str, Any], list[bytes]]:
@@ -24,7 +24,7 @@ def prompt_row(value: Any) -> tuple[dict[str, Any], list[bytes]]:
     """
     row = dict(value) if isinstance(value, Mapping) else {"prompt": value}
     if not isinstance(row.get("prompt"), str) or not text(row["prompt"]).strip():
-        raise BadValueError(f"{shown(value)}, not a prompt or a dict with a `prompt`")
+        raise BadValueError(f"{describe_value(value)}, not a prompt or a dict with a `prompt`")
     if "group" in row and not text(row["group"]).strip():
         raise BadValueError("a prompt whose `group` is empty")
     images = row.pop("images", None) or []
@@ -41,5 +41,5 @@ def _file(image: Any) -> bytes:
     if isinstance(image, str | os.PathLike):
         return Path(image).read_bytes()
     if not isinstance(image, Image.Image):
-        raise BadValueError(f"{shown(image)} in `images`, not a PIL image, a path or bytes")
-    return encoded(image.convert("RGBA" if image.has_transparency_data else "RGB"), "PNG")
+        raise BadValueError(f"{describe_value(image)} in `images`, not a PIL image, a path or bytes")
+    return encode_image(image.convert("RGBA" if image.has_transparency_data else "RGB"), "PNG")

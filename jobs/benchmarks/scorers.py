@@ -51,7 +51,7 @@ from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import judge
 from nextscale.jobs.vlm import question as vlm
 from nextscale.jobs.vlm.answer_format import without_thoughts
-from nextscale.jobs.vlm.answer_monitor import Watch
+from nextscale.jobs.vlm.answer_monitor import AnswerMonitor
 from nextscale.jobs.vlm.client import Client
 from nextscale.jobs.vlm.invalid_answers import ECHO, EMPTY, is_copied
 from nextscale.jobs.vlm.request import Message, Request
@@ -339,7 +339,7 @@ class _OfficialRequest(Request[Answer]):
 async def _ask_judge(settings: Judge, queries: Sequence[Query], keep: Keep) -> None:
     client, left = Client(settings, read_key(settings.api_key, "benchmarks")), iter(queries)
     share = max(settings.max_malformed, 1 - settings.min_answered)
-    watch = Watch(settings.model_copy(update={"max_malformed": share}), "scorer")
+    watch = AnswerMonitor(settings.model_copy(update={"max_malformed": share}), "scorer")
 
     async def ask_in_turn() -> None:
         for query in left:

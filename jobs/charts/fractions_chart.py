@@ -38,7 +38,7 @@ _LEGEND_LETTERS, _SWATCH_LETTERS = 96, 9
 """The width of the legend, and of one colour swatch with its margins, in characters."""
 
 
-def rings(groups: Groups, title: str, unit: str) -> bytes:
+def ring_chart(groups: Groups, title: str, unit: str) -> bytes:
     """Plot a sunburst chart, with groups in the inner ring and their members outside, and return its bytes.
 
     Groups run clockwise from the largest, and the legend shows the fraction of each. If there are more groups

@@ -18,7 +18,7 @@ from matplotlib.ft2font import FT2Font
 from matplotlib.layout_engine import ConstrainedLayoutEngine
 from PIL import Image, ImageFont
 
-from nextscale.jobs.media.encoding import encoded
+from nextscale.jobs.media.encoding import encode_image
 
 PAPER = "#ffffff"
 INK = "#1f2933"
@@ -126,9 +126,9 @@ def compress(image: Image.Image) -> bytes:
     data = encode_png(image)
     if len(data) <= MAX_BYTES or max(image.size) > _WEBP_SIDE:
         return data
-    return encoded(image, "WEBP", quality=_QUALITY)
+    return encode_image(image, "WEBP", quality=_QUALITY)
 
 
 def encode_png(image: Image.Image) -> bytes:
     """Encode an image as PNG, without a size limit."""
-    return encoded(image, "PNG", compress_level=6)
+    return encode_image(image, "PNG", compress_level=6)

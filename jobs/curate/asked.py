@@ -27,7 +27,7 @@ from nextscale.jobs.vlm.question import Question
 from nextscale.jobs.vlm.settings import VlmSettings
 from nextscale.jobs.vlm.transcript import Transcript
 from nextscale.jobs.vlm.usage import merge_usage
-from nextscale.jobs.vlm.worker_count import within_memory
+from nextscale.jobs.vlm.worker_count import limit_workers_to_memory
 
 Row = dict[str, Any]
 
@@ -132,7 +132,7 @@ def ask_about_pictures(
         tar_units(captioned),
         asker,
         report,
-        within_memory(spec.resources, spec.settings.vlm),
+        limit_workers_to_memory(spec.resources, spec.settings.vlm),
         arguments=(output, captioned, spec.settings.vlm, spec.cache, *arguments),
         noun="images",
     )

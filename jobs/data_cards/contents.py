@@ -24,8 +24,8 @@ from nextscale.infra.document import parse_id
 from nextscale.infra.manifest import read_manifest
 from nextscale.infra.section import Section
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
-from nextscale.jobs.curate.scores.licences import joined, stated
-from nextscale.jobs.data_cards.licences import published
+from nextscale.jobs.curate.scores.licences import join_licences, read_stated_licence
+from nextscale.jobs.data_cards.licences import publishable_licence
 from nextscale.jobs.data_cards.settings import CardSettings
 
 Row = dict[str, Any]
@@ -81,7 +81,7 @@ def count_contents(
             for folder in inputs.get(key, ()):
                 drop = records.get(read_manifest(folder).partition)
                 for name, licence in _trace_origins(_take_unseen(folder, ids, seen), drop) if drop else ():
-                    part, told = name.partition("/")[0], published(licence, settings.named_licences)
+                    part, told = name.partition("/")[0], publishable_licence(licence, settings.named_licences)
                     found[_family(key), _family(licensor) + f"/{part}" * (part in parts), told] += 1
     for (family, *_), number in found.items():
         families[family] -= number
@@ -144,9 +144,11 @@ def _trace_origins(documents: Sequence[Row], folder: str) -> Iterator[tuple[str,
             used = [by_id.get(parse_id(parent), {}) for parent in document["parents"]]
         else:
             used = [by_name.get(document["source"], {})]
-        yield used[-1].get("source", ""), joined(map(_licence, used))
+        yield used[-1].get("source", ""), join_licences(map(_licence, used))
 
 
 def _licence(record: Row) -> str:
     metadata = json.loads(record.get("metadata") or "{}")
-    return str(record.get(COLUMN) or (stated(metadata) if isinstance(metadata, dict) else UNKNOWN))
+    return str(
+        record.get(COLUMN) or (read_stated_licence(metadata) if isinstance(metadata, dict) else UNKNOWN)
+    )

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from nextscale.jobs.curate.scores.licences import _AND, is_among, joined
+from nextscale.jobs.curate.scores.licences import _AND, is_among, join_licences
 
 OTHER = "other"
 
@@ -20,10 +20,10 @@ _COMMON = re.compile(
 )
 
 
-def published(licence: str, named: Sequence[str]) -> str:
+def publishable_licence(licence: str, named: Sequence[str]) -> str:
     """Return a licence name that is safe to publish, with `other` for each unrecognised part.
 
     A part is recognised if it is a common licence or is in `named`, the licences that the recipe names.
     """
     parts = licence.split(_AND)
-    return joined(one if _COMMON.fullmatch(one) or is_among(one, named) else OTHER for one in parts)
+    return join_licences(one if _COMMON.fullmatch(one) or is_among(one, named) else OTHER for one in parts)

@@ -20,7 +20,7 @@ def as_markdown(card: DataCard) -> str:
     return "\n\n".join([*blocks, *(block for section in sections for block in section(card))]) + "\n"
 
 
-def of_dataset(card: DataCard, left_out: Mapping[str, int]) -> str:
+def render_dataset_readme(card: DataCard, left_out: Mapping[str, int]) -> str:
     """Render the README of an exported dataset. `left_out` counts the omitted curated images by reason."""
     blocks = [
         "---\ntask_categories:\n- text-to-image\n---",

@@ -21,13 +21,13 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.out_of_memory import refuse
+from nextscale.infra.out_of_memory import raise_unless_check_is_off
 from nextscale.jobs.diffusion.backbones import CONDITION_WIDTH, build_backbone
 from nextscale.jobs.diffusion.published import WHERE
 from nextscale.jobs.diffusion.settings import BackboneSettings, Denoising
 from nextscale.jobs.media.tensors import mixed_precision
 from nextscale.jobs.models.load import published_folder
-from nextscale.model.git_lfs import naming_pointers
+from nextscale.model.git_lfs import explain_lfs_pointers
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
 
@@ -199,7 +199,7 @@ class DiffusionDecoder(nn.Module):
                 config = TypeAdapter(DecoderConfig).validate_json(Path(folder, _CONFIG).read_bytes())
                 require_memory(outline(backbone, config, device), torch.device(device), trains=False)
                 decoder = cls(backbone, config, device)
-                with naming_pointers(folder):
+                with explain_lfs_pointers(folder):
                     decoder.restore(load_file(Path(folder, WEIGHTS_FILE)))
             except (OSError, ValueError, SafetensorError) as error:
                 fix = "Use the backbone that it was trained on, or train or export it again"
@@ -228,7 +228,7 @@ def require_memory(decoder: DiffusionDecoder, device: torch.device, *, trains: b
         place = "the GPU" if device.type == "cuda" else "this machine"
         what = f"{'training' if trains else 'generating with'} it takes more than {needed / 2**30:.1f} GiB"
         fix = "Use a larger GPU or a smaller backbone"
-        refuse(UserError(f"{what}, and {place} has {there / 2**30:.1f} free", WHERE, fix))
+        raise_unless_check_is_off(UserError(f"{what}, and {place} has {there / 2**30:.1f} free", WHERE, fix))
 
 
 def _memory(device: torch.device) -> int:

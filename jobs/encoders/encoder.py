@@ -21,7 +21,7 @@ from nextscale.jobs.encoders.encoder_kind import FIX, INPUTS_FILE, SEMANTIC_SETT
 from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder, Tower
 from nextscale.jobs.media.images import fit
 from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.models.load import load_text, published_folder
 from nextscale.jobs.runtime.batch_runner import ON_CPU, Network, Runner
 from nextscale.jobs.runtime.decoding import AnyImage
@@ -111,7 +111,7 @@ def load_encoder(
     Raises:
         UserError: the encoder cannot be loaded.
     """
-    with blaming(setting, FIX):
+    with blame_setting(setting, FIX):
         if published_config(place):
             return PublishedEncoder(place, runner, int8, tower)
         with published_folder(place) as name, runner.loading():

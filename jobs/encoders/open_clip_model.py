@@ -20,7 +20,7 @@ from torch import nn
 from torch.nn.modules.module import register_module_parameter_registration_hook
 
 from nextscale.jobs.encoders.transformers_encoder import Tower
-from nextscale.model.git_lfs import naming_pointers
+from nextscale.model.git_lfs import explain_lfs_pointers
 
 
 class Towers:
@@ -32,7 +32,7 @@ class Towers:
     def __init__(self, name: str, device: str) -> None:
         self._folder, self._device = Path(name.removeprefix("local-dir:")), device
         self._loaded: set[Tower] = set()
-        with naming_pointers(self._folder), _without_weights():
+        with explain_lfs_pointers(self._folder), _without_weights():
             model, _, self.prepare = open_clip.create_model_and_transforms(
                 name, load_weights=False, pretrained_text=False, device=None
             )
@@ -49,7 +49,7 @@ class Towers:
             if (checkpoint := _find_checkpoint_in_dir(self._folder)) is None:
                 raise FileNotFoundError("its folder has no weights")
             self._allocate(tower)
-            with naming_pointers(self._folder), warnings.catch_warnings():
+            with explain_lfs_pointers(self._folder), warnings.catch_warnings():
                 warnings.filterwarnings("ignore", "for .*: copying from a non-meta parameter")
                 open_clip.load_checkpoint(self._model, checkpoint)
             self._loaded.add(tower)

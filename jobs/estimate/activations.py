@@ -20,8 +20,8 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.jobs.diffusion.settings import UPSCALE, BackboneSettings, StageName
-from nextscale.model.memory import counting
-from nextscale.model.meta_init import unallocated
+from nextscale.model.memory import count_memory
+from nextscale.model.meta_init import init_on_meta
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.gradient_checkpointing import checkpoint_blocks
@@ -60,7 +60,7 @@ class Learner:
 
     def build(self, layers: int, dtype: torch.dtype = torch.bfloat16) -> NextScaleTransformer:
         """Build the transformer on the meta device with `layers` layers, and mark its trainable weights."""
-        with unallocated():
+        with init_on_meta():
             model = NextScaleTransformer(replace(self.config, layers=layers))
         model.to(dtype).requires_grad_(not self.frozen)
         for weight in model.new_parameters().values():
@@ -82,7 +82,7 @@ def transformer_step(
     model.model.set_checkpointing(checkpointing)
     model.model.register_forward_pre_hook(lambda _, inputs: (*inputs[:2], _attend, *inputs[3:]))
     batch = pack([[TextPart([0] * (positions - 1))]], config, positions).to("meta")
-    with counting(model, compiled=compiled) as memory:
+    with count_memory(model, compiled=compiled) as memory:
         before: list[int] = []
         for layer in model.model.layers:
             layer.register_forward_pre_hook(lambda *_: before.append(memory.now))
@@ -104,14 +104,14 @@ def _attend(_layer: int, *heads: Tensor) -> Tensor:
 
 
 @cache
-def generating(config: TransformerConfig, schedule: ScaleSchedule, rows: int) -> int:
+def generation_bytes(config: TransformerConfig, schedule: ScaleSchedule, rows: int) -> int:
     """Return the peak bytes of generating an image in bf16: the KV cache and the finest scale's forward pass.
 
     `rows` is the batch size, which classifier-free guidance doubles.
     """
     model = Learner(config).build(1)
     model.config = config  # The KV cache is sized for all layers.
-    with counting(model) as memory, torch.no_grad():
+    with count_memory(model) as memory, torch.no_grad():
         session = Session(model, rows, PROMPT_TOKENS + schedule.tokens + 1)
         codes_BN = torch.empty(rows, schedule.tokens, dtype=torch.int64, device="meta")
         sum_BChw = torch.empty(rows, config.codebook_width, *schedule.grids[-1], device="meta")
@@ -132,13 +132,13 @@ def tokenizer_step(
 
     The teacher and the codebook search are left out, because they keep little memory.
     """
-    with unallocated():
+    with init_on_meta():
         tokenizer, judge = ImageTokenizer(config), PatchDiscriminator().requires_grad_(False)
     distances = [nn.MSELoss(), *([lpips()] if perceptual else [])]
     if checkpointing:
         checkpoint_blocks(tokenizer)
     schedule = square([1, _CELLS], config.stride)
-    with counting(tokenizer, judge, *distances, autocast=autocast) as memory:
+    with count_memory(tokenizer, judge, *distances, autocast=autocast) as memory:
         images_BCHW, losses = _images(schedule), list[Tensor]()
         with torch.set_grad_enabled(not decoder_alone):
             codes_BChw = tokenizer.features(images_BCHW).float()
@@ -154,10 +154,10 @@ def tokenizer_step(
 @cache
 def discriminator_step(autocast: bool) -> float:
     """Return the peak activation bytes per pixel of the discriminator's own loss and its backward pass."""
-    with unallocated():
+    with init_on_meta():
         loss = DiscriminatorLoss(PatchDiscriminator())
     images_BCHW = _images(square([1, _CELLS], 16))
-    with counting(loss, autocast=autocast) as memory:
+    with count_memory(loss, autocast=autocast) as memory:
         memory.add([images_BCHW])
         torch.autograd.backward(loss(images_BCHW, images_BCHW))
     return memory.peak / images_BCHW[:, 0].numel()
@@ -171,11 +171,11 @@ def lpips() -> nn.Module:
     from nextscale.jobs.tokenizer.perceptual import Lpips
 
     # torch warns that the state dict is not loaded into meta tensors.
-    with unallocated(), warnings.catch_warnings(action="ignore"):
+    with init_on_meta(), warnings.catch_warnings(action="ignore"):
         return Lpips(vgg16().state_dict()).to("meta")
 
 
-def coding(
+def tokenizer_inference_bytes(
     task: Literal["encode", "decode"], config: TokenizerConfig, schedule: ScaleSchedule, images: int
 ) -> float:
     """Return the peak bytes, including weights, for an fp32 tokenizer to encode or decode a batch of images.
@@ -190,7 +190,7 @@ def coding(
 @cache
 def _inference_bytes_per_pixel(task: str, config: TokenizerConfig) -> float:
     tokenizer, schedule = outline(config), square([1, _CELLS], config.stride)
-    with counting(tokenizer) as memory, torch.no_grad():
+    with count_memory(tokenizer) as memory, torch.no_grad():
         if task == "encode":
             tokenizer.features(_images(schedule))
         else:
@@ -202,17 +202,17 @@ def _inference_bytes_per_pixel(task: str, config: TokenizerConfig) -> float:
 @cache
 def outline(config: TokenizerConfig) -> ImageTokenizer:
     """Return an image tokenizer on the meta device. It is cached, so callers must not modify it."""
-    with unallocated():
+    with init_on_meta():
         return ImageTokenizer(config)
 
 
 @cache
 def weights(config: TokenizerConfig) -> int:
     """Return the parameter count of an image tokenizer with this configuration."""
-    return numbers(outline(config))
+    return count_parameters(outline(config))
 
 
-def numbers(network: nn.Module | None) -> int:
+def count_parameters(network: nn.Module | None) -> int:
     """Return a network's parameter count, or 0 for None."""
     return sum(weight.numel() for weight in network.parameters()) if network else 0
 
@@ -224,10 +224,10 @@ def embedding(width: int, wide: int, layers: int, tokens: int) -> tuple[int, flo
     `wide` is the feed-forward width, and `tokens` is the number of tokens per image.
     """
     config = TokenizerConfig(vision_width=width, vision_intermediate=wide, vision_heads=1, vision_layers=2)
-    with unallocated():
+    with init_on_meta():
         tower = build_vision_tower(config)
-    whole = numbers(tower) + (layers - 2) * numbers(tower.core.encoder.layers[0])
-    with counting(tower, autocast=True) as memory, torch.no_grad():
+    whole = count_parameters(tower) + (layers - 2) * count_parameters(tower.core.encoder.layers[0])
+    with count_memory(tower, autocast=True) as memory, torch.no_grad():
         tower(_images(square([1, _CELLS], config.stride)))
     return 4 * whole, memory.peak * tokens / (_IMAGES * _CELLS**2)
 
@@ -237,7 +237,7 @@ def training(build: Callable[[], tuple[nn.Module, Callable[[], Tensor]]]) -> int
     """Return the peak activation bytes of one training step, under autocast, of the network from `build`."""
     with torch.device("meta"):
         network, forward = build()
-    with counting(network, autocast=True) as memory:
+    with count_memory(network, autocast=True) as memory:
         torch.autograd.backward(forward())
     return memory.peak
 
@@ -273,9 +273,9 @@ def diffusion_step(
     if checkpointing:
         decoder.backbone.network.enable_gradient_checkpointing()
     size = config.upscale * schedule.height, config.upscale * schedule.width
-    with counting(decoder) as encoding:
+    with count_memory(decoder) as encoding:
         latents_1Lyx = decoder.backbone.autoencoder.encode(torch.empty(1, 3, *size, device="meta"))
-    with counting(decoder, autocast=True) as memory, torch.set_grad_enabled(learns):
+    with count_memory(decoder, autocast=True) as memory, torch.set_grad_enabled(learns):
         features_1Fhw = torch.empty(1, config.features, *schedule.grids[-1], device="meta")
         condition = decoder.condition(features_1Fhw, latents_1Lyx.shape[2:])
         text = decoder.backbone.read([""])

@@ -60,7 +60,7 @@ class Hardware:
     """Whether the GPU model is only an assumption, because it was neither detected nor named."""
 
 
-def card_named(name: str, where: str) -> Card:
+def parse_card(name: str, where: str) -> Card:
     """Look up a GPU by a name such as `rtx4090` or `A100 80GB`, or build a generic one from a size in GiB.
 
     Raises:

@@ -15,9 +15,9 @@ from nextscale.jobs.curate.pictures.settings import EmbedSettings
 from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.diffusion.settings import DiffusionEvaluationSettings, Refinement
 from nextscale.jobs.estimate import activations
-from nextscale.jobs.estimate.activations import Learner, coding
-from nextscale.jobs.estimate.loads import Load, Need, Setup, largest
-from nextscale.jobs.estimate.training_memory import weights_of
+from nextscale.jobs.estimate.activations import Learner, tokenizer_inference_bytes
+from nextscale.jobs.estimate.loads import Load, Need, Setup, largest_schedule
+from nextscale.jobs.estimate.training_memory import count_transformer_parameters
 from nextscale.jobs.evaluate.settings import EvaluateSettings, InContextSettings, MetricsSettings, Sampling
 from nextscale.jobs.extract.codes import batch_size
 from nextscale.jobs.extract.settings import Tokens, TokensSettings
@@ -59,7 +59,7 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
                 setup, settings.level, own.samples_per_prompt, own.sampling, settings.refinement
             )
         case MetricsSettings():
-            images = min(_MEASURED_IMAGES, _MEASURED_TOKENS // largest(settings.level).tokens)
+            images = min(_MEASURED_IMAGES, _MEASURED_TOKENS // largest_schedule(settings.level).tokens)
             refinement = getattr(settings, "refinement", None)
             yield _generation(
                 setup, settings.level, images, settings.sampling, refinement, more=_JUDGES_BYTES
@@ -70,7 +70,7 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
             # This is an upper bound: each input image is taken to use as much KV cache as a generated one.
             read = 2 * recipe.curation.edit.in_context.examples + 1
             rows = read * rows_per_image(settings.sampling)
-            cache = activations.generating(setup.transformer, largest(settings.level), rows)
+            cache = activations.generation_bytes(setup.transformer, largest_schedule(settings.level), rows)
             yield _generation(setup, settings.level, 1, settings.sampling, None, more=cache)
         case DrawSettings():
             benchmark = recipe.benchmarks[key.rpartition("/")[2]]
@@ -79,12 +79,14 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
             yield _generation(setup, settings.level, images, settings.sampling, settings.refinement, None)
         case ReplaySettings():
             level = recipe.levels[next(iter(recipe.stages.values())).level]
-            images = _REPLAYED_TOKENS // largest(level).tokens
+            images = _REPLAYED_TOKENS // largest_schedule(level).tokens
             yield _generation(setup, level, images, recipe.evaluation.sampling, None, None)
         case TokenizerEvaluationSettings():
-            yield _reconstruction(setup, largest(*settings.levels.values()), None)
+            yield _reconstruction(setup, largest_schedule(*settings.levels.values()), None)
         case DiffusionEvaluationSettings() | CodebookSettings():
-            yield _reconstruction(setup, largest(settings.level), getattr(settings, "refinement", None))
+            yield _reconstruction(
+                setup, largest_schedule(settings.level), getattr(settings, "refinement", None)
+            )
 
 
 def image_generation_bytes(setup: Setup, schedule: ScaleSchedule, sampling: Sampling, images: int) -> float:
@@ -92,8 +94,11 @@ def image_generation_bytes(setup: Setup, schedule: ScaleSchedule, sampling: Samp
 
     Images are decoded after the KV cache is freed, so the larger of the two phases counts.
     """
-    codes = activations.generating(setup.transformer, schedule, images * rows_per_image(sampling))
-    decoded = coding("decode", setup.decoder, schedule, min(images, max_decode_batch(schedule))) / 2
+    codes = activations.generation_bytes(setup.transformer, schedule, images * rows_per_image(sampling))
+    decoded = (
+        tokenizer_inference_bytes("decode", setup.decoder, schedule, min(images, max_decode_batch(schedule)))
+        / 2
+    )
     return max(codes + 2 * activations.weights(setup.decoder), decoded)
 
 
@@ -117,9 +122,9 @@ def _generation(
     workers: int | None = 1,
     more: float = 0,
 ) -> Load:
-    schedule = largest(level)
+    schedule = largest_schedule(level)
     held = (
-        2 * weights_of(Learner(setup.transformer)).whole
+        2 * count_transformer_parameters(Learner(setup.transformer)).whole
         + _diffusion_bytes(setup, refinement, schedule)
         + more
     )
@@ -130,7 +135,10 @@ def _generation(
 
 
 def _reconstruction(setup: Setup, schedule: ScaleSchedule, refinement: Refinement | None) -> Load:
-    peak = max(coding("encode", setup.decoder, schedule, 1), coding("decode", setup.decoder, schedule, 1))
+    peak = max(
+        tokenizer_inference_bytes("encode", setup.decoder, schedule, 1),
+        tokenizer_inference_bytes("decode", setup.decoder, schedule, 1),
+    )
     need = setup.of_batches(lambda _: peak + _diffusion_bytes(setup, refinement, schedule), 1)
     return Load(lambda _: need)
 
@@ -145,12 +153,12 @@ def _diffusion_bytes(setup: Setup, refinement: Refinement | None, schedule: Scal
 
 def _extraction(setup: Setup) -> Load:
     recipe = setup.recipe
-    schedules = [largest(recipe.levels[name]) for name in recipe.image_levels or recipe.levels]
+    schedules = [largest_schedule(recipe.levels[name]) for name in recipe.image_levels or recipe.levels]
 
     def at_level(tokens: Tokens, schedule: ScaleSchedule) -> Need:
         size = tokens.batch_size or batch_size("cuda")(schedule)
         return setup.of_batches(
-            partial(coding, "encode", setup.encoder, canvas(schedule, tokens.views)),
+            partial(tokenizer_inference_bytes, "encode", setup.encoder, canvas(schedule, tokens.views)),
             min(size, recipe.inference.batch_size or size),
             tokens.workers or recipe.inference.workers,
             tokens.gpus_per_worker,

@@ -122,7 +122,7 @@ class Setup:
         return Need(gib, min(here, workers or here) * PROCESS_GIB)
 
 
-def largest(*levels: Level) -> ScaleSchedule:
+def largest_schedule(*levels: Level) -> ScaleSchedule:
     """Return the scale schedule that needs the most memory among all schedules of these levels."""
     schedules = (one for level in levels for one in level.schedules())
     return max(schedules, key=lambda one: (one.lengths[-1], one.tokens))

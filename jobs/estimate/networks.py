@@ -19,8 +19,8 @@ from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode
 
 from nextscale.jobs.diffusion.settings import BackboneSettings
-from nextscale.jobs.estimate.activations import Learner, numbers
-from nextscale.jobs.estimate.training_memory import weights_of
+from nextscale.jobs.estimate.activations import Learner, count_parameters
+from nextscale.jobs.estimate.training_memory import count_transformer_parameters
 from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.models.load import load_text, preset_config
 from nextscale.jobs.recipe import Recipe
@@ -97,7 +97,11 @@ def transformer_step(config: TransformerConfig, document: Sequence[Part], copies
         model, batch = NextScaleTransformer(config), pack([document] * copies, config)
         return model, lambda: model(batch).loss_sum
 
-    return Pass(3 * copies * document_flops(document, config), weights_of(Learner(config)).whole, build)
+    return Pass(
+        3 * copies * document_flops(document, config),
+        count_transformer_parameters(Learner(config)).whole,
+        build,
+    )
 
 
 @cache
@@ -225,7 +229,7 @@ def counted(build: Build, untimed_flops: float = 0) -> Pass:
         network, forward = build()
     with KnownShapes(), FlopCounterMode(display=False) as counter:
         _run(forward)
-    return Pass(counter.get_total_flops() + untimed_flops, numbers(network), build, untimed_flops)
+    return Pass(counter.get_total_flops() + untimed_flops, count_parameters(network), build, untimed_flops)
 
 
 def _run(forward: Callable[[], Tensor]) -> None:

@@ -10,14 +10,23 @@ from pydantic import BaseModel
 
 from nextscale.jobs.diffusion.settings import DiffusionSettings, DiffusionStage
 from nextscale.jobs.estimate import activations
-from nextscale.jobs.estimate.activations import PROMPT_TOKENS, Learner, coding
+from nextscale.jobs.estimate.activations import PROMPT_TOKENS, Learner, tokenizer_inference_bytes
 from nextscale.jobs.estimate.inference_loads import image_generation_bytes, max_decode_batch, rows_per_image
-from nextscale.jobs.estimate.loads import Changes, Load, Need, Setup, halves, largest
+from nextscale.jobs.estimate.loads import Changes, Load, Need, Setup, halves, largest_schedule
 from nextscale.jobs.estimate.network_sizes import known_backbone
 from nextscale.jobs.estimate.networks import semantic_step
-from nextscale.jobs.estimate.training_memory import TokenizerTraining, TransformerTraining, weights_of
+from nextscale.jobs.estimate.training_memory import (
+    TokenizerTraining,
+    TransformerTraining,
+    count_transformer_parameters,
+)
 from nextscale.jobs.models.resolve import find_export
-from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings, SceneEdits, _with_networks
+from nextscale.jobs.reinforce.settings import (
+    Reinforcement,
+    ReinforceSettings,
+    SceneEdits,
+    _rewards_with_networks,
+)
 from nextscale.jobs.semantic.settings import SemanticEncoder, SemanticSettings
 from nextscale.jobs.tokenizer.settings import TokenizerSettings, TokenizerShared
 from nextscale.jobs.train.run import PADDED_TO
@@ -83,7 +92,7 @@ def _stage_remedies(setup: Setup, stage: Stage) -> list[Changes]:
     most = min(max(setup.hardware.gpus, stage.workers), stage.packs_per_step)
     if most > (stage.min_workers or stage.workers):
         batches.append({"workers": most, "min_workers": most if stage.min_workers else None})
-    shortest = 2 * largest(*(setup.recipe.levels[name] for name in stage.levels)).tokens
+    shortest = 2 * largest_schedule(*(setup.recipe.levels[name] for name in stage.levels)).tokens
     batches += [{"packing.max_tokens": n} for n in halves(stage.packing.max_tokens)[1:] if n >= shortest]
     return [
         {**optimizer, **state, **batch} for state, optimizer, batch in product(states, optimizers, batches)
@@ -91,7 +100,7 @@ def _stage_remedies(setup: Setup, stage: Stage) -> list[Changes]:
 
 
 def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
-    schedule, own = largest(settings.level), settings.reinforcement
+    schedule, own = largest_schedule(settings.level), settings.reinforcement
     context = PROMPT_TOKENS + schedule.tokens * isinstance(own.prompts, SceneEdits)
     workers, scored = setup.workers(own.workers), sum(schedule.lengths[: own.scales])
 
@@ -109,12 +118,15 @@ def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
             compiled=False,
             scored=rows * scored,
         )
-        weights, peak = weights_of(learner), training.peak + 2 * activations.weights(setup.decoder)
+        weights, peak = (
+            count_transformer_parameters(learner),
+            training.peak + 2 * activations.weights(setup.decoder),
+        )
         if not section.rollout_actors:
             peak = max(
                 peak, training.state + image_generation_bytes(setup, schedule, section.sampling, images)
             )
-            peak += _REWARD_BYTES * len(_with_networks(section, setup.recipe.inference))
+            peak += _REWARD_BYTES * len(_rewards_with_networks(section, setup.recipe.inference))
         reference = 2 * weights.whole * bool(section.kl_weight and not rank)
         each, first = training.host
         snapshots = 2 * weights.learning * (section.lag + 1) * bool(section.lag or section.rollout_actors)
@@ -127,8 +139,8 @@ def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
 
 
 def _rollout_load(setup: Setup, settings: ReinforceSettings) -> Load:
-    schedule, own = largest(settings.level), settings.reinforcement
-    model = 2 * weights_of(Learner(setup.transformer)).whole
+    schedule, own = largest_schedule(settings.level), settings.reinforcement
+    model = 2 * count_transformer_parameters(Learner(setup.transformer)).whole
     need = setup.of_batches(
         lambda images: model + image_generation_bytes(setup, schedule, own.sampling, images),
         min(own.pictures_per_batch, own.pictures_per_prompt),
@@ -141,8 +153,10 @@ def _tokenizer_load(setup: Setup, settings: TokenizerSettings) -> Load:
     name, own = settings.stage_name, settings.tokenizer
     config = setup.decoder if name == "decoder" else setup.encoder
     config = config.pixel_branch() if name == "pixel" else config
-    steps = list(zip(map(largest, settings.levels), own.batch_sizes(settings.levels), strict=True))
-    fitting_codes = max(coding("encode", config, one, max_decode_batch(one)) for one, _ in steps)
+    steps = list(zip(map(largest_schedule, settings.levels), own.batch_sizes(settings.levels), strict=True))
+    fitting_codes = max(
+        tokenizer_inference_bytes("encode", config, one, max_decode_batch(one)) for one, _ in steps
+    )
 
     def need(shared: TokenizerShared) -> Need:
         workers = setup.workers(shared.workers)
@@ -183,7 +197,7 @@ def _semantic_load(setup: Setup, settings: SemanticSettings) -> Load:
 
 
 def _diffusion_load(setup: Setup, settings: DiffusionSettings) -> Load:
-    name, schedule = settings.stage_name, largest(settings.level)
+    name, schedule = settings.stage_name, largest_schedule(settings.level)
     workers = setup.workers(settings.stage.workers)
     share = max(1, settings.stage.batch_size // workers)
 
@@ -192,7 +206,7 @@ def _diffusion_load(setup: Setup, settings: DiffusionSettings) -> Load:
             settings.backbone, setup.encoder, schedule, name, True, stage.gradient_checkpointing
         )
         images = min(share, stage.pictures_at_once or share)
-        encoding = coding("encode", setup.encoder, schedule, images)
+        encoding = tokenizer_inference_bytes("encode", setup.encoder, schedule, images)
         learning = 4 * activations.weights(setup.encoder) + images * step.image
         peak = step.weights + 3 * step.learning + max(encoding, learning)
         return setup.of_training(peak, workers, max(step.weights, 3 * step.learning / workers))

@@ -10,9 +10,9 @@ import torch
 from torch import Tensor
 
 from nextscale.jobs.estimate import activations
-from nextscale.jobs.estimate.activations import Learner, numbers
+from nextscale.jobs.estimate.activations import Learner, count_parameters
 from nextscale.jobs.train.deepspeed_setup import MOST_IN_BUCKET
-from nextscale.model.meta_init import unallocated
+from nextscale.model.meta_init import init_on_meta
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.tokenizer.losses import PatchDiscriminator
@@ -35,7 +35,7 @@ class ParameterCounts:
 
 
 @cache
-def weights_of(learner: Learner) -> ParameterCounts:
+def count_transformer_parameters(learner: Learner) -> ParameterCounts:
     """Count a transformer's parameters by building it with one layer and multiplying by the layer count."""
     model = learner.build(1)
     in_layer = set(model.model.layers.parameters())
@@ -49,7 +49,7 @@ def weights_of(learner: Learner) -> ParameterCounts:
         learning=count(lambda one: one.requires_grad),
         matrices=count(lambda one: one.requires_grad and one.ndim == 2 and one in in_layer),
         largest=max((one.numel() for one in model.parameters() if one.requires_grad), default=0),
-        heads=numbers(model.lm_head) + numbers(model.visual_head),
+        heads=count_parameters(model.lm_head) + count_parameters(model.visual_head),
     )
 
 
@@ -80,7 +80,12 @@ class TransformerTraining:
             self.learner, self.positions, self.checkpointing, dtype, self.compiled, self.scored
         )
         is_reduced = self.zero_stage in (2, 3) or (self.zero_stage == 1 and self.workers > 1)
-        update = 4 * weights_of(self.learner).learning / self.workers * (is_reduced and not self.offload)
+        update = (
+            4
+            * count_transformer_parameters(self.learner).learning
+            / self.workers
+            * (is_reduced and not self.offload)
+        )
         return self.state + max(step, update)
 
     @property
@@ -89,7 +94,7 @@ class TransformerTraining:
 
         The first worker gathers the whole model to publish it.
         """
-        weights = weights_of(self.learner)
+        weights = count_transformer_parameters(self.learner)
         share = weights.learning / self.workers
         checkpoint, offloaded = 12 * share, 18 * share * self.offload
         return checkpoint + offloaded, 4 * weights.whole
@@ -97,7 +102,7 @@ class TransformerTraining:
     @property
     def state(self) -> float:
         """The GPU bytes of weights, gradients and optimizer state, between two batches of a step."""
-        weights = weights_of(self.learner)
+        weights = count_transformer_parameters(self.learner)
         whole, learning = weights.whole, weights.learning
         if self.zero_stage is None:
             return 4 * whole + 12 * learning - 4 * weights.matrices * self.muon
@@ -143,11 +148,11 @@ class TokenizerTraining:
     def state(self) -> float:
         """The GPU bytes of weights, gradients and optimizer state, including all their copies."""
         tokenizer, whole = activations.outline(self.config), activations.weights(self.config)
-        learning = numbers(tokenizer.pixel_decoder) if self.decoder_alone else whole
-        teacher = 0 if self.decoder_alone else numbers(tokenizer.semantic_encoder)
+        learning = count_parameters(tokenizer.pixel_decoder) if self.decoder_alone else whole
+        teacher = 0 if self.decoder_alone else count_parameters(tokenizer.semantic_encoder)
         vgg = sum(one.numel() for one in activations.lpips().buffers()) if self.perceptual else 0
-        with unallocated():
-            judge = numbers(PatchDiscriminator()) if self.judged else 0
+        with init_on_meta():
+            judge = count_parameters(PatchDiscriminator()) if self.judged else 0
         buckets, cast = 4 * (self.workers > 1), 2 * self.autocast
         return (
             4 * ((1 + self.averaged) * whole + teacher + vgg) + (12 + buckets + cast) * learning + 16 * judge

@@ -20,7 +20,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.evaluate.metrics_table import HELD_OUT, OWN, REAL, RECONSTRUCTED, SHUFFLED, TRAINING
 from nextscale.jobs.evaluate.real_images import RealImage, Split
 from nextscale.jobs.evaluate.settings import LEAST_IMAGES, MetricsSettings, Sampling
-from nextscale.jobs.generation.device import device_of
+from nextscale.jobs.generation.device import job_device
 from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
 from nextscale.jobs.generation.out_of_memory import generate_within_memory
 from nextscale.jobs.generation.output_files import images, png_bytes
@@ -76,7 +76,7 @@ def make_sets(spec: JobSpec[MetricsSettings], split: Split, report: Reporter) ->
             tokenizer,
             settings.level,
             settings.model.text_tokenizer,
-            device=device_of(spec),
+            device=job_device(spec),
         )
     )
     sample = partial(_generate, sampling=settings.sampling, seed=spec.seed)

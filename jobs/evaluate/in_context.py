@@ -37,11 +37,11 @@ from nextscale.jobs.curate.quotas import lot
 from nextscale.jobs.curate.show import show
 from nextscale.jobs.evaluate.settings import InContextSettings
 from nextscale.jobs.formats.curated_tars import iter_unit
-from nextscale.jobs.generation.device import device_of
+from nextscale.jobs.generation.device import job_device
 from nextscale.jobs.generation.generator import Generator, sample_seeds
 from nextscale.jobs.generation.output_files import images, png_bytes
 from nextscale.jobs.media.images import fit_to
-from nextscale.jobs.pack.inputs import _held_out
+from nextscale.jobs.pack.inputs import _held_out_reasons
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import verify
 from nextscale.model.scales import nearest
@@ -86,7 +86,7 @@ def run(spec: JobSpec[InContextSettings], report: Reporter) -> Manifest:
     folders = only_input(spec, f"training/{stage}"), only_input(spec, "tokenizer/decoder")
     load = cache(
         partial(
-            Generator.load, *folders, settings.level, settings.model.text_tokenizer, device=device_of(spec)
+            Generator.load, *folders, settings.level, settings.model.text_tokenizer, device=job_device(spec)
         )
     )
     done, receipts = output.receipts(), []
@@ -108,7 +108,7 @@ def _cases(folder: str, settings: InContextSettings, seed: int) -> list[_Case]:
     table = kept_rows(read_table(storage.join(folder, CATALOGUE), columns)).sort_by("sample_id")
     origins = pa.ListArray.from_arrays(np.arange(len(table) + 1), table["origin"].combine_chunks())
     # The tars are sorted by sample id, which is a hash, so the first rows are a random sample from few tars.
-    held = table.filter(pa.array(_held_out(origins, settings.held_out, seed) > 0))[: settings.queries]
+    held = table.filter(pa.array(_held_out_reasons(origins, settings.held_out, seed) > 0))[: settings.queries]
     queries = held.to_pylist()
     pool = table.filter(pc.is_in(table["unit"], held["unit"].unique()))[:10_000].to_pylist()
     others = [_control(query, pool, seed) for query in queries]

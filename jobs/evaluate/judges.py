@@ -18,7 +18,7 @@ from torch import Tensor
 from nextscale.infra.inference import Inference
 from nextscale.jobs.encoders.transformers_encoder import CPU_BATCH, PublishedEncoder
 from nextscale.jobs.evaluate.settings import FID, INCEPTION, TEXT_ENCODER, is_inception
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.runtime.batch_runner import Network, Runner
 from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.hub import local_file
@@ -47,7 +47,7 @@ def load_judge(
     """
     require_judge(name, setting)
     runner = Runner(device, inference or Inference())
-    with blaming(setting, _FIX):
+    with blame_setting(setting, _FIX):
         if is_inception(name) or setting == FID:
             return InceptionJudge(name, runner, setting)
         encoder = PublishedEncoder(name, runner)
@@ -64,7 +64,7 @@ def require_judge(name: str, setting: str) -> None:
     Raises:
         UserError: the encoder is not available, or cannot do what the setting needs.
     """
-    with blaming(setting, "Use SigLIP, SigLIP 2 or CLIP" if setting == TEXT_ENCODER else _FIX):
+    with blame_setting(setting, "Use SigLIP, SigLIP 2 or CLIP" if setting == TEXT_ENCODER else _FIX):
         if setting != TEXT_ENCODER and (is_inception(name) or setting == FID):
             return
         if is_inception(name):

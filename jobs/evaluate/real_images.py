@@ -28,7 +28,7 @@ from nextscale.jobs.curate.t2i.tar_offsets import documents_in
 from nextscale.jobs.evaluate.settings import MetricsSettings
 from nextscale.jobs.formats.token_readers import damage_named
 from nextscale.jobs.media.images import DecodeError, decode, fit_to
-from nextscale.jobs.pack.inputs import _held_out
+from nextscale.jobs.pack.inputs import _held_out_reasons
 from nextscale.jobs.pack.records import make_salt, shuffle_keys
 from nextscale.model.scales import ScaleSchedule
 
@@ -114,7 +114,7 @@ def _still_held_out(rows: pa.Table, spec: JobSpec[MetricsSettings]) -> pa.Table:
     A later stage may hold out a smaller fraction, and see the other images in dialogues or edits.
     """
     origins = pa.ListArray.from_arrays(np.arange(len(rows) + 1), rows["sample_id"].combine_chunks())
-    return rows.filter(_held_out(origins, spec.settings.held_out, spec.seed) > 0)
+    return rows.filter(_held_out_reasons(origins, spec.settings.held_out, spec.seed) > 0)
 
 
 def _sample_rows(tables: Iterable[pa.Table], most: int, salt: int) -> tuple[dict[str, str], int]:

@@ -32,7 +32,7 @@ from nextscale.jobs.charts.sheets import SampleRow, contact_sheet, sample_grid
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings, Prompts
-from nextscale.jobs.generation.device import device_of
+from nextscale.jobs.generation.device import job_device
 from nextscale.jobs.generation.generator import Generator, sample_seeds
 from nextscale.jobs.generation.output_files import png_bytes
 from nextscale.jobs.scenes.prompts import chance, evaluated_prompts
@@ -174,7 +174,11 @@ def _load(spec: JobSpec[EvaluateSettings]) -> Generator:
     (checkpoint,) = spec.inputs[f"training/{spec.asset.split('/')[1]}"]
     (tokenizer,) = spec.inputs["tokenizer/decoder"]
     generator = Generator.load(
-        checkpoint, tokenizer, spec.settings.level, spec.settings.model.text_tokenizer, device=device_of(spec)
+        checkpoint,
+        tokenizer,
+        spec.settings.level,
+        spec.settings.model.text_tokenizer,
+        device=job_device(spec),
     )
     return generator.refining(Refiner.among(spec.inputs, spec.settings.refinement))
 

@@ -106,7 +106,7 @@ def revisions(home: str, settings: BaseModel) -> dict[str, str]:
     return {name: commit for name, commit in found if commit}
 
 
-def pinned(home: str, settings: S) -> S:
+def apply_pins(home: str, settings: S) -> S:
     """Return the settings with the pinned commit appended to each hub model's name, for the model loaders."""
     commits = revisions(home, settings)
     if not commits:

@@ -29,7 +29,7 @@ def choose_device(name: str | torch.device | None) -> torch.device:
         raise UserError(what, "device", "Use `cpu`, or a GPU of this machine") from error
 
 
-def device_of(spec: JobSpec[Any]) -> str | None:
+def job_device(spec: JobSpec[Any]) -> str | None:
     """Return the device name for a generation job: `cpu` if the recipe's `device` asks for it, else None.
 
     None means that a GPU is used if there is one. The recipe key `inference.device` alone moves only the

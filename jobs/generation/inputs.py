@@ -32,7 +32,7 @@ _GREY_TOLERANCE = 16
 """The largest difference between the channels of a pixel, out of 255, at which it still counts as grey."""
 
 
-def normalised(prompts: str | Iterable[str]) -> list[str]:
+def normalise_prompts(prompts: str | Iterable[str]) -> list[str]:
     """Return one prompt or several as a list, with each normalised like the training captions.
 
     Raises:

@@ -19,7 +19,7 @@ from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.generation import cautions, output_files
 from nextscale.jobs.generation.generator import Ask, Generator, _TotalProgress, refined_by, sample_seeds
 from nextscale.jobs.generation.image_folder import OutputFolder
-from nextscale.jobs.generation.inputs import ImageInput, normalised, read_images, read_mask
+from nextscale.jobs.generation.inputs import ImageInput, normalise_prompts, read_images, read_mask
 from nextscale.jobs.generation.options import Options, checked
 from nextscale.jobs.generation.output_files import IMAGE_MARK, Generation, Mode, Written, with_pictures
 from nextscale.jobs.generation.task import Task
@@ -136,7 +136,11 @@ class Model:
             mode: the kind of output: `picture` (an image), `text`, `think` (a chain of thought, then an
                 image), or `interleaved` (text and images).
         """
-        options, prompts, inputs = checked(options, mode == "text"), normalised(prompt), read_images(images)
+        options, prompts, inputs = (
+            checked(options, mode == "text"),
+            normalise_prompts(prompt),
+            read_images(images),
+        )
         mask, count = _mask_of(mask, inputs), options.get("n") or 1
         self._warn(prompts, inputs, mode, mask is not None, options)
         batches = len(prompts) * math.ceil(count / _BATCH)
@@ -170,7 +174,7 @@ class Model:
             UserError: the folder has files that would be overwritten, or was started with other prompts,
                 options or weights.
         """
-        options, texts, inputs = checked(options), normalised(prompts), read_images(images)
+        options, texts, inputs = checked(options), normalise_prompts(prompts), read_images(images)
         if options.get("show_scales"):
             raise UserError("a folder has one image for each sample", "show_scales", "Leave it out")
         if not texts:

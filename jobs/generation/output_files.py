@@ -16,7 +16,7 @@ from PIL import Image
 from PIL.PngImagePlugin import PngInfo
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.media.encoding import encoded
+from nextscale.jobs.media.encoding import encode_image
 
 Written = Sequence[str | Image.Image]
 """A generated sample or a dialogue turn: a sequence of strings and images, in order."""
@@ -130,4 +130,4 @@ def png_bytes(image: Image.Image, made_by: Mapping[str, object]) -> bytes:
     """Encode an image as a PNG, with the provenance `made_by` stored as JSON in a text chunk."""
     info = PngInfo()
     info.add_itxt(PNG_KEY, json.dumps(dict(made_by), sort_keys=True, ensure_ascii=False))
-    return encoded(image, "PNG", pnginfo=info)
+    return encode_image(image, "PNG", pnginfo=info)

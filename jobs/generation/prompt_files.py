@@ -12,7 +12,7 @@ from typing import Any
 from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.text import decode_file, split_lines
 from nextscale.jobs.sources import is_text
-from nextscale.jobs.sources.columns import column_key, listed
+from nextscale.jobs.sources.columns import column_key, format_columns
 from nextscale.jobs.sources.files import DAMAGE
 from nextscale.jobs.sources.text_files.delimited import is_table, open_table
 from nextscale.jobs.sources.text_files.json_lines import is_json, iter_lines
@@ -117,7 +117,7 @@ def _rows(file: str, opener: Opener) -> list[tuple[str, dict[str, Any]]] | None:
         if has_header or has_numbers:
             names = table.columns if table.has_header else rows[0].cells.values()
             fix = "Name the prompts' column `prompt`, or use the extension .txt for one prompt per line"
-            raise UserError(f"no column 'prompt' among {listed(names)}", file, fix)
+            raise UserError(f"no column 'prompt' among {format_columns(names)}", file, fix)
         return None
     found = []
     for row in rows:

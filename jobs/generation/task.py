@@ -16,7 +16,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generation.generator import Ask, Generator, of_images
 from nextscale.jobs.generation.input_frame import Frame, composite_on_white
-from nextscale.jobs.generation.inputs import normalised
+from nextscale.jobs.generation.inputs import normalise_prompts
 from nextscale.jobs.generation.mask_prompts import guess_kind
 from nextscale.jobs.generation.options import Options
 from nextscale.jobs.generation.out_of_memory import within_memory
@@ -76,7 +76,7 @@ class Task:
         self._caption = "" if any(map(images, turns)) or mode == "interleaved" else prompt
         limits = options.get("max_text") or Ask.max_text, options.get("max_images") or Ask.max_images
         self._request = self.generator.request(self.generator.read(turns, mode), 0, mode, *limits)
-        if negative := normalised(options.get("negative_prompt") or "")[0]:
+        if negative := normalise_prompts(options.get("negative_prompt") or "")[0]:
             self._set_negative_prompt(negative, [image for turn in turns for image in images(turn)])
         if mask is not None:
             self._inpaint()

@@ -27,7 +27,7 @@ _PROFILE_PART = 65_519
 """The number of bytes of an ICC profile that fit into one JPEG segment."""
 
 
-def portable(data: bytes, private: bool = False, suffix: str | None = None) -> tuple[str, bytes]:
+def make_portable(data: bytes, private: bool = False, suffix: str | None = None) -> tuple[str, bytes]:
     """Convert an image file to a widely supported format, and return the extension and the bytes.
 
     The pixels are only re-encoded if that cannot be avoided.
@@ -47,11 +47,11 @@ def portable(data: bytes, private: bool = False, suffix: str | None = None) -> t
     image = decode_rgba(data, sys.maxsize)
     if suffix == "jpg":
         image.thumbnail((_LARGEST_JPEG, _LARGEST_JPEG))
-        return encoded(_to_rgb(image).convert("RGBA"), suffix)
-    return encoded(image, suffix or own)
+        return encode_png_or_jpeg(_to_rgb(image).convert("RGBA"), suffix)
+    return encode_png_or_jpeg(image, suffix or own)
 
 
-def encoded(image: Image.Image, suffix: str) -> tuple[str, bytes]:
+def encode_png_or_jpeg(image: Image.Image, suffix: str) -> tuple[str, bytes]:
     """Encode an RGBA image as PNG or JPEG without metadata, and return the extension and the bytes.
 
     PNG is used if `suffix` names a lossless format, or if the image is transparent or too large for JPEG.

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.models.settings import Model
 from nextscale.model.transformer.config import TransformerConfig
 
@@ -29,11 +29,13 @@ def apply_options(start: TransformerConfig, model: Model, *, is_trained: bool) -
     if is_trained:
         options["input_features"] = start.input_features
         options["extra_inputs"] = (*start.extra_inputs, *(model.extra_inputs or ()))
-    with blaming("model", "Change the recipe"):
+    with blame_setting("model", "Change the recipe"):
         return replace(start, **options)
 
 
-def reconfigured(transformer: NextScaleTransformer, model: Model, seed: int) -> NextScaleTransformer:
+def reconfigure_transformer(
+    transformer: NextScaleTransformer, model: Model, seed: int
+) -> NextScaleTransformer:
     """Convert an existing transformer to the recipe's KV heads, experts and other options.
 
     Added weights are initialised so that they do not change the model's output.
@@ -42,11 +44,11 @@ def reconfigured(transformer: NextScaleTransformer, model: Model, seed: int) -> 
         UserError: the transformer's weights are incompatible with one of the settings.
     """
     if (kv_heads := model.sizes and model.sizes.kv_heads) and kv_heads != transformer.config.kv_heads:
-        with blaming("model.sizes.kv_heads", "Set it to null to keep the initial model's KV heads"):
+        with blame_setting("model.sizes.kv_heads", "Set it to null to keep the initial model's KV heads"):
             transformer = transformer.with_kv_heads(kv_heads)
     transformer = with_experts_of(model, transformer, seed).with_extra_inputs(model.extra_inputs or (), seed)
     transformer = transformer.with_passes(model.passes or transformer.config.passes, seed)
-    with blaming("model", "Set the option to null to keep the initial model's value"):
+    with blame_setting("model", "Set the option to null to keep the initial model's value"):
         return transformer.with_config(apply_options(transformer.config, model, is_trained=True))
 
 
@@ -64,5 +66,5 @@ def with_experts_of(model: Model, transformer: NextScaleTransformer, seed: int) 
     if transformer.config.experts:
         what = f"the model to start from has {own[0]} experts, of which {own[1]} are active"
         raise UserError(what, "model.experts", "Use these numbers, or start from a dense model")
-    with blaming(*UNFIT_EXPERTS):
+    with blame_setting(*UNFIT_EXPERTS):
         return transformer.with_experts(model.experts, model.active_experts, seed)

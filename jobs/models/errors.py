@@ -11,7 +11,7 @@ from nextscale.model.hub import PIN, UnavailableError
 
 
 @contextmanager
-def blaming(setting: str, fix: str) -> Iterator[None]:
+def blame_setting(setting: str, fix: str) -> Iterator[None]:
     """Convert a `ValueError` in the block into a `UserError` that names `setting` and suggests `fix`.
 
     An `UnavailableError`, which reports missing files, keeps its own suggested fix.

@@ -10,7 +10,7 @@ from safetensors.torch import load_file, save
 
 from nextscale.jobs.fingerprints.places import content_of
 from nextscale.jobs.fingerprints.shipped_models import export_part
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.models.exported import OWN_TEXT, SETTINGS, Exported
 from nextscale.jobs.models.load import model_folder
 from nextscale.jobs.models.resolve import text_tokenizer_of
@@ -37,7 +37,7 @@ def write_exported(folder: Path, settings: Exported, card: str, parts: Mapping[s
                 else:
                     shutil.copyfile(path, folder / part / path.name)
     _drop_copied_decoder(folder)
-    with blaming("model.text_tokenizer", "Restore it: the export needs a copy"):
+    with blame_setting("model.text_tokenizer", "Restore it: the export needs a copy"):
         if (text := text_tokenizer_of(settings.text_tokenizer)) != BUILTIN:
             save_text_tokenizer(text, folder / OWN_TEXT)
             text = OWN_TEXT

@@ -19,7 +19,7 @@ from nextscale.infra.manifest import Output, find_manifest, read_manifest
 from nextscale.jobs.fingerprints.places import content_of
 from nextscale.jobs.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.models.configuration import UNFIT_EXPERTS, apply_options
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.models.node_cache import REBUILD as REBUILD
 from nextscale.jobs.models.node_cache import cached_copy, damaged, temporary_copy
 from nextscale.jobs.models.resolve import find_export, text_tokenizer_of
@@ -205,7 +205,7 @@ def load_text(name: str) -> TextTokenizer:
     Raises:
         UserError: the tokenizer cannot be loaded.
     """
-    with blaming("model.text_tokenizer", "Use builtin, a local folder or a hub name"):
+    with blame_setting("model.text_tokenizer", "Use builtin, a local folder or a hub name"):
         return load_text_tokenizer(text_tokenizer_of(name))
 
 
@@ -231,7 +231,7 @@ def transformer_config(model: Model, text: TextTokenizer, tokenizer: TokenizerCo
     config = _dense_config(model, text, tokenizer)
     if not (model.experts and model.active_experts):
         return config
-    with blaming(*UNFIT_EXPERTS):
+    with blame_setting(*UNFIT_EXPERTS):
         return replace(config, experts=model.experts, active_experts=model.active_experts)
 
 
@@ -254,12 +254,12 @@ def sized_config(
         "end_id": text.end_id,
     }
     if model.pretrained is None:
-        with blaming("model.preset", "Change the recipe"):
+        with blame_setting("model.preset", "Change the recipe"):
             config = TransformerConfig.preset(str(model.preset), **sizes)
-        with blaming("model.sizes", "Change the recipe"):
+        with blame_setting("model.sizes", "Change the recipe"):
             config = replace(config, **(model.sizes.model_dump(exclude_none=True) if model.sizes else {}))
     else:
-        with blaming("model.pretrained", NAME_A_BACKBONE):
+        with blame_setting("model.pretrained", NAME_A_BACKBONE):
             if own := find_export(model.pretrained):
                 require_model_format(Path(own.transformer), model.pretrained)
                 with _report_damage(own.folder):
@@ -276,8 +276,8 @@ def new_transformer(
     """Create a recipe's initial transformer, whose code embeddings are copied from the tokenizer's codebook.
 
     Random weights come from torch's global generator. A pretrained model is returned as published, and
-    `reconfigured` applies the recipe's other options. A pretrained nextscale model keeps its own codebook. If
-    `text` is given, it replaces the recipe's text tokenizer.
+    `reconfigure_transformer` applies the recipe's other options. A pretrained nextscale model keeps its own
+    codebook. If `text` is given, it replaces the recipe's text tokenizer.
 
     Raises:
         UserError: the recipe names an unknown model or text tokenizer.
@@ -287,7 +287,7 @@ def new_transformer(
         transformer = NextScaleTransformer(transformer_config(model, text, tokenizer.config))
         transformer.set_codebook(tokenizer.codebook())
     else:
-        with blaming("model.pretrained", NAME_A_BACKBONE):
+        with blame_setting("model.pretrained", NAME_A_BACKBONE):
             if own := find_export(model.pretrained):
                 return load_transformer(own.with_weights().transformer)
             config = _dense_config(model, text, tokenizer.config)

@@ -31,14 +31,14 @@ from nextscale.infra.formats import require_format
 from nextscale.infra.manifest import digest
 from nextscale.jobs.fingerprints.places import content_of, find_weights
 from nextscale.jobs.fingerprints.shipped_models import find_shipped, is_shipped_model
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.models.exported import LORA_CONFIG, LORA_WEIGHTS, SETTINGS
 from nextscale.jobs.models.stored import StoredTensors, to_fp16
 from nextscale.model.hub import UnavailableError, commit_of, is_hub_name, local_folder, split_name
 from nextscale.model.transformer.backbone import load_backbone
 from nextscale.model.transformer.checkpoint import save_model
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.lora import A, B, Update, adapted_weights, plus, update_of
+from nextscale.model.transformer.lora import A, B, Update, adapted_weights, add_to_weight, read_lora_update
 from nextscale.model.transformer.model import NextScaleTransformer
 
 _FORMAT = 1
@@ -85,7 +85,7 @@ def reduce_to_lora(folder: Path, base: str, factors: Sequence[Mapping[str, Tenso
     Raises:
         UserError: the base does not exist, or the model does not equal the base plus these factors.
     """
-    with blaming("--base", "Specify the export or the language model that the LoRA was trained on"):
+    with blame_setting("--base", "Specify the export or the language model that the LoRA was trained on"):
         stored = _folder_of(base)
         whole = whole_export(stored)
         start = _weights_of(whole, TransformerConfig.load(folder / _TRANSFORMER))
@@ -141,7 +141,7 @@ def whole_export(folder: Path, depth: int = 0) -> Path:
     try:
         place.parent.mkdir(parents=True, exist_ok=True)
         with TemporaryDirectory(prefix=".", dir=place.parent) as temporary:
-            with blaming(str(folder), "Export or download the model again"):
+            with blame_setting(str(folder), "Export or download the model again"):
                 _merge(folder, lora, base, Path(temporary, "export"))
             Path(temporary, "export").rename(place)
     except OSError as error:
@@ -169,7 +169,7 @@ def _merge(folder: Path, lora: _Config, base: Path, place: Path) -> None:
             b_OR, a_RE = map(tensors.pop, keys)
             if not _fits(b_OR, a_RE, weight):
                 raise ValueError(f"the LoRA matrices of {name} do not match its shape")
-            weight = plus(weight.float(), b_OR.float() * (lora.lora_alpha / lora.r) @ a_RE.float())
+            weight = add_to_weight(weight.float(), b_OR.float() * (lora.lora_alpha / lora.r) @ a_RE.float())
         weights |= to_fp16({name: weight})
     if tensors:
         raise ValueError(f"the model has no parameter for {min(tensors)}")
@@ -281,7 +281,7 @@ def _concatenate_updates(factors: Sequence[Mapping[str, Tensor]]) -> dict[str, U
     found: dict[str, list[Update]] = {}
     for tensors in factors:
         for name in adapted_weights(tensors):
-            found.setdefault(name, []).append(update_of(name, tensors))
+            found.setdefault(name, []).append(read_lora_update(name, tensors))
     return {
         n: (torch.cat([b for b, _ in one], 1), torch.cat([a for _, a in one])) for n, one in found.items()
     }

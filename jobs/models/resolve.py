@@ -18,7 +18,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import find_manifest
 from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.fingerprints.shipped_models import export_part, find_shipped, shipped_models
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.models.exported import LORA_CONFIG, SETTINGS, Exported, read_exported
 from nextscale.jobs.serve.settings import Trained
 from nextscale.model.hub import UnavailableError, is_hub_name, local_folder
@@ -181,7 +181,7 @@ def require_export(name: str) -> Export:
     """
     if not _may_exist(name):
         raise UserError("there is no such folder", name, _NAME_AN_EXPORT)
-    with blaming("the exported model", _NAME_AN_EXPORT):
+    with blame_setting("the exported model", _NAME_AN_EXPORT):
         if isinstance(found := resolve(name), Export) and not found.part:
             return found.with_weights()
     what = f"this folder has no {SETTINGS}: it is not an exported model, or only part of one"
@@ -201,7 +201,7 @@ def exported_with(weights: str | None) -> Exported | None:
     """
     if not weights or not _may_exist(weights):
         return None
-    with blaming("the model to start from", _NAME_AN_EXPORT):
+    with blame_setting("the model to start from", _NAME_AN_EXPORT):
         return found.settings if isinstance(found := resolve(weights), Export) else None
 
 

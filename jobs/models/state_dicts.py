@@ -10,7 +10,7 @@ from torch import Tensor
 from torch.hub import load_state_dict_from_url
 
 from nextscale.infra.errors import UserError
-from nextscale.model.git_lfs import naming_pointers
+from nextscale.model.git_lfs import explain_lfs_pointers
 
 StateDict = dict[str, Tensor]
 
@@ -45,7 +45,7 @@ def load_weights(file: str | None, url: str, where: str, fix: str) -> StateDict:
             raise UserError(what, where, fix) from error
     else:
         try:
-            with naming_pointers(file):
+            with explain_lfs_pointers(file):
                 weights = torch.load(file, map_location="cpu", weights_only=True)
         except FileNotFoundError as error:
             raise UserError("no such file", file, fix) from error

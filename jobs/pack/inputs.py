@@ -151,7 +151,7 @@ def read_documents(file: TokenFile, choice: Choice) -> tuple[Records, pa.Schema]
     table = with_scores(table, choice.mixture, file.scores)
     portion = choice.mixture.assign(table, read_provenance(schema).get("level"), choice.seed)
     made["portion"] = portion.astype(np.uint8)
-    made["reason"] = _held_out(table["origins"].combine_chunks(), choice.held_out, choice.seed)
+    made["reason"] = _held_out_reasons(table["origins"].combine_chunks(), choice.held_out, choice.seed)
     made["reason"][portion == NONE] = NOT_SELECTED
     return made, schema
 
@@ -166,7 +166,7 @@ def _require_columns(table: pa.Table, schema: pa.Schema, choice: Choice, uri: st
         raise UserError(f"these tokens are from release 0.1.0 and cannot {needs[lacking[0]]}", uri, fix)
 
 
-def _held_out(origins: pa.ListArray, share: float, seed: int) -> npt.NDArray[np.uint8]:
+def _held_out_reasons(origins: pa.ListArray, share: float, seed: int) -> npt.NDArray[np.uint8]:
     """Decide which documents are held out, and return a reason code for each (0: not held out).
 
     A fraction `share` of all origins (the source records in documents) is held out. A document is `held_out`

@@ -15,7 +15,7 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.manifest import Manifest, read_manifest, read_table
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
-from nextscale.jobs.curate.scores.licences import joined
+from nextscale.jobs.curate.scores.licences import join_licences
 from nextscale.jobs.curate.scores.settings import score_name
 from nextscale.jobs.curate.subject import JOINT
 from nextscale.jobs.pack.portions import Mixture, _score_column
@@ -69,7 +69,7 @@ def _licences(documents: pa.Table, stored: pa.Table) -> pa.Array:
     taught = _records(documents, stored["source"]).to_pylist()
     for name, last in zip(documents["source"].to_pylist(), taught, strict=True):
         records = (last, name.removesuffix(f"{JOINT}{last}"))
-        found.append(joined(known.get(one) or UNKNOWN for one in records) if last in known else None)
+        found.append(join_licences(known.get(one) or UNKNOWN for one in records) if last in known else None)
     return pa.array(found, pa.string())
 
 

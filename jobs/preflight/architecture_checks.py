@@ -104,9 +104,9 @@ def _is_published(settings: EmbedSettings | TopicSettings) -> bool:
 def _check_subject_encoder(settings: LocateSettings) -> None:
     from nextscale.jobs.curate.t2i.main_subject.attention import require_dinov2
     from nextscale.jobs.curate.t2i.main_subject.locate import BLAMED
-    from nextscale.jobs.models.errors import blaming
+    from nextscale.jobs.models.errors import blame_setting
 
-    with blaming(*BLAMED):
+    with blame_setting(*BLAMED):
         require_dinov2(settings.encoder)
 
 

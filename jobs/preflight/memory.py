@@ -13,8 +13,8 @@ from pydantic import BaseModel
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.machines import Machine
-from nextscale.infra.out_of_memory import refuse
-from nextscale.jobs.estimate.gpu_cards import H100, Card, Hardware, card_named
+from nextscale.infra.out_of_memory import raise_unless_check_is_off
+from nextscale.jobs.estimate.gpu_cards import H100, Card, Hardware, parse_card
 from nextscale.jobs.recipe import Recipe
 
 S = TypeVar("S", bound=BaseModel)
@@ -29,7 +29,7 @@ def hardware_of(recipe: Recipe, machines: Sequence[Machine], is_cluster: bool) -
         UserError: `NEXTSCALE_CARD` names an unknown GPU.
     """
     name = os.environ.get(CARD_VARIABLE)
-    named = card_named(name, CARD_VARIABLE) if name else None
+    named = parse_card(name, CARD_VARIABLE) if name else None
     if hosts := [machine for machine in machines if machine.gpus]:
         gpus = [gpu for host in hosts for gpu in host.gpus]
         smallest, host = (
@@ -72,6 +72,6 @@ def fit_job(recipe: Recipe, key: str, settings: S, hardware: Hardware) -> tuple[
         return settings, [], [f"{key}: its memory is not checked, and no setting is chosen: {first}"]
     for fit in fits:
         if fit.problem and not hardware.is_assumed:
-            refuse(fit.problem)
+            raise_unless_check_is_off(fit.problem)
     lines = [f"to fit the {hardware.card}: {', '.join(fit.chosen)}" for fit in fits if fit.chosen]
     return settings, list(dict.fromkeys(lines)), [fit.warning for fit in fits if fit.warning]

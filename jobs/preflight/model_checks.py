@@ -12,7 +12,7 @@ from pydantic import BaseModel
 from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.settings import MetricsSettings
 from nextscale.jobs.fingerprints.named_models import ModelReference, named_models
-from nextscale.jobs.fingerprints.pins import find_pin, find_usable_pin, pin, pinned, replace_unserved_pins
+from nextscale.jobs.fingerprints.pins import apply_pins, find_pin, find_usable_pin, pin, replace_unserved_pins
 from nextscale.jobs.preflight.architecture_checks import fit_checks
 from nextscale.jobs.preflight.benchmarks import require_benchmarks, retired_models
 from nextscale.jobs.recipe import Recipe
@@ -47,17 +47,20 @@ def check_models(
     replaced = [line for one in jobs.values() if runs for line in replace_unserved_pins(home, one)]
     if not runs:
         _require_usable_pins(home, recipe, jobs)
-    judged = [pinned(home, one) for one in jobs.values() if isinstance(one, MetricsSettings)]
+    judged = [apply_pins(home, one) for one in jobs.values() if isinstance(one, MetricsSettings)]
     jobs = {key: one for key, one in jobs.items() if not isinstance(one, MetricsSettings)}
-    named = (one for settings in jobs.values() for one in named_models(pinned(home, settings)))
+    named = (one for settings in jobs.values() for one in named_models(apply_pins(home, settings)))
     told, warnings = {(one.name, one.kind) for one in named}, dict[str, str]()
-    for model in (one for one in named_models(pinned(home, recipe)) if (one.name, one.kind) in told):
+    for model in (one for one in named_models(apply_pins(home, recipe)) if (one.name, one.kind) in told):
         if model.name not in warnings and (why := _why_unchecked(model, is_here, runs)):
             warnings[model.name] = f"{model.setting} is not checked: {why}"
     # Models are pinned only after this check, so that a home is never tied to an unavailable commit.
     for settings in jobs.values() if runs else ():
         pin(home, settings)
-    recipe, jobs = pinned(home, recipe), {key: pinned(home, settings) for key, settings in jobs.items()}
+    recipe, jobs = (
+        apply_pins(home, recipe),
+        {key: apply_pins(home, settings) for key, settings in jobs.items()},
+    )
     for check in fit_checks(recipe, jobs, runs and is_here, was_trained):
         try:
             check()

@@ -5,8 +5,8 @@ from __future__ import annotations
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.tokenizer.pretrained import _blamed, _source, config_of
-from nextscale.jobs.tokenizer.pretrained_names import located
+from nextscale.jobs.tokenizer.pretrained import _blame_pretrained, _source, config_of
+from nextscale.jobs.tokenizer.pretrained_names import part_name
 from nextscale.jobs.train.base_model import Base, base_of, find_base
 from nextscale.jobs.train.start import _dialogue_warning, _require_trainable
 from nextscale.model.transformer.config import TransformerConfig
@@ -80,5 +80,5 @@ def _start_tokenizer_folder(recipe: Recipe) -> str | None:
     """
     if (name := _start_tokenizer_name(recipe)) is None:
         return None
-    with _blamed(), _source(located(name, "joint"), "joint", weights=False) as path:
+    with _blame_pretrained(), _source(part_name(name, "joint"), "joint", weights=False) as path:
         return str(path) if path.is_dir() else None

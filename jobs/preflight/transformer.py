@@ -6,7 +6,7 @@ from pathlib import Path
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.models.load import (
     MOST_PADDED,
     NAME_A_BACKBONE,
@@ -45,7 +45,7 @@ def check_transformer(recipe: Recipe, was_trained: bool = False) -> None:
         require_markers(text, "model.text_tokenizer")
     # The codebook's size does not matter here, because no text weight depends on it.
     config = sized_config(model, text, codebook_size=1, codebook_width=1)
-    with blaming("model.pretrained", "Download the model again, or use another"):
+    with blame_setting("model.pretrained", "Download the model again, or use another"):
         if model.pretrained and not find_export(model.pretrained):
             folder = local_folder(model.pretrained, weights=False)
             if _has_weights(folder):
@@ -68,7 +68,7 @@ def _text_conflict(model: Model) -> UserError | None:
     """
     if model.pretrained is None:
         return None
-    with blaming("model.pretrained", NAME_A_BACKBONE):
+    with blame_setting("model.pretrained", NAME_A_BACKBONE):
         rows = None if find_export(model.pretrained) else decoder_fields(model.pretrained)["text_vocabulary"]
         if model.text_tokenizer == model.pretrained:
             return None

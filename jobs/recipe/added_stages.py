@@ -15,7 +15,7 @@ from typing import Any
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
-from nextscale.infra.safe_yaml import with_types
+from nextscale.infra.safe_yaml import convert_unquoted
 from nextscale.jobs.pack.settings import Packing
 from nextscale.jobs.train.settings import Stage
 
@@ -122,7 +122,7 @@ def _format_override(
         value = _get(previous, key) if key != "steps" else 100
         packing = _get(stage, group) if isinstance(_get(stage, group), dict) else {}
         complete[group] = packing | {inner: value} if inner else value
-    return f"--set '{prefix}={json.dumps(with_types(complete), ensure_ascii=False)}'"
+    return f"--set '{prefix}={json.dumps(convert_unquoted(complete), ensure_ascii=False)}'"
 
 
 def _held_out(stage: Any) -> float:

@@ -19,7 +19,7 @@ from nextscale.infra.text import decode_text
 from nextscale.jobs.extract.settings import FrameLevel
 from nextscale.jobs.fingerprints.pins import find_usable_pin
 from nextscale.jobs.fingerprints.shipped_models import SETTINGS, find_shipped
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.models.resolve import find_export
 from nextscale.jobs.models.settings import Model
 from nextscale.model.hub import PIN, is_hub_name
@@ -104,7 +104,7 @@ def _read_inherited_values(name: str, values: Values, is_needed: bool, home: str
     if not (is_needed or find_shipped(name) or Path(name).expanduser().is_dir()):
         return {}
     commit = find_usable_pin(home, name) if home and is_hub_name(name) else None
-    with blaming(_WHERE, "Check the name"):
+    with blame_setting(_WHERE, "Check the name"):
         export = find_export(f"{name}{PIN}{commit}" if commit else name)
     if export:
         try:

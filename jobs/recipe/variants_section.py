@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, JsonValue
 
-from nextscale.infra.safe_yaml import with_types
+from nextscale.infra.safe_yaml import convert_unquoted
 
 BASELINE = "baseline"
 """The name under which the unmodified recipe is listed among its variants."""
@@ -29,7 +29,7 @@ def _parse_overrides(changes: Any) -> Any:
             raise ValueError(f"{key!r} is not of the form key.subkey")
         if key.partition(".")[0] in _SHARED_KEYS:
             raise ValueError(f"{key!r} applies to all variants. Set it at the top of the recipe")
-    return with_types(changes)
+    return convert_unquoted(changes)
 
 
 def _check_variant_names(variants: dict[str, Any]) -> dict[str, Any]:

@@ -37,7 +37,7 @@ from nextscale.jobs.reinforce.settings import (
     ReinforceSettings,
     _gpus_of_rewards,
     _reward_gpus,
-    _with_networks,
+    _rewards_with_networks,
 )
 from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.train.loop import Task
@@ -223,7 +223,7 @@ class Actors:
         self._rollouts = _Pool("rollout actor", RolloutActor, count, gpus, task, device, dtype)
         shares = _gpus_of_rewards(section, task.inference, found if gpus else 0)
         self._without_gpu = {
-            name for name in _with_networks(section, task.inference) if gpus and not shares[name]
+            name for name in _rewards_with_networks(section, task.inference) if gpus and not shares[name]
         }
         self._rewards = {
             name: _Pool(

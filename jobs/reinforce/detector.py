@@ -12,7 +12,7 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError, one_line
 from nextscale.jobs.curate.pictures.embedders import LOADING_ERRORS, OpenClip
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.reinforce.settings import ObjectsReward
 from nextscale.jobs.runtime.batch_runner import ON_CPU, Network, Runner
 from nextscale.jobs.scenes.find import Found, Region
@@ -39,7 +39,7 @@ def require_detector(reward: ObjectsReward, where: str) -> None:
     """
     from transformers import MODEL_FOR_OBJECT_DETECTION_MAPPING, AutoConfig
 
-    with blaming(f"{where}.detector", _FIX):
+    with blame_setting(f"{where}.detector", _FIX):
         folder = local_folder(reward.detector, weights=False)
         config = AutoConfig.from_pretrained(folder, trust_remote_code=False)
         if type(config) not in MODEL_FOR_OBJECT_DETECTION_MAPPING:
@@ -63,7 +63,7 @@ class Detector:
 
         from nextscale.model.pretrained import load_published, quiet
 
-        with blaming(f"{where}.detector", _FIX):
+        with blame_setting(f"{where}.detector", _FIX):
             folder = local_folder(reward.detector)
         try:
             with quiet():

@@ -53,7 +53,7 @@ def addresses(section: Reinforcement, vlm: VlmSettings) -> dict[str, str]:
 
 def record_judge_urls(output: str, now: dict[str, str]) -> None:
     """Add the reward models' current URLs to the record `judges.json` in a training's output folder."""
-    before = read_asked(output)
+    before = read_judge_urls(output)
     asked = {name: list(dict.fromkeys([*before.get(name, ()), url])) for name, url in now.items()}
     if asked != before:
         storage.publish_bytes(
@@ -61,7 +61,7 @@ def record_judge_urls(output: str, now: dict[str, str]) -> None:
         )
 
 
-def read_asked(output: str) -> dict[str, list[str]]:
+def read_judge_urls(output: str) -> dict[str, list[str]]:
     """Return the URLs at which a training has queried its reward models, by reward name.
 
     The result is empty if the training has not begun, or if release 0.1.1 ran it.

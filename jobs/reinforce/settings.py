@@ -282,7 +282,7 @@ def _reward_gpus(section: Reinforcement) -> float:
     return each * section.reward_actors if section.rollout_actors else 0.0
 
 
-def _with_networks(section: Reinforcement, inference: Inference) -> list[str]:
+def _rewards_with_networks(section: Reinforcement, inference: Inference) -> list[str]:
     """Return the names of the built-in rewards whose neural networks may run on a GPU."""
     kinds = ClipReward | ObjectsReward | LooksReward
     return [
@@ -299,7 +299,7 @@ def _gpus_of_rewards(section: Reinforcement, inference: Inference, gpus: float) 
     shares = {
         name: one.gpus if isinstance(one, PluginReward) else 0.0 for name, one in section.rewards.items()
     }
-    own = _with_networks(section, inference)
+    own = _rewards_with_networks(section, inference)
     # Count a plug-in's fraction as a whole GPU: it cannot span GPUs, and Ray may spread the actors.
     taken = (
         section.workers

@@ -25,7 +25,7 @@ from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.documents import caption_of, drawing_document
 from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit, tar_bytes
-from nextscale.jobs.generation.device import device_of
+from nextscale.jobs.generation.device import job_device
 from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
 from nextscale.jobs.generation.out_of_memory import generate_within_memory
 from nextscale.jobs.generation.output_files import images
@@ -105,7 +105,7 @@ class _Sampler:
         found = require_export(spec.settings.model).trained
         models = found.transformer, found.tokenizer
         self._generator = Generator.load(
-            *models, found.levels[found.level], found.text_tokenizer, device=device_of(spec)
+            *models, found.levels[found.level], found.text_tokenizer, device=job_device(spec)
         )
         self._spec, self._sampling = spec, of_images(found.sampling)
 

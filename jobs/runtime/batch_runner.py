@@ -18,8 +18,8 @@ from PIL import Image
 from nextscale.infra.errors import UserError
 from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec
-from nextscale.infra.out_of_memory import enough_memory, is_out_of_memory
-from nextscale.jobs.runtime.decoding import AnyImage, prepared_ahead
+from nextscale.infra.out_of_memory import explain_out_of_memory, is_out_of_memory
+from nextscale.jobs.runtime.decoding import AnyImage, prepare_ahead
 
 _RESUMES = "then run again: finished work is kept"
 
@@ -98,7 +98,7 @@ class Runner:
         if self.on_gpu:
             return self._explain_gpu_memory("the weights of a network")
         what = "this machine has too little memory for the weights of a network"
-        return enough_memory(what, "inference.workers", f"Lower it, {_RESUMES}")
+        return explain_out_of_memory(what, "inference.workers", f"Lower it, {_RESUMES}")
 
     def one_at_a_time(self) -> AbstractContextManager[None]:
         """Return a context for unbatched inference, which turns out-of-memory errors into a `UserError`.
@@ -128,8 +128,10 @@ class Runner:
 
         count = 2 * max(map(self.batch_size, networks))
         what = "this machine has too little memory to decode images"
-        with enough_memory(what, "inference.batch_size", f"Lower it or inference.workers, {_RESUMES}"):
-            for prepared in prepared_ahead(images, prepare, count, self.on_gpu):
+        with explain_out_of_memory(
+            what, "inference.batch_size", f"Lower it or inference.workers, {_RESUMES}"
+        ):
+            for prepared in prepare_ahead(images, prepare, count, self.on_gpu):
                 for network, batch, found, one in zip(networks, batches, results, prepared, strict=True):
                     batch.append(one)
                     if len(batch) >= self.batch_size(network):
@@ -173,15 +175,17 @@ class Runner:
             return self._explain_gpu_memory("a network and one record")
         what = f"this machine has too little memory for batches of {count}"
         if count > 1:
-            return enough_memory(what, "inference.batch_size", f"Set it to {count // 2}, {_RESUMES}")
-        return enough_memory(what, "inference.workers", f"Lower it, {_RESUMES}")
+            return explain_out_of_memory(what, "inference.batch_size", f"Set it to {count // 2}, {_RESUMES}")
+        return explain_out_of_memory(what, "inference.workers", f"Lower it, {_RESUMES}")
 
     def _explain_gpu_memory(self, what: str) -> AbstractContextManager[None]:
         """Return a context that explains GPU out-of-memory errors that a smaller batch cannot avoid."""
         key, fix = "device", "Stop other programs on the GPU and run again, or set it to cpu"
         if self.settings.gpus_per_worker < 1:
             key, fix = "gpus_per_worker", f"Raise it, so that fewer workers share a GPU, {_RESUMES}"
-        return enough_memory(f"the GPU has too little memory for {what}", f"{self.section}.{key}", fix)
+        return explain_out_of_memory(
+            f"the GPU has too little memory for {what}", f"{self.section}.{key}", fix
+        )
 
 
 ON_CPU = Runner()

@@ -44,7 +44,7 @@ def decoding_threads(on_gpu: bool) -> int:
     return max(1, min(cores - 1, _MAX_THREADS)) if on_gpu else 1
 
 
-def prepared_ahead(
+def prepare_ahead(
     images: Iterable[AnyImage], prepare: Callable[[Image.Image], R], count: int, on_gpu: bool
 ) -> Iterator[R]:
     """Yield `prepare(image)` for each image in order, decoding and preparing up to `count` images ahead.

@@ -6,7 +6,7 @@ import math
 
 from PIL import Image, ImageChops, ImageDraw
 
-from nextscale.jobs.media.encoding import encoded
+from nextscale.jobs.media.encoding import encode_image
 from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, Scene
 
 MIN_SIZE = 32
@@ -51,7 +51,7 @@ def place(kind: str, x: float, y: float, side: float, pixels: int) -> list[Point
 
 def png_bytes(image: Image.Image) -> bytes:
     """Encode an image as PNG. Equal images give equal bytes."""
-    return encoded(image, "PNG", compress_level=6)
+    return encode_image(image, "PNG", compress_level=6)
 
 
 def _ring(corners: int, *radii: float) -> list[Point]:

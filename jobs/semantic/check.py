@@ -6,7 +6,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, TransformersEmbedder
 from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.encoders.encoder_kind import FIX, SEMANTIC_SETTING, published_config
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.recipe import Recipe
 
 
@@ -21,7 +21,7 @@ def check_encoder(recipe: Recipe, settings: EmbedSettings | TopicSettings) -> No
         is_subjects = not needs_text and encoder == recipe.curation.subject.encoder
         section = "curation.subject" if is_subjects else "curation.t2i.embedding"
         name, setting = encoder.model, f"{section}.encoder.model"
-    with blaming(setting, FIX):
+    with blame_setting(setting, FIX):
         if name is None or (config := published_config(name)) is None:
             return
         config.require_embeddings()

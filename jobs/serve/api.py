@@ -21,7 +21,7 @@ from starlette.types import Receive, Scope, Send
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generation.output_files import png_bytes, with_pictures
-from nextscale.jobs.media.encoding import encoded
+from nextscale.jobs.media.encoding import encode_image
 from nextscale.jobs.serve.bodies import Body, Chat, Drawing, Editing
 from nextscale.jobs.serve.foreign_parameters import OPENAI_MODEL
 from nextscale.jobs.serve.image_store import ROUTE, SECONDS, MemoryStore, Store
@@ -277,7 +277,7 @@ def _encode(picture: Picture, accepted: Accepted, output_format: str, quality: i
         return base64.b64encode(
             png_bytes(picture.image, {**accepted.made_by, "sample": picture.sample})
         ).decode()
-    return base64.b64encode(encoded(picture.image, output_format, quality=quality)).decode()
+    return base64.b64encode(encode_image(picture.image, output_format, quality=quality)).decode()
 
 
 class _Events(StreamingResponse):

@@ -17,11 +17,11 @@ from PIL import Image, ImageOps
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, create_model, model_validator
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generation.inputs import normalised
+from nextscale.jobs.generation.inputs import normalise_prompts
 from nextscale.jobs.generation.options import PromptKind
 from nextscale.jobs.generation.output_files import IMAGE_MARK, Mode, Written, with_pictures
 from nextscale.jobs.media.images import DecodeError, decode, decode_rgba
-from nextscale.jobs.serve.conversation import Said, verbatim
+from nextscale.jobs.serve.conversation import DecodedMessage, verbatim
 from nextscale.jobs.serve.foreign_parameters import (
     CHAT_PARAMETER_RULES,
     IMAGE_PARAMETER_RULES,
@@ -53,7 +53,7 @@ The other image options are only ignored, because earlier releases accepted any 
 
 
 def _normalise_prompt(text: str) -> str:
-    (prompt,) = normalised(text)
+    (prompt,) = normalise_prompts(text)
     return prompt
 
 
@@ -308,7 +308,7 @@ class Chat(Body):
         return verbatim(self._decoded_messages)
 
     @cached_property
-    def _decoded_messages(self) -> list[Said]:
+    def _decoded_messages(self) -> list[DecodedMessage]:
         if self.messages[-1].role == "assistant":
             raise UserError("the last message is the assistant's", "messages", "End with a question")
         parts = [part for message in self.messages for part in message.parts()]
@@ -319,7 +319,7 @@ class Chat(Body):
         def read(part: TextContent | ImageContent) -> str | Image.Image:
             return _normalise_prompt(part.text) if isinstance(part, TextContent) else next(pictures)
 
-        return [Said(message.role, list(map(read, message.parts()))) for message in self.messages]
+        return [DecodedMessage(message.role, list(map(read, message.parts()))) for message in self.messages]
 
     def order(self, turns: Sequence[Written]) -> Order:
         """Build the generation order for this chat, from its decoded turns and its sampling options."""

@@ -31,14 +31,14 @@ _PLAIN_DESCRIPTION = re.compile(
 
 
 @dataclass(frozen=True)
-class Said:
+class DecodedMessage:
     """A chat message whose images have been decoded."""
 
     role: str
     parts: Written
 
 
-def verbatim(messages: Sequence[Said]) -> list[Written]:
+def verbatim(messages: Sequence[DecodedMessage]) -> list[Written]:
     """Merge the messages into alternating user and assistant turns, without changing their content.
 
     Every message that is not the assistant's, such as a system message, becomes part of a user turn.
@@ -48,8 +48,8 @@ def verbatim(messages: Sequence[Said]) -> list[Written]:
     return [[], *turns] if messages and messages[0].role == "assistant" else turns
 
 
-def as_trained(
-    messages: Sequence[Said], converses: bool, describes: bool, has_system_turn: bool = False
+def to_training_format(
+    messages: Sequence[DecodedMessage], converses: bool, describes: bool, has_system_turn: bool = False
 ) -> tuple[list[Written], list[str]]:
     """Rearrange chat messages into the model's training format. Return the turns, and a note per change.
 
@@ -71,7 +71,7 @@ def as_trained(
     return turns, [f"messages: {note}" for note in dict.fromkeys(notes)]
 
 
-def _system_prompt(messages: list[Said]) -> tuple[Written, list[Said]]:
+def _system_prompt(messages: list[DecodedMessage]) -> tuple[Written, list[DecodedMessage]]:
     """Split the leading system prompt from the messages, and return both.
 
     The returned prompt is empty unless there is system text that a user message follows.
@@ -85,7 +85,7 @@ def _system_prompt(messages: list[Said]) -> tuple[Written, list[Said]]:
     return [], messages
 
 
-def _last_question(messages: Sequence[Said], notes: list[str]) -> Written:
+def _last_question(messages: Sequence[DecodedMessage], notes: list[str]) -> Written:
     """Reduce a chat to its last user turn, adding the most recent images if that turn has none."""
     dialogue = [message for message in messages if message.role in ("user", "assistant")]
     # In this case, the final system or tool message serves as the question.
@@ -103,11 +103,11 @@ def _last_question(messages: Sequence[Said], notes: list[str]) -> Written:
     return [*next(filter(None, map(images, reversed(earlier))), ()), *question]
 
 
-def _without_attachments(message: Said, notes: list[str]) -> Said:
+def _without_attachments(message: DecodedMessage, notes: list[str]) -> DecodedMessage:
     parts = [_ATTACHMENTS.sub("", part) if isinstance(part, str) else part for part in message.parts]
     if texts(parts) != texts(message.parts):
         notes.append("the list <attached_files> was left out")
-    return Said(message.role, parts)
+    return DecodedMessage(message.role, parts)
 
 
 def _images_first(question: Written, notes: list[str]) -> Written:

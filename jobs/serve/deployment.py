@@ -26,14 +26,14 @@ from nextscale.jobs.serve.engine import Engine
 from nextscale.jobs.serve.image_store import ROUTE
 from nextscale.jobs.serve.order import Order
 from nextscale.jobs.serve.settings import Serving, Trained
-from nextscale.jobs.serve.shared_actor import Shared
+from nextscale.jobs.serve.shared_actor import SharedStore
 
 NAME = "nextscale"
 
 WAIT_SECONDS = 0.01
 """The time in seconds that a request waits for other requests to share its batch."""
 
-_STARTED = Shared()
+_STARTED = SharedStore()
 """A handle that keeps the replicas' shared actor alive for as long as the deploying process runs."""
 
 
@@ -80,7 +80,7 @@ class Replica:
         app.get("/health")(
             lambda: {"requests": self._orders, "steps": sum(one.steps for one in self._engines.values())}
         )
-        shared = Shared()
+        shared = SharedStore()
         app.mount("/v1", create_api(self, shared, shared.log))
         app.add_middleware(Guard, token=self._token, secret_links=f"/v1{ROUTE}")
         return app

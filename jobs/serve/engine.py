@@ -22,7 +22,7 @@ from nextscale.jobs.generation.task import Task
 from nextscale.jobs.models.exported import unknown_words
 from nextscale.jobs.models.load import load_text
 from nextscale.jobs.models.resolve import text_tokenizer_of
-from nextscale.jobs.serve.conversation import as_trained
+from nextscale.jobs.serve.conversation import to_training_format
 from nextscale.jobs.serve.order import Accepted, Ended, Order, Picture, Text, _NoMemoryError
 from nextscale.jobs.serve.resize import describe_resize, level_for, needs_padding
 from nextscale.jobs.serve.settings import Trained
@@ -133,7 +133,7 @@ class Engine:
         """Validate an order and send its `Accepted` event. Return its sampling options and samples."""
         turns, notes = order.turns, list[str]()
         if order.messages:
-            turns, notes = as_trained(
+            turns, notes = to_training_format(
                 order.messages, self._converses, order.mode == "text", self._has_system_turn
             )
         if not turns[-1]:

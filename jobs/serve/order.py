@@ -14,7 +14,7 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generation.output_files import Mode, Written
-from nextscale.jobs.serve.conversation import Said
+from nextscale.jobs.serve.conversation import DecodedMessage
 
 
 class _NoMemoryError(UserError):
@@ -102,7 +102,7 @@ class Order:
     """The number of preview images to send during generation. At most one is sent per scale."""
     abandoned: bool = False
     """Whether the client has stopped reading the response, so that generation can stop."""
-    messages: Sequence[Said] = ()
+    messages: Sequence[DecodedMessage] = ()
     """The original chat messages. If given, they replace `turns`, in the model's training format."""
     negative_prompt: str = ""
     prompt_kind: str | None = None

@@ -34,7 +34,7 @@ class _Actor(MemoryStore):
         return await self._lines.get()
 
 
-class Shared:
+class SharedStore:
     """A client of the Ray actor that holds the images and log lines of all replicas. It is a `Store`."""
 
     def start(self) -> None:

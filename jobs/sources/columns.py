@@ -31,7 +31,7 @@ def find_column(columns: Sequence[str], names: Iterable[str], uri: str) -> str |
     return None
 
 
-def listed(columns: Iterable[str]) -> str:
+def format_columns(columns: Iterable[str]) -> str:
     """Join column names for an error message, escaping control characters and limiting the length."""
     text = ", ".join(name if name.isprintable() and name else repr(name) for name in columns)
     return (text if len(text) <= 400 else f"{text[:400]}...") or "none"

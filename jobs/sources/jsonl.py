@@ -23,7 +23,7 @@ from nextscale.infra.git_lfs import refuse_pointers
 from nextscale.infra.manifest import digest
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record, json_caption
-from nextscale.jobs.sources.columns import listed
+from nextscale.jobs.sources.columns import format_columns
 from nextscale.jobs.sources.files import is_jsonl, why_damaged
 from nextscale.jobs.sources.listing import Listing
 from nextscale.jobs.sources.names import PICTURES, split
@@ -101,7 +101,7 @@ class _Survey:
         source, keys = self._source, [key.encode(errors="replace").decode() for key in self._keys]
         wrong = [name for name in ("image_key", "caption_key") if keys and getattr(source, name) not in keys]
         missing = " or ".join(repr(getattr(source, name)) for name in wrong)
-        fix = f"Set the source's {' and '.join(wrong)}; keys found: {listed(keys)}"
+        fix = f"Set the source's {' and '.join(wrong)}; keys found: {format_columns(keys)}"
         if "image_key" in wrong:
             raise UserError(
                 f"no line has the key {missing}", source.uri, f"{fix}. `kind: folder` guesses them"

@@ -22,7 +22,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import DialogueRecord, Turn, is_text
-from nextscale.jobs.sources.columns import listed
+from nextscale.jobs.sources.columns import format_columns
 from nextscale.jobs.sources.edit_files import (
     Entry,
     by_path,
@@ -93,7 +93,7 @@ def list_shards(uri: str, files: Sequence[FileInfo]) -> Listing:
             listing.append(Shard("", (index, *tars)))
             listing.notes.append(f"{path}: images in {len(tars)} tars, read as one shard; unpacked is faster")
         elif len(near or folders) > 1:
-            problem = f"its images are in several folders: {listed(near or folders)}"
+            problem = f"its images are in several folders: {format_columns(near or folders)}"
             raise UserError(problem, index.uri, "Move it next to the right one")
         elif samples[path] and not folders:
             listing.ignored[index.uri] = (

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.infra.plugins.return_values import BadValueError, shown, text
+from nextscale.infra.plugins.return_values import BadValueError, describe_value, text
 from nextscale.jobs.sources import (
     RECORD_TYPES,
     AnyRecord,
@@ -31,11 +31,11 @@ def as_record(family: str, value: Any) -> AnyRecord:
     """
     needed, optional = SOURCE_SPECS[family].required_keys, SOURCE_SPECS[family].optional_keys
     if not isinstance(value, Mapping):
-        raise BadValueError(f"{shown(value)}, not a dictionary with {needed[0]!r}")
+        raise BadValueError(f"{describe_value(value)}, not a dictionary with {needed[0]!r}")
     given = {key: one for key, one in value.items() if one is not None}
     if unknown := [key for key in given if key not in ("name", *needed, *optional)]:
         raise BadValueError(
-            f"the key {shown(unknown[0])}; keys are {', '.join([*needed, 'name', *optional])}"
+            f"the key {describe_value(unknown[0])}; keys are {', '.join([*needed, 'name', *optional])}"
         )
     if missing := [key for key in needed if key not in given]:
         raise BadValueError(f"a dictionary without {missing[0]!r}")
@@ -57,11 +57,11 @@ def _content(value: Any) -> bytes:
         if hasattr(value, "getbands"):
             return _png(value)
     except (OSError, ValueError) as error:
-        what = shown(os.path.basename(value)) if isinstance(value, str | os.PathLike) else "an image"
+        what = describe_value(os.path.basename(value)) if isinstance(value, str | os.PathLike) else "an image"
         raise BadValueError(
             f"{what}, which cannot be read ({getattr(error, 'strerror', None) or error})"
         ) from error
-    raise BadValueError(f"{shown(value)}, not bytes, a path or a PIL image")
+    raise BadValueError(f"{describe_value(value)}, not bytes, a path or a PIL image")
 
 
 def _png(image: Any) -> bytes:
@@ -85,12 +85,14 @@ def _json(value: Any) -> str:
             return json.dumps(dict(value), sort_keys=True, allow_nan=False, separators=(",", ":"))
     except (TypeError, ValueError) as error:
         raise BadValueError(f"a dictionary that is not JSON ({error})") from error
-    raise BadValueError(f"{shown(value)}, not a dictionary")
+    raise BadValueError(f"{describe_value(value)}, not a dictionary")
 
 
 def _turns(values: Any) -> tuple[Turn, ...]:
     if not isinstance(values, list | tuple) or not values:
-        raise BadValueError(f"{shown(values)}, not a list of alternating user and assistant messages")
+        raise BadValueError(
+            f"{describe_value(values)}, not a list of alternating user and assistant messages"
+        )
     return tuple(Turn("assistant" if n % 2 else "user", text(one)) for n, one in enumerate(values))
 
 

@@ -13,7 +13,7 @@ import pyarrow.parquet as pq
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.columns import listed
+from nextscale.jobs.sources.columns import format_columns
 from nextscale.jobs.sources.files import UNREADABLE, why_damaged
 from nextscale.jobs.sources.values import Row
 
@@ -124,7 +124,7 @@ def iter_rows(
 
 
 def _check_columns(uri: str, schema: pa.Schema, columns: Sequence[Column]) -> None:
-    fix = f"Correct the source in the recipe; columns: {listed(schema.names)}"
+    fix = f"Correct the source in the recipe; columns: {format_columns(schema.names)}"
     for column in columns:
         if column.name not in schema.names:
             raise UserError(f"no column {column.name!r}", uri, fix)

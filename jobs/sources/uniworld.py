@@ -23,7 +23,7 @@ from pathlib import PurePosixPath
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import EditRecord, is_text
-from nextscale.jobs.sources.columns import listed
+from nextscale.jobs.sources.columns import format_columns
 from nextscale.jobs.sources.edit_files import (
     Entry,
     Files,
@@ -116,7 +116,9 @@ def _without_index(source: UniWorldSource, known: Files) -> Listing:
     for path, folders in find_folders(samples, known).items():
         if len(folders) > 1:
             fix = f"Write a data.txt with a line for each JSON file, such as {folders[0]},{path},true"
-            raise UserError(f"its images are in several folders: {listed(folders)}", known[path].uri, fix)
+            raise UserError(
+                f"its images are in several folders: {format_columns(folders)}", known[path].uri, fix
+            )
         if folders:
             indexes.append(((known[path],), _entries(known[path], path, folders[0], 0)))
             listing.notes.append(f"{path}: no data.txt; its images are in {folders[0]}")

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Sequence
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources.columns import column_key, listed
+from nextscale.jobs.sources.columns import column_key, format_columns
 from nextscale.jobs.sources.list_columns import Rows, columns_of, likeliest_captions, texts_in
 from nextscale.jobs.sources.names import PICTURES, split
 
@@ -61,7 +61,9 @@ def only_candidate(columns: Sequence[str], what: str, setting: str, uri: str) ->
     """
     if len(columns) > 1:
         raise UserError(
-            f"several columns may hold the {what}: {listed(columns)}", uri, f"Choose one with {setting}"
+            f"several columns may hold the {what}: {format_columns(columns)}",
+            uri,
+            f"Choose one with {setting}",
         )
     return columns[0] if columns else None
 

@@ -18,7 +18,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, is_text, json_caption
-from nextscale.jobs.sources.columns import find_column, listed
+from nextscale.jobs.sources.columns import find_column, format_columns
 from nextscale.jobs.sources.fetched import Link
 from nextscale.jobs.sources.files import why_damaged
 from nextscale.jobs.sources.list_columns import KNOWN_NAMES, columns_of, texts_in
@@ -116,7 +116,9 @@ def _columns(source: UrlListSource, file: FileInfo) -> tuple[str | None, str | N
 
     def named(name: str, setting: str) -> str:
         if (column := find_column(columns, [name], file.uri)) is None:
-            raise UserError(f"no column {name!r}", file.uri, f"Correct {setting}; columns: {listed(columns)}")
+            raise UserError(
+                f"no column {name!r}", file.uri, f"Correct {setting}; columns: {format_columns(columns)}"
+            )
         return column
 
     is_named = source.url_column and find_column(columns, [source.url_column], file.uri)

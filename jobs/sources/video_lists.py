@@ -28,7 +28,7 @@ from urllib.parse import quote
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import VideoRecord, caption_text
-from nextscale.jobs.sources.columns import listed
+from nextscale.jobs.sources.columns import format_columns
 from nextscale.jobs.sources.known_tables import MissingColumnError, choose_tables
 from nextscale.jobs.sources.listing import Listing
 from nextscale.jobs.sources.names import DATA, PICTURES, VIDEOS, split
@@ -171,7 +171,9 @@ def _open_koala(file: FileInfo) -> Table:
     table = open_table(file.uri, (*_COLUMNS, *_SCORES))
     if missing := [name for name in _COLUMNS if table.find(name) is None]:
         problem = f"no column {missing[0]!r}" if table.columns else "the file is empty"
-        raise MissingColumnError(problem, file.uri, f"Correct the source; columns: {listed(table.columns)}")
+        raise MissingColumnError(
+            problem, file.uri, f"Correct the source; columns: {format_columns(table.columns)}"
+        )
     if file.bytes > _MAX_PACKED_BYTES and not is_seekable(file.uri):
         problem = f"over {_MAX_PACKED_BYTES:,} bytes, and compressed or in UTF-16"
         raise UserError(problem, file.uri, "Unpack it, as UTF-8, so that it can be read in parts")

@@ -29,7 +29,7 @@ from nextscale.infra.document import ImageSegment
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
-from nextscale.infra.out_of_memory import enough_memory
+from nextscale.infra.out_of_memory import explain_out_of_memory
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.charts.style import ORANGE
@@ -155,7 +155,7 @@ class FaceCounter:
     def __call__(self, unit: Unit[FileEntry]) -> Receipt:
         """Write `data/<unit>.faces.parquet` with a row per image of the unit's tar, and return a receipt."""
         fix = "Lower it, then run again: finished work is kept"
-        with enough_memory("there is too little memory to find faces", "inference.workers", fix):
+        with explain_out_of_memory("there is too little memory to find faces", "inference.workers", fix):
             rows = [_search_image(*picture) for picture in track(_iter_images(self._captioned, unit.payload))]
         table = pa.Table.from_pylist(rows, schema=_SCHEMA)
         outcomes = [("rejected", row["reason"]) if row["reason"] else ("kept", None) for row in rows]

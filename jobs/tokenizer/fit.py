@@ -18,7 +18,7 @@ from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.tokenizer.dataset import Batch, Pictures, find_pictures, hold_out
 from nextscale.jobs.tokenizer.latents import cache_latents
@@ -105,4 +105,4 @@ def require_images(images: int, config: TokenizerConfig, schedule: ScaleSchedule
 
 def blame_autoencoder() -> AbstractContextManager[None]:
     """Return a context that reports bad autoencoder files as an error of `tokenizer.autoencoder`."""
-    return blaming("tokenizer.autoencoder", "Download or copy it again")
+    return blame_setting("tokenizer.autoencoder", "Download or copy it again")

@@ -17,7 +17,7 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer.losses import PatchDiscriminator, TokenizerLoss, adversarial_loss
 
 
-class Gradient:
+class GradientAccumulator:
     """The forward and backward pass of tokenizer training, which accumulates gradients over micro-batches.
 
     `adversarial` is the weight of the adversarial loss.

@@ -18,12 +18,12 @@ from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.encoders.encoder_kind import FIX, SEMANTIC_SETTING
 from nextscale.jobs.fingerprints.shipped_models import export_part, find_shipped
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.models.exported import LORA_CONFIG
 from nextscale.jobs.models.load import load_tokenizer, model_folder, published_folder
 from nextscale.jobs.models.resolve import Export, resolve
 from nextscale.jobs.tokenizer.fit import autoencoder_config, blame_autoencoder
-from nextscale.jobs.tokenizer.pretrained_names import ImportSettings, is_file, located
+from nextscale.jobs.tokenizer.pretrained_names import ImportSettings, is_file, part_name
 from nextscale.jobs.tokenizer.settings import Tokenizer
 from nextscale.jobs.tokenizer.sizes import sized_preset
 from nextscale.model.encoder_config import read_encoder_config
@@ -34,7 +34,7 @@ from nextscale.model.tokenizer.autoencoder import weights_file
 from nextscale.model.tokenizer.config import CONFIG_FILE
 from nextscale.model.tokenizer.conversion import read_checkpoint
 from nextscale.model.tokenizer.detect_format import convert
-from nextscale.model.tokenizer.teacher_size import sized_for
+from nextscale.model.tokenizer.teacher_size import adapt_to_encoder
 from nextscale.model.transformer.checkpoint import WEIGHTS_FILE, list_tensors
 
 _SETTING = "tokenizer.pretrained"
@@ -51,7 +51,7 @@ def run(spec: JobSpec[ImportSettings], _report: Reporter) -> Manifest:
             different codebooks.
     """
     output = Output(spec.output)
-    with _blamed(), _files(spec) as folder:
+    with _blame_pretrained(), _files(spec) as folder:
         figures = {} if spec.settings.part == "semantic" else _verify_tokenizer(folder, spec)
         paths = sorted(path for path in folder.iterdir() if path.suffix in _MODEL_FILES)
         files = [output.publish(f"model/{path.name}", path.read_bytes()) for path in paths]
@@ -72,10 +72,14 @@ def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint")
             config = config.pixel_branch()
         elif teacher := tokenizer.semantic.pretrained:
             # Missing files are ignored here, because the check of all models in the recipe reports them.
-            with blaming(SEMANTIC_SETTING, FIX), suppress(UnavailableError), published_folder(teacher) as at:
-                config = sized_for(config, read_encoder_config(at))
+            with (
+                blame_setting(SEMANTIC_SETTING, FIX),
+                suppress(UnavailableError),
+                published_folder(teacher) as at,
+            ):
+                config = adapt_to_encoder(config, read_encoder_config(at))
         return config.enhanced() if part == "decoder" and tokenizer.decoder else config
-    with _blamed(), _source(located(tokenizer.pretrained, part), part, weights=False) as path:
+    with _blame_pretrained(), _source(part_name(tokenizer.pretrained, part), part, weights=False) as path:
         if path.is_dir():
             return TokenizerConfig.load(path)
         return convert({name: tensor.to("meta") for name, tensor in read_checkpoint(path).items()}).config
@@ -91,7 +95,7 @@ def fetch_autoencoder(tokenizer: Tokenizer) -> None:
         return
     own = None if tokenizer.pretrained else tokenizer.autoencoder
     if name := config_of(tokenizer).autoencoder_weights or own:
-        with blame_autoencoder() if own else _blamed():
+        with blame_autoencoder() if own else _blame_pretrained():
             list_tensors([weights_file(name)])
 
 
@@ -101,7 +105,7 @@ def require_part(settings: ImportSettings) -> None:
     Raises:
         UserError: the part is missing. The message names it.
     """
-    with _blamed(), _source(settings.pretrained, settings.part, weights=False):
+    with _blame_pretrained(), _source(settings.pretrained, settings.part, weights=False):
         pass
 
 
@@ -165,6 +169,6 @@ def _verify_tokenizer(folder: Path, spec: JobSpec[ImportSettings]) -> dict[str, 
     return {"codebook_size": tokenizer.config.codebook_size, "stride": tokenizer.config.stride}
 
 
-def _blamed() -> AbstractContextManager[None]:
+def _blame_pretrained() -> AbstractContextManager[None]:
     fix = "Use builtin, an export, a folder of import-tokenizer, or a file of TokenFlow, VAR or Switti"
-    return blaming(_SETTING, fix)
+    return blame_setting(_SETTING, fix)

@@ -28,7 +28,7 @@ class CopySettings(Section):
     """The empty settings of the job that copies the previous tokenizer stage in place of an omitted one."""
 
 
-def located(name: str, part: Part) -> str:
+def part_name(name: str, part: Part) -> str:
     """Return the name under which a part of a pretrained model is fingerprinted and loaded.
 
     For a shipped model it is `<name>/<part>`, because the bare name is not a path. Other names are unchanged.

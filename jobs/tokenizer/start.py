@@ -11,7 +11,7 @@ from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.encoders.encoder_kind import FIX, SEMANTIC_SETTING
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.models.load import load_tokenizer, published_folder
 from nextscale.jobs.tokenizer.settings import TokenizerSettings
 from nextscale.jobs.tokenizer.sizes import sized_preset
@@ -21,8 +21,8 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.codebook import initialize_codebook
 from nextscale.model.tokenizer.dictionary import fit_dictionary
-from nextscale.model.tokenizer.losses import _LEAST_SIDE, LossWeights, Perceptual, TokenizerLoss
-from nextscale.model.tokenizer.teacher_size import sized_for
+from nextscale.model.tokenizer.losses import _MIN_SIDE, LossWeights, Perceptual, TokenizerLoss
+from nextscale.model.tokenizer.teacher_size import adapt_to_encoder
 from nextscale.model.tokenizer.vision import VisionTower, frozen_teacher, load_vision_tower
 from nextscale.model.tokenizer.warm_start import enhanced_tokenizer, start_joint, take_pixel_branch
 
@@ -48,16 +48,16 @@ def configure(settings: TokenizerSettings, seed: int) -> TokenizerConfig:
                 f"Set the level's cell to {config.stride}",
             )
         side = min(min(one.width, one.height) for one in level.schedules())
-        if settings.stage.adversarial_start is not None and side < _LEAST_SIDE:
+        if settings.stage.adversarial_start is not None and side < _MIN_SIDE:
             raise UserError(
-                f"the discriminator needs {_LEAST_SIDE} pixels a side, but level {name!r} has only {side}",
+                f"the discriminator needs {_MIN_SIDE} pixels a side, but level {name!r} has only {side}",
                 f"tokenizer.{settings.stage_name}.adversarial_start",
                 "Remove it, or use a larger level",
             )
     config = dataclasses.replace(config, seed=seed)
     if settings.pretrained:
-        with blaming(SEMANTIC_SETTING, FIX), published_folder(settings.pretrained) as name:
-            config = sized_for(config, read_encoder_config(name))
+        with blame_setting(SEMANTIC_SETTING, FIX), published_folder(settings.pretrained) as name:
+            config = adapt_to_encoder(config, read_encoder_config(name))
     return config.pixel_branch() if settings.stage_name == "pixel" else config
 
 
@@ -157,7 +157,7 @@ def load_semantics(encoder: VisionTower, name: str | None) -> nn.Module:
     Raises:
         UserError: the encoder cannot be loaded, or has different sizes.
     """
-    with blaming(SEMANTIC_SETTING, FIX):
+    with blame_setting(SEMANTIC_SETTING, FIX):
         if name is None:
             return frozen_teacher(encoder, None)
         with published_folder(name) as folder:

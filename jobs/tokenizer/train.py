@@ -35,7 +35,7 @@ from nextscale.jobs.tokenizer.dataset import (
     to_buckets,
 )
 from nextscale.jobs.tokenizer.faces import faces_by_member
-from nextscale.jobs.tokenizer.gradient import Gradient
+from nextscale.jobs.tokenizer.gradient import GradientAccumulator
 from nextscale.jobs.tokenizer.settings import TokenizerSettings
 from nextscale.jobs.tokenizer.start import build, configure, require_start, start
 from nextscale.jobs.train.checkpoints import Checkpoints
@@ -165,7 +165,7 @@ class _Trainer:
         self._order = BatchOrder(self._buckets(numbers), task.seed)
         losses = build(task, world.device)
         self._gradient, self._tokenizer = (
-            Gradient(losses, self._settings.losses.adversarial),
+            GradientAccumulator(losses, self._settings.losses.adversarial),
             losses.tokenizer,
         )
         self._parameters = [p for p in self._tokenizer.parameters() if p.requires_grad]

@@ -22,7 +22,7 @@ from torch import Tensor
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import INPUTS, Manifest, find_manifest
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.models.exported import LORA_WEIGHTS
 from nextscale.jobs.models.load import load_text, model_folder, require_match, require_model_format
 from nextscale.jobs.models.resolve import Export, find_export, resolve
@@ -73,7 +73,7 @@ class Base:
         Raises:
             UserError: the folder does not hold a nextscale transformer.
         """
-        with blaming(self.setting, _FIX):
+        with blame_setting(self.setting, _FIX):
             return _read_config(self.transformer, TransformerConfig.load)
 
     def require_tokenizers(self, model: Model, sizes: TokenizerConfig, tokenizer: str | None) -> None:
@@ -93,7 +93,7 @@ class Base:
             raise UserError(what, self.setting, f"Set model.text_tokenizer to {self._source}")
         same_width = config.codebook_width == sizes.codebook_width or self.has_semantic_codes_unlike(sizes)
         same_sizes = config.codebook_size == sizes.codebook_size and same_width
-        with blaming(self.setting, "Export or download the model again"):
+        with blame_setting(self.setting, "Export or download the model again"):
             if not same_sizes or (tokenizer and not self._has_codes(tokenizer)):
                 raise UserError(
                     f"{self.name} was trained with a different image tokenizer",
@@ -182,7 +182,7 @@ def find_base(setting: str, name: str, weights: bool = True) -> Base:
     Raises:
         UserError: the model does not exist, or its files are incomplete.
     """
-    with blaming(setting, _FIX):
+    with blame_setting(setting, _FIX):
         found = resolve(name)
         if isinstance(found, Export) and found.part not in ("", "transformer"):
             raise ValueError(f"{name} is no transformer")
@@ -203,7 +203,7 @@ def base_of(stage_name: str, start_from: str | None, model: Model, weights: bool
     """
     if start_from:
         return find_base(f"stages.{stage_name}.start_from", start_from, weights)
-    with blaming("model.pretrained", "Check the name"):
+    with blame_setting("model.pretrained", "Check the name"):
         is_ours = model.pretrained and find_export(model.pretrained)
     return find_base("model.pretrained", str(model.pretrained), weights) if is_ours else None
 

@@ -30,7 +30,7 @@ from nextscale.model.meta_init import allocate
 from nextscale.model.transformer.checkpoint import save_model
 from nextscale.model.transformer.decoder import DecoderLayer
 from nextscale.model.transformer.experts import Experts
-from nextscale.model.transformer.lora import merged
+from nextscale.model.transformer.lora import merge_lora
 from nextscale.model.transformer.model import NextScaleTransformer
 
 GRADIENT_CLIP = 1.0
@@ -380,7 +380,7 @@ class _ZeroEngine:
             if self._world.rank == 0:
                 weights[name] = weight.cpu()
         if self._world.rank == 0:
-            save_model(merged(weights, self._model.lora_scale), self._model.config, Path(folder))
+            save_model(merge_lora(weights, self._model.lora_scale), self._model.config, Path(folder))
 
 
 @contextmanager

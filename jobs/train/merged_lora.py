@@ -13,7 +13,7 @@ from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.manifest import Output
 from nextscale.jobs.models.stored import StoredTensors
 from nextscale.jobs.train.publish import UNIT
-from nextscale.model.transformer.lora import SCALE, adapted_weights, is_lora, plus, update_of
+from nextscale.model.transformer.lora import SCALE, adapted_weights, add_to_weight, is_lora, read_lora_update
 
 FACTORS = "data/lora.safetensors"
 """The path of the final LoRA factors in a training's output, whose model already has them merged in."""
@@ -53,10 +53,10 @@ def _merged(checkpoint: Mapping[str, Tensor], weights: Mapping[str, Tensor]) -> 
     def read(name: str) -> Tensor:
         if name in checkpoint:
             return checkpoint[name]
-        change_OE = torch.mm(*update_of(name, checkpoint))
+        change_OE = torch.mm(*read_lora_update(name, checkpoint))
         if SCALE in weights:
-            change_OE -= torch.mm(*update_of(name, weights))
-        return plus(weights[name], change_OE)
+            change_OE -= torch.mm(*read_lora_update(name, weights))
+        return add_to_weight(weights[name], change_OE)
 
     whole = [name for name in checkpoint if not is_lora(name.partition("/")[0])]
     return LazyMapping([*adapted_weights(checkpoint), *whole], read)

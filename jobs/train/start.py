@@ -20,7 +20,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import FileEntry, Manifest, Output, find_manifest, read_manifest
 from nextscale.jobs.compat.legacy_trainings import keep_earlier_vocabulary
-from nextscale.jobs.models.configuration import reconfigured
+from nextscale.jobs.models.configuration import reconfigure_transformer
 from nextscale.jobs.models.load import (
     REBUILD,
     load_text,
@@ -40,7 +40,7 @@ from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.jobs.train.so_far import export_folder
 from nextscale.jobs.train.world import ALONE, World
-from nextscale.model.meta_init import allocate, unallocated
+from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -134,7 +134,7 @@ def _build_on_rank_zero(world: World, build: Callable[[], NextScaleTransformer])
 
 
 def _without_weights(config: TransformerConfig) -> NextScaleTransformer:
-    with unallocated():
+    with init_on_meta():
         return NextScaleTransformer(config)
 
 
@@ -146,7 +146,7 @@ def _adapt_to_recipe(
         tokenizer = task.inputs["tokenizer/joint"][0]
         if base.has_semantic_codes_unlike(tokenizer_config(tokenizer)):
             model = model.with_pixel_codes(load_tokenizer(tokenizer).codebook())
-    return reconfigured(model, task.settings.model, task.seed)
+    return reconfigure_transformer(model, task.settings.model, task.seed)
 
 
 def _find_compatible_base(task: Task[TrainSettings], world: World) -> Base | None:

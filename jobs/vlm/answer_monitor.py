@@ -76,7 +76,7 @@ def suggest_fix(faults: Mapping[str, int], settings: Asked, section: str = "vlm"
     return f"Choose a stronger {section}.model{short}, or raise {section}.max_malformed"
 
 
-class Watch:
+class AnswerMonitor:
     """A monitor of one worker's VLM replies that raises an error as soon as they prove useless.
 
     It receives all replies, including cached ones, in the order of their questions.

@@ -22,7 +22,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.local_ray import ensure_ray
 from nextscale.jobs.media.images import DecodeError
 from nextscale.jobs.vlm.answer_format import without_thoughts
-from nextscale.jobs.vlm.answer_monitor import Watch
+from nextscale.jobs.vlm.answer_monitor import AnswerMonitor
 from nextscale.jobs.vlm.cache import recall, store_answer
 from nextscale.jobs.vlm.client import sampling
 from nextscale.jobs.vlm.invalid_answers import CUT_OFF, THINKING
@@ -107,7 +107,7 @@ class EngineVlm:
         self._settings = settings
         self._cache = cache
         self._build = build
-        self._watch = Watch(settings)
+        self._watch = AnswerMonitor(settings)
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
         """Yield a reply to each question, in order. All questions are read before the first is answered."""

@@ -16,7 +16,7 @@ from typing import Any
 from PIL import Image
 
 from nextscale.jobs.media.images import DecodeError
-from nextscale.jobs.vlm.answer_monitor import Watch
+from nextscale.jobs.vlm.answer_monitor import AnswerMonitor
 from nextscale.jobs.vlm.answers import Caption
 from nextscale.jobs.vlm.cache import recall, store_answer
 from nextscale.jobs.vlm.client import sampling
@@ -47,7 +47,7 @@ class LocalVlm:
         if settings.short_prompts is None:
             settings = settings.model_copy(update={"short_prompts": is_small})
         self._settings, self._cache = settings, cache
-        self._watch = Watch(settings)
+        self._watch = AnswerMonitor(settings)
 
     @cached_property
     def _model(self) -> Model:

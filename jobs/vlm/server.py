@@ -18,7 +18,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.vlm.answer_monitor import Watch
+from nextscale.jobs.vlm.answer_monitor import AnswerMonitor
 from nextscale.jobs.vlm.cache import recall, store_answer
 from nextscale.jobs.vlm.client import Client
 from nextscale.jobs.vlm.prompts import check_prompts
@@ -71,7 +71,7 @@ class ServerVlm:
         self._settings = settings
         self._section = named_by or settings
         self._cache = cache
-        self._watch = Watch(settings)
+        self._watch = AnswerMonitor(settings)
         self._rejected: set[str] = set()
         read_key(settings.api_key)  # A missing key is reported now, before any image is read.
 

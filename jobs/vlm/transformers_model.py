@@ -15,9 +15,9 @@ from safetensors import safe_open
 from transformers import AutoConfig, AutoModelForImageTextToText, AutoProcessor, GenerationConfig
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.out_of_memory import enough_memory
+from nextscale.infra.out_of_memory import explain_out_of_memory
 from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.vlm.answer_format import options
 from nextscale.jobs.vlm.answers import Caption
 from nextscale.jobs.vlm.decoding import Style, Vocabulary, Writer, build_generate_arguments
@@ -41,7 +41,7 @@ def require_supported(name: str) -> None:
     Raises:
         UserError: the model is missing, or cannot answer questions about images.
     """
-    with blaming("vlm.model", _FIX):
+    with blame_setting("vlm.model", _FIX):
         folder = local_folder(name, weights=False)
         try:
             with quiet():
@@ -61,7 +61,7 @@ def count_weights(name: str) -> int:
         UserError: the model is missing or unsupported, or its files are incomplete.
     """
     require_supported(name)
-    with blaming("vlm.model", _FIX):
+    with blame_setting("vlm.model", _FIX):
         files: list[Any] = [safe_open(file, "np") for file in local_folder(name).glob("model*.safetensors")]
     return sum(math.prod(file.get_slice(key).get_shape()) for file in files for key in file.keys())  # noqa: SIM118
 
@@ -78,12 +78,12 @@ class Model:
         self._dtype = torch.float32
         if self._device == "cuda":
             self._dtype = torch.bfloat16 if torch.cuda.is_bf16_supported() else torch.float16
-        with blaming("vlm.model", _FIX):
+        with blame_setting("vlm.model", _FIX):
             self._processor = _load_processor(
                 local_folder(settings.model, weights=False), settings.split_images
             )
             self._model = load_published(AutoModelForImageTextToText, settings.model, dtype=self._dtype)
-        with enough_memory(
+        with explain_out_of_memory(
             "the model does not fit in GPU memory", "vlm.device", "Set it to cpu, or free the GPU"
         ):
             self._model.to(self._device)
@@ -123,7 +123,7 @@ class Model:
         prompts = [writer.prompt for writer in writers]
         what = f"a batch does not fit into {'the GPU' if self._device == 'cuda' else 'memory'}"
         fix = "Lower vlm.batch_size or vlm.max_side, then run again: finished answers are kept"
-        with enough_memory(what, "vlm", fix), quiet(), computing_on(self._settings.threads):
+        with explain_out_of_memory(what, "vlm", fix), quiet(), computing_on(self._settings.threads):
             inputs = self._inputs(prompts, images).to(self._device, dtype=self._dtype)
             self._model.generate(
                 **inputs,

@@ -17,7 +17,7 @@ from http.client import HTTPConnection, HTTPException
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.processes import Child
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.vlm.prompts import check_prompts
 from nextscale.jobs.vlm.question import A, Question, Reply
 from nextscale.jobs.vlm.server import ServerVlm
@@ -69,9 +69,9 @@ class StartedVlm:
             yield reply
 
     def _command(self, settings: InClusterVllm) -> list[str]:
-        with blaming("vlm.command", "Add the missing closing quote"):
+        with blame_setting("vlm.command", "Add the missing closing quote"):
             program, *arguments = shlex.split(settings.command or "")
-        with blaming("vlm.model", "Give a folder, or a name on Hugging Face"):
+        with blame_setting("vlm.model", "Give a folder, or a name on Hugging Face"):
             folder = local_folder(settings.model)
         flags = {
             "--host": _HOST,

@@ -12,7 +12,7 @@ _WORKING_MEMORY = 3 << 29
 """The memory that a worker needs in addition to the weights, in bytes."""
 
 
-def within_memory(resources: Resources, *models: VlmSettings | None) -> Resources:
+def limit_workers_to_memory(resources: Resources, *models: VlmSettings | None) -> Resources:
     """Return the resources with as many CPU workers as the cores and memory allow for a local VLM.
 
     The resources are unchanged if no model is local, the number of workers is already set, or GPUs are used.

@@ -19,7 +19,7 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.model.hub import PIN, UnavailableError, commit_of, is_hub_name, local_file, split_name
-from nextscale.model.meta_init import allocate, unallocated
+from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.tokenizer.config import CONFIG_FILE, TokenizerConfig
 from nextscale.model.transformer.checkpoint import check_tensors, copy_tensors, list_tensors
 
@@ -92,7 +92,7 @@ def config_for(name: str, codebook_size: int = CODES) -> TokenizerConfig:
     """
     revision = _revision(name)
     settings = json.loads(_file(revision or name, CONFIG_FILE).read_bytes())
-    with unallocated():
+    with init_on_meta():
         sizes = _build(settings).config
     if "encoder_block_out_channels" in sizes:
         widths, blocks = sizes.encoder_block_out_channels, max(sizes.num_encoder_blocks)

@@ -17,7 +17,7 @@ from safetensors import SafetensorError
 from safetensors.torch import load_file, save_file
 from torch import Tensor
 
-from nextscale.model.git_lfs import naming_pointers
+from nextscale.model.git_lfs import explain_lfs_pointers
 from nextscale.model.tokenizer.config import TokenizerConfig
 from nextscale.model.tokenizer.tokenizer import ImageTokenizer
 from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
@@ -83,12 +83,12 @@ def read_checkpoint(path: Path) -> dict[str, Tensor]:
         begin = file.read(len(ZIP))
     if path.suffix == ".safetensors":
         try:
-            with naming_pointers(path):
+            with explain_lfs_pointers(path):
                 return _unwrap(load_file(path))
         except SafetensorError as error:
             raise ValueError(f"not a safetensors file: {error}") from error
     if begin != ZIP:
-        with naming_pointers(path):
+        with explain_lfs_pointers(path):
             raise ValueError("not a checkpoint written by torch 1.6 or later")
     try:
         with torch.serialization.safe_globals([argparse.Namespace]):

@@ -17,7 +17,7 @@ from nextscale.model.scales import Grid, ScaleSchedule
 from nextscale.model.tokenizer.quantizer import Quantized
 from nextscale.model.tokenizer.tokenizer import ImageTokenizer
 
-_LEAST_SIDE = 32
+_MIN_SIDE = 32
 """The minimum side in pixels of an image that the discriminator accepts."""
 _MARGIN = 0.3
 """The distance beyond [-1, 1] to which the margin loss pushes pure black and white pixels."""
@@ -215,10 +215,8 @@ class PatchDiscriminator(nn.Module):
 
     def forward(self, images_BCHW: Tensor) -> Tensor:
         """Return one logit per image patch, [B, 1, p, q], which is high if the patch looks real."""
-        if min(images_BCHW.shape[-2:]) < _LEAST_SIDE:
-            raise ValueError(
-                f"images {tuple(images_BCHW.shape)} are smaller than {_LEAST_SIDE} pixels a side"
-            )
+        if min(images_BCHW.shape[-2:]) < _MIN_SIDE:
+            raise ValueError(f"images {tuple(images_BCHW.shape)} are smaller than {_MIN_SIDE} pixels a side")
         logits_B1pq: Tensor = self.layers(images_BCHW)
         return logits_B1pq.float()
 

@@ -17,7 +17,7 @@ _FAMILY_DEFAULTS = {
 """The default activation and layer norm epsilon of each encoder family."""
 
 
-def sized_for(preset: TokenizerConfig, encoder: EncoderConfig) -> TokenizerConfig:
+def adapt_to_encoder(preset: TokenizerConfig, encoder: EncoderConfig) -> TokenizerConfig:
     """Return a tokenizer preset with its semantic encoder's type, sizes and normalisation set to `encoder`'s.
 
     The preset's stride and codes stay the same, and a preset that already describes this encoder is returned

@@ -18,7 +18,7 @@ from safetensors.torch import save_model
 from torch import Tensor, nn
 from torch.nn import functional
 
-from nextscale.model.meta_init import allocate, unallocated
+from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer.autoencoder import build_networks, load_networks
 from nextscale.model.tokenizer.branches import PixelDecoder, PixelEncoder, SemanticDecoder
@@ -261,7 +261,7 @@ class ImageTokenizer(nn.Module):
                 wrong shape or not finite. The message names the first such weight.
         """
         path = Path(folder)
-        with unallocated():
+        with init_on_meta():
             tokenizer = cls(TokenizerConfig.load(path))
         load_weights(tokenizer._module_to_store(), path, device, dtype, exact=[tokenizer.quantizer])
         if name := tokenizer.config.autoencoder_weights:

@@ -18,7 +18,7 @@ from safetensors import SafetensorError, safe_open
 from safetensors.torch import save_file
 from torch import Tensor, nn
 
-from nextscale.model.git_lfs import naming_pointers
+from nextscale.model.git_lfs import explain_lfs_pointers
 from nextscale.model.meta_init import allocate
 from nextscale.model.transformer.config import TransformerConfig, write_atomically
 
@@ -145,7 +145,7 @@ def list_tensors(
     stored: dict[str, StoredTensor] = {}
     for file in files:
         try:
-            with naming_pointers(file), safe_open(file, "pt") as opened:
+            with explain_lfs_pointers(file), safe_open(file, "pt") as opened:
                 names = sorted(opened.keys())
                 found = [StoredTensor(file, n, tuple(opened.get_slice(n).get_shape())) for n in names]
         except (OSError, SafetensorError) as error:

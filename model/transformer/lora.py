@@ -69,22 +69,22 @@ def adapted_weights(tensors: Collection[str]) -> list[str]:
     return [f"{name.removesuffix(A)}.weight" for name in tensors if name.endswith(A)]
 
 
-def update_of(weight: str, tensors: Mapping[str, Tensor]) -> Update:
+def read_lora_update(weight: str, tensors: Mapping[str, Tensor]) -> Update:
     """Return the LoRA factors of the named weight from stored tensors, as B times the scale, and A."""
     layer = weight.removesuffix(".weight")
     return tensors[layer + B] * float(tensors[SCALE]), tensors[layer + A]
 
 
-def plus(weight_OE: Tensor, change_OE: Tensor) -> Tensor:
+def add_to_weight(weight_OE: Tensor, change_OE: Tensor) -> Tensor:
     """Add an update to a weight, keeping the weight's exact bits (such as -0) wherever the update is zero."""
     return weight_OE.where(change_OE == 0, weight_OE + change_OE)
 
 
 @torch.no_grad()
-def merged(weights: Mapping[str, Tensor], scale: float) -> dict[str, Tensor]:
+def merge_lora(weights: Mapping[str, Tensor], scale: float) -> dict[str, Tensor]:
     """Merge the LoRA factors into their layers' weights, and return the weights without the factors."""
     tensors = {**weights, SCALE: torch.tensor(scale)}
     found = {name: weight for name, weight in weights.items() if not is_lora(name)}
     for name in adapted_weights(weights):
-        found[name] = plus(weights[name], torch.mm(*update_of(name, tensors)))
+        found[name] = add_to_weight(weights[name], torch.mm(*read_lora_update(name, tensors)))
     return found

@@ -15,7 +15,7 @@ from typing import Any, Self
 import torch
 from torch import Tensor, nn
 
-from nextscale.model.meta_init import unallocated
+from nextscale.model.meta_init import init_on_meta
 from nextscale.model.transformer.adapter import AdaptedLinear, adapted, adapter_parameters
 from nextscale.model.transformer.attention import pack_attention
 from nextscale.model.transformer.checkpoint import MAX_FILE_BYTES, load_weights, save_model
@@ -25,7 +25,7 @@ from nextscale.model.transformer.decoder import Decoder
 from nextscale.model.transformer.experts import BALANCE_WEIGHT, balance, upcycled
 from nextscale.model.transformer.extra_inputs import ExtraInputs
 from nextscale.model.transformer.layout import IGNORED, PADDING, PackedBatch
-from nextscale.model.transformer.lora import add_factors, merged
+from nextscale.model.transformer.lora import add_factors, merge_lora
 from nextscale.model.transformer.loss import LossReport, OutputHead, weighted_loss
 from nextscale.model.transformer.passes import PassInputs
 from nextscale.model.transformer.positions import rotations
@@ -347,7 +347,7 @@ class NextScaleTransformer(nn.Module):
 
         Weights larger than `max_file_bytes` are split into several files.
         """
-        weights = merged(dict(self.named_parameters()), self.lora_scale)
+        weights = merge_lora(dict(self.named_parameters()), self.lora_scale)
         save_model(weights, self.config, Path(folder), max_file_bytes)
 
     @classmethod
@@ -359,7 +359,7 @@ class NextScaleTransformer(nn.Module):
         Raises:
             ValueError: the configuration or the weights do not fit this code.
         """
-        with unallocated():
+        with init_on_meta():
             model = cls(TransformerConfig.load(Path(folder)))
         load_weights(model, Path(folder), device, dtype)
         return model

@@ -10,11 +10,11 @@ from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from nextscale.assets.compat.lost_packs import lost_packs
+from nextscale.assets.compat.lost_packs import describe_lost_packs
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.dagster_records import InstanceRecords
 from nextscale.assets.home.history.judges import describe_judges
-from nextscale.assets.home.incomplete_outputs import has_gaps
+from nextscale.assets.home.incomplete_outputs import is_incomplete
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.status import StageStatus, all_statuses
 from nextscale.infra.errors import StoppedError
@@ -43,7 +43,7 @@ def print_reuse_report(
     from nextscale.jobs.train.progress import read_standing
 
     outputs = [one for one in all_statuses(project, InstanceRecords(project, instance)) if one.asset in keys]
-    for line in cautions(project, outputs):
+    for line in describe_training_caveats(project, outputs):
         print(line, file=sys.stderr)
     reused = [one for one in outputs if _is_finished(project, one)]
     left = [one for one in outputs if not _is_finished(project, one)]
@@ -98,7 +98,7 @@ def describe_unused_sources(recipe: Recipe) -> Iterator[str]:
         yield f"no stage trains on sources.{family}. To do so, add: {curation}{mixture}"
 
 
-def cautions(project: Project, outputs: Sequence[StageStatus]) -> Iterator[str]:
+def describe_training_caveats(project: Project, outputs: Sequence[StageStatus]) -> Iterator[str]:
     """Yield notes on training outputs about facts that their fingerprints do not capture.
 
     The notes identify the reward models of RL, and warn of stages that release 0.1.1 trained on too few
@@ -108,12 +108,12 @@ def cautions(project: Project, outputs: Sequence[StageStatus]) -> Iterator[str]:
         if one.asset == "training/rl":
             yield from describe_judges(project, one.folder)
         elif one.asset.startswith("training/"):
-            yield from lost_packs(project, one.asset, one.folder)
+            yield from describe_lost_packs(project, one.asset, one.folder)
 
 
 def _is_finished(project: Project, output: StageStatus) -> bool:
     manifest = project.find_manifest(output.folder) if output.folder else None
-    return manifest is not None and not has_gaps(manifest)
+    return manifest is not None and not is_incomplete(manifest)
 
 
 def explain_stale_outputs(outputs: Sequence[StageStatus]) -> Iterator[str]:

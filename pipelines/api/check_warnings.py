@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from nextscale.assets.compat.legacy_outputs import can_be_checked
-from nextscale.assets.home.checked_output import published
+from nextscale.assets.home.checked_output import build_checked_output
 from nextscale.assets.home.locate import Place, describe
 from nextscale.assets.home.project import Project
 
@@ -24,7 +24,7 @@ class Warnings:
         """Run the non-blocking checks of a finished output, and return one line for each that fails."""
         if place.manifest is None or not can_be_checked(place):
             return []
-        output, lines = published(place, place.manifest, self._project), []
+        output, lines = build_checked_output(place, place.manifest, self._project), []
         for check in place.asset.checks:
             if not check.blocks and not (verdict := check.run(output)).passed:
                 lines.append(f"{describe(place.asset.key, place.partition)}: {verdict.why}")

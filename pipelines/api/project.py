@@ -15,7 +15,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.settings import resolve_home
 from nextscale.pipelines.workspace.drafting import shipped_recipes
-from nextscale.pipelines.workspace.fit import FITTED, fitted
+from nextscale.pipelines.workspace.fit import FITTED, draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace, was_begun
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class Project:
         # Validate the recipe now, unless it is fitted: its overrides may then depend on a fit, which takes
         # time to choose.
         if self._recipe not in (None, *FITTED):
-            fitted(self.home, self._recipe, self._overrides)
+            draft_with_fit(self.home, self._recipe, self._overrides)
 
     def __repr__(self) -> str:
         return f"nextscale.Project({self._recipe!r}, home={self.home!r})"
@@ -102,7 +102,9 @@ class Project:
             view.show_phase("preparing the run")
             from nextscale.pipelines.api.build import build  # Importing Dagster takes seconds.
 
-            workspace = fitted(self.home, self._recipe, self._overrides, self._fit, downloads=select is None)
+            workspace = draft_with_fit(
+                self.home, self._recipe, self._overrides, self._fit, downloads=select is None
+            )
         return build(
             _keep_semantic_if_selected(workspace, _join_selection(select)),
             _join_selection(select),
@@ -167,14 +169,14 @@ class Project:
             caption_dropout: the probability of dropping a caption, for classifier-free guidance.
             config: the configuration of the transformer that reads the packs. Default: the recipe's `model`.
         """
-        from nextscale.jobs.fingerprints.pins import pinned
+        from nextscale.jobs.fingerprints.pins import apply_pins
         from nextscale.jobs.models.load import load_text, tokenizer_config, transformer_config
         from nextscale.jobs.train.dataset import PackDataset
 
         workspace, name = self._workspace(), stage.removeprefix("packs/")
         folders, recipe = (
             _find_finished_folders(workspace, f"packs/{name}"),
-            pinned(self.home, workspace.recipe),
+            apply_pins(self.home, workspace.recipe),
         )
         if config is None:
             (tokenizer,) = _find_finished_folders(workspace, "tokenizer/joint")
@@ -216,7 +218,7 @@ class Project:
         from nextscale.pipelines.api.definitions import definitions
 
         return definitions(
-            lambda: fitted(self.home, self._recipe, self._overrides, self._fit), key_prefix, pools
+            lambda: draft_with_fit(self.home, self._recipe, self._overrides, self._fit), key_prefix, pools
         )
 
     @property
@@ -232,7 +234,7 @@ class Project:
         """Read the recipe with the home's stored fit applied. The home must have been run before."""
         if not was_begun(self.home):
             raise UserError("nothing has been run in this home yet", self.home, "Call `run` first")
-        return fitted(self.home, self._recipe, self._overrides)
+        return draft_with_fit(self.home, self._recipe, self._overrides)
 
 
 def _make_absolute(recipe: str) -> str:

@@ -90,14 +90,14 @@ def _software() -> Iterator[Finding]:
 
 def _gpus() -> Iterator[Finding]:
     from nextscale.infra.errors import UserError
-    from nextscale.infra.gpu_setup import Problem, triton_problems
+    from nextscale.infra.gpu_setup import SetupProblem, triton_problems
     from nextscale.infra.machines import gpu_problem, local_gpus
 
     try:
         gpus = local_gpus()
         problem = gpu_problem(gpus)
     except UserError as error:
-        gpus, problem = [], Problem(what=error.what, fix=error.fix)
+        gpus, problem = [], SetupProblem(what=error.what, fix=error.fix)
     if problem:
         yield Finding("cuda", False, False, problem.what, problem.fix)
     else:

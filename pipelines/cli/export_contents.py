@@ -66,12 +66,12 @@ def base_of(stored: StoredModel, given: str | None) -> str:
     Raises:
         UserError: the base exists only inside a home.
     """
-    from nextscale.jobs.models.errors import blaming
+    from nextscale.jobs.models.errors import blame_setting
     from nextscale.jobs.models.resolve import Export, resolve
 
     name = given or stored.base
     if name is None or find_manifest(name):
         fix = "Export the model that the LoRA was trained on, and pass that folder as --base"
         raise UserError("the base of this LoRA is only in a home", "--lora", fix)
-    with blaming("--base", "Specify an export or a language model"):
+    with blame_setting("--base", "Specify an export or a language model"):
         return found.name if isinstance(found := resolve(name), Export) else name

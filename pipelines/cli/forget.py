@@ -83,7 +83,7 @@ def forget(
     - `nextscale forget 4f0c2a19b5d0e7c3 91e2...`: several at once; if one is unknown, none is forgotten
     """
     from nextscale.assets.lineage.forget import find_copies, plan_forgetting, to_forget
-    from nextscale.assets.lineage.stale_outputs import whole_home
+    from nextscale.assets.lineage.stale_outputs import home_with_stale_outputs
     from nextscale.pipelines.workspace.disk_usage import require_idle
     from nextscale.pipelines.workspace.home import resume
 
@@ -95,7 +95,7 @@ def forget(
     done = None
     with history as instance:
         project = workspace.project()
-        published = whole_home(workspace.stored(), project)
+        published = home_with_stale_outputs(workspace.stored(), project)
         plan = plan_forgetting(published, project, ids)
         entries = to_forget(workspace.home, plan)
         forgotten = {*project.recipe.forgotten, *(entry.sample_id for entry in entries)}

@@ -229,9 +229,9 @@ def read_prompts(prompts: list[str], file: Path | None, *, needed: bool) -> list
     Raises:
         UserError: a prompt is needed but there is none, or the file cannot be read.
     """
-    from nextscale.jobs.generation.inputs import normalised
+    from nextscale.jobs.generation.inputs import normalise_prompts
 
-    texts = [text for text in normalised([*prompts, *(_read_file(file) if file else ())]) if text]
+    texts = [text for text in normalise_prompts([*prompts, *(_read_file(file) if file else ())]) if text]
     if not texts and needed:
         raise UserError("no prompt given", "generate", 'For example: nextscale generate "a red circle"')
     return texts or [""]

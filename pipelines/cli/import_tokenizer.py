@@ -109,11 +109,11 @@ def import_tokenizer(
 
 def _local(file: Path) -> Path:
     """Resolve `file` to a local weights file: download a Hub file, or look inside a folder."""
-    from nextscale.jobs.models.errors import blaming
+    from nextscale.jobs.models.errors import blame_setting
     from nextscale.model.hub import is_hub_name, local_file, split_name
     from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
 
     if is_hub_name(str(file)) and split_name(str(file))[1]:
-        with blaming("FILE", KNOWN):
+        with blame_setting("FILE", KNOWN):
             return local_file(file)
     return file / WEIGHTS_FILE if file.is_dir() else file

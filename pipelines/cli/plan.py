@@ -108,18 +108,18 @@ def plan(
     """
     from rich.console import Console
 
-    from nextscale.jobs.estimate.gpu_cards import card_named
+    from nextscale.jobs.estimate.gpu_cards import parse_card
 
-    named = None if card is None else card_named(card, "--card")
+    named = None if card is None else parse_card(card, "--card")
     workspace, guesses = _draft_workspace(home, recipe, settings or [], fit)
     with Console(stderr=True).status("listing the sources and timing the networks"):
         from nextscale.jobs.estimate.hours import Cluster, estimate
         from nextscale.jobs.estimate.rates import RATES, Rates
-        from nextscale.jobs.fingerprints.pins import pinned
+        from nextscale.jobs.fingerprints.pins import apply_pins
 
         unchecked = _check_models(workspace)
         rates = Rates.model_validate_json(RATES.read_text())
-        planned = pinned(workspace.home, workspace.recipe)
+        planned = apply_pins(workspace.home, workspace.recipe)
         works, memory = recipe_work(planned, rates), None
         cpus, gpus = _resolve_cluster_size(works, cpus, gpus, least_gpus=int(named is not None))
         if gpus and any(work.step.gpus != 0 for work in works):
@@ -160,16 +160,16 @@ def _draft_workspace(
 
     If a shipped recipe is given no images, the workspace assumes `ASSUMED_IMAGES`, and a warning says so.
     """
-    from nextscale.pipelines.workspace.fit import fitted
+    from nextscale.pipelines.workspace.fit import draft_with_fit
 
-    workspace = fitted(home, recipe, settings, fit)
+    workspace = draft_with_fit(home, recipe, settings, fit)
     if not (folder := _missing_example_folder(recipe, workspace.recipe)):
         return workspace, []
     warning = (
         f"there is no {folder}, so this is an estimate for {ASSUMED_IMAGES:,} images. "
         "For yours: --set sources.t2i.uri=FOLDER, or --set expected.t2i.count=NUMBER"
     )
-    return fitted(home, recipe, [*settings, f"expected.t2i.count={ASSUMED_IMAGES}"], fit), [warning]
+    return draft_with_fit(home, recipe, [*settings, f"expected.t2i.count={ASSUMED_IMAGES}"], fit), [warning]
 
 
 def _missing_example_folder(name: str | None, recipe: Recipe) -> str | None:
@@ -199,14 +199,14 @@ def _estimate_runs(
     if not workspace.recipe.has_several_runs:
         return []
     from nextscale.jobs.estimate.hours import estimate
-    from nextscale.jobs.fingerprints.pins import pinned
+    from nextscale.jobs.fingerprints.pins import apply_pins
     from nextscale.pipelines.workspace.variants import own_assets, runs_of
 
     runs = runs_of(workspace.recipe, workspace.home)
     by_variant, found = {runs[0].variant: rows}, []
     for run, keys in zip(runs, own_assets(runs), strict=True):
         if run.variant not in by_variant:  # The seed does not affect an estimate.
-            recipe = pinned(workspace.home, run.recipe)
+            recipe = apply_pins(workspace.home, run.recipe)
             works = recipe_work(recipe, rates)
             works = plan_memory(recipe, works, hardware)[1] if hardware else works
             by_variant[run.variant] = [estimate(work, cluster, rates) for work in works]
@@ -278,7 +278,7 @@ def _read_actual_seconds(workspace: Workspace) -> dict[str, float]:
 
 def _warnings(workspace: Workspace) -> list[str]:
     """Return a plan's warnings: failed checks, filters that admit too small images, and unused families."""
-    from nextscale.assets.checks.image_sizes import admitted
+    from nextscale.assets.checks.image_sizes import describe_low_size_limits
     from nextscale.assets.graph import job_assets
     from nextscale.pipelines.api.check_warnings import Warnings
     from nextscale.pipelines.workspace.home import was_begun
@@ -290,10 +290,14 @@ def _warnings(workspace: Workspace) -> list[str]:
     made = {place.asset.key for place in places}
     assets = job_assets(workspace.recipe)
     left = [asset.key for asset in assets if asset.key not in made]
-    return [*warnings.summary(), *admitted(left, workspace.recipe), *_never_trained_on(assets)]
+    return [
+        *warnings.summary(),
+        *describe_low_size_limits(left, workspace.recipe),
+        *_describe_unused_families(assets),
+    ]
 
 
-def _never_trained_on(assets: Sequence[JobAsset]) -> list[str]:
+def _describe_unused_families(assets: Sequence[JobAsset]) -> list[str]:
     """Return a warning for each curated family that no training reads, directly or indirectly."""
     read = {asset.key for asset in assets if asset.is_training}
     for asset in reversed(assets):  # Assets are sorted upstream first, so one backward pass suffices.

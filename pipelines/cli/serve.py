@@ -83,13 +83,13 @@ def _print_log() -> NoReturn:
 
     Clients such as Open WebUI show neither message.
     """
-    from nextscale.jobs.serve.shared_actor import Shared
+    from nextscale.jobs.serve.shared_actor import SharedStore
 
     def show(line: str) -> None:
         # Lines quote text from clients, so control characters must not reach the terminal.
         print("".join(one if one.isprintable() else "?" for one in line[:500]), file=sys.stderr, flush=True)
 
-    shared, show_once = Shared(), lru_cache(1000)(show)
+    shared, show_once = SharedStore(), lru_cache(1000)(show)
     while True:
         line = shared.next_line()
         (show_once if line.startswith("adjusted") else show)(line)

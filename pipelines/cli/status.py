@@ -46,7 +46,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """
     from nextscale.assets.home.running_jobs import find_running_jobs
     from nextscale.jobs.sources.discover import inventories
-    from nextscale.pipelines.api.announcements import cautions, explain_stale_outputs
+    from nextscale.pipelines.api.announcements import describe_training_caveats, explain_stale_outputs
     from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
     from nextscale.pipelines.workspace.home import resume
     from nextscale.pipelines.workspace.running import mark_running
@@ -77,7 +77,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     _print_table(rows)
     for family, _, summary in sources:
         print(*summary.lines(f"raw/{family} {summary.part}".strip()), sep="\n")
-    for line in (*changes, *explain_stale_outputs(outputs), *cautions(project, outputs)):
+    for line in (*changes, *explain_stale_outputs(outputs), *describe_training_caveats(project, outputs)):
         print(line)
     print_metrics(metrics)
     _print_runs(runs, workspace.home)

@@ -180,11 +180,11 @@ def _environment(home: str, folder: Path, recipe: str | None, settings: list[str
     """Store the recipe in the home, and return the environment variables that make Dagster load it."""
     from nextscale.infra import storage
     from nextscale.infra.settings import DAGSTER_VARIABLE, HOME_VARIABLE, RECIPE_VARIABLE
-    from nextscale.pipelines.workspace.fit import fitted
+    from nextscale.pipelines.workspace.fit import draft_with_fit
     from nextscale.pipelines.workspace.home import CURRENT
 
     new = not storage.exists(storage.join(home, CURRENT))
-    workspace = fitted(home, recipe or ("demo" if new else None), settings)
+    workspace = draft_with_fit(home, recipe or ("demo" if new else None), settings)
     workspace.keep_recipe()
     if workspace.fit_note:
         print(workspace.fit_note, file=sys.stderr)

@@ -15,8 +15,8 @@ from nextscale.infra.reporter import Reporter
 from nextscale.infra.terminal_text import printable
 from nextscale.jobs.data_cards.card import make_card
 from nextscale.jobs.data_cards.contents import Licensed
-from nextscale.jobs.data_cards.licences import published
-from nextscale.jobs.data_cards.markdown import of_dataset
+from nextscale.jobs.data_cards.licences import publishable_licence
+from nextscale.jobs.data_cards.markdown import render_dataset_readme
 from nextscale.jobs.sources.changes import changes_of
 from nextscale.pipelines.datasets.records import ASSET, Records
 from nextscale.pipelines.datasets.writers import DATA, IMAGES, METADATA, WRITERS
@@ -87,11 +87,11 @@ def _card(records: Records, folders: Mapping[str, Sequence[str]]) -> str:
     settings = dataset_settings(records.recipe, ASSET, job_assets(records.recipe))
     found = Counter[tuple[str, str]]()
     for (part, licence), number in records.licences.items():
-        found[part, published(licence, settings.named_licences)] += number
+        found[part, publishable_licence(licence, settings.named_licences)] += number
     licences = [
         Licensed(family="t2i", source=f"t2i/{part}".rstrip("/"), licence=licence, documents=number)
         for (part, licence), number in found.most_common()
     ]
-    return of_dataset(
+    return render_dataset_readme(
         make_card(settings, folders).model_copy(update={"licences": licences}), records.left_out
     )

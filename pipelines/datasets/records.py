@@ -20,7 +20,7 @@ from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import Unlicensed, values_of
 from nextscale.jobs.formats.curated_tars import Media, iter_unit
-from nextscale.jobs.media.portable import portable
+from nextscale.jobs.media.portable import make_portable
 from nextscale.jobs.recipe import Recipe
 
 ASSET = "t2i/captioned"
@@ -114,7 +114,7 @@ class Records:
         (caption,) = (one for one in document.segments if isinstance(one, TextSegment))
         (image,) = (one for one in document.segments if isinstance(one, ImageSegment))
         redaction, source = self.recipe.curation.redact, document.metadata.get("source", "")
-        suffix, data = portable(media[image.member], redaction is not None, wanted)
+        suffix, data = make_portable(media[image.member], redaction is not None, wanted)
         self.converted += not image.member.endswith(suffix)
         ((_, licence),) = self._licensor([said], [source])
         self.licences[source.partition("/")[0] if self.recipe.sources.t2i.kind == "mix" else "", licence] += 1

@@ -85,11 +85,11 @@ def composition(site: Here) -> Response:
 @routes.get("/composition/{key:path}")
 def chart(site: Here, key: str) -> Response:
     """Render a stage's composition as an image: a ring chart for topics with subtopics, else a bar chart."""
-    from nextscale.jobs.charts.fractions_chart import grouped_bars, rings  # matplotlib is slow to import
+    from nextscale.jobs.charts.fractions_chart import grouped_bars, ring_chart  # matplotlib is slow to import
 
     if key not in _PARTS or not (groups := _groups(site.home.last_look(), key)):
         raise HTTPException(404, f"There is no chart for {key}.")
-    draw = rings if key == "t2i/balanced" and any(map(any, groups.values())) else grouped_bars
+    draw = ring_chart if key == "t2i/balanced" and any(map(any, groups.values())) else grouped_bars
     with CHART_LOCK:
         data = draw(groups, _PARTS[key].title, _PARTS[key].unit)
     return Response(data, media_type="image/png" if data.startswith(b"\x89PNG") else "image/webp")

@@ -25,7 +25,7 @@ from nextscale.jobs.train.stopping import ask_to_stop
 from nextscale.pipelines.pages.site import Here, Site
 from nextscale.pipelines.pages.thresholds import _form
 from nextscale.pipelines.workspace.comparison import Variant
-from nextscale.pipelines.workspace.fit import fitted
+from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.resolve import choose_model, is_stored_model, split_step
 from nextscale.pipelines.workspace.retrain import overrides_of, prepare_continuation, selection_of
@@ -82,7 +82,7 @@ class _Launch:
         Resolving `start_from` may export a checkpoint, which is too slow for a preview.
         """
         given = {name: value for name, value in self.given.items() if name != "start_from" or not value}
-        return fitted(self.before.home, None, overrides_of(self.before.recipe, self.stage, given))
+        return draft_with_fit(self.before.home, None, overrides_of(self.before.recipe, self.stage, given))
 
 
 def _number(name: str, text: str) -> float:

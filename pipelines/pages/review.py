@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Form, HTTPException, Query, Response
 from fastapi.responses import RedirectResponse
 
-from nextscale.assets.home.reviews import decide, read_decisions
+from nextscale.assets.home.reviews import read_decisions, store_decision
 from nextscale.infra import storage
 from nextscale.jobs.benchmarks.editcanvas.samples import Sample, read_samples
 from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES
@@ -78,7 +78,7 @@ def store(
     known = _samples(_find_samples_output(site.home.last_look(), f"samples/{name}"))
     if not known.keys() >= set(sample):
         raise HTTPException(404, f"{name} has no such sample. Reload the page: it may have been rebuilt.")
-    decide(site.home.uri, sample, None if decision == "undecided" else decision)
+    store_decision(site.home.uri, sample, None if decision == "undecided" else decision)
     return RedirectResponse(link(f"/review/{name}", state=state, category=category, page=page), 303)
 
 

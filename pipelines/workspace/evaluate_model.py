@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from nextscale.assets.execution.build import spec_of
-from nextscale.assets.execution.plugin_check import require_named
+from nextscale.assets.execution.plugin_check import require_trusted_plugins
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history.origins import record, remember
 from nextscale.assets.home.locate import Place
@@ -15,7 +15,7 @@ from nextscale.assets.planner.grouping import stage_of
 from nextscale.assets.planner.plan import StageResult
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import input_hashes
-from nextscale.infra.plugins.archive import shipped
+from nextscale.infra.plugins.archive import archive_plugins
 from nextscale.jobs.fingerprints.pins import pin, revisions
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.stored_model import StoredModel
@@ -50,10 +50,10 @@ def evaluate_model(model: StoredModel, watch: Watch, benchmarks: bool) -> Iterat
         place = Place(asset, None, asset.folder(home, None, fingerprint), fingerprint, inputs)
         if (manifest := place.manifest) is None:
             pin(home, settings)
-            require_named(project, settings)
+            require_trusted_plugins(project, settings)
             record(project, place, revisions(home, settings))
             manifest = project.launcher.run(
-                asset.job, shipped(home, spec_of(place, project)), watch(asset.key, None)
+                asset.job, archive_plugins(home, spec_of(place, project)), watch(asset.key, None)
             )
         folders[asset.key] = [place.folder]
         yield StageResult(asset.key, None, manifest.counts, 0.0, place.manifest is not None, place.folder)

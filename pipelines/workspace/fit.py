@@ -16,16 +16,16 @@ from typing import Any
 
 from pydantic_core import to_jsonable_python
 
-from nextscale.assets.home.history.fit import Fit, began_unfitted, find_fit
+from nextscale.assets.home.history.fit import Fit, find_fit, has_run_without_fit
 from nextscale.infra.errors import UserError
 from nextscale.infra.settings import resolve_home
-from nextscale.infra.yaml_model import _split, _value
+from nextscale.infra.yaml_model import _parse_override_value, _split
 from nextscale.jobs.recipe import Recipe, read_recipe
 from nextscale.jobs.recipe.added_stages import DEFAULT_HELD_OUT
 from nextscale.pipelines.compat.shipped_recipes import select_recipe_file
 from nextscale.pipelines.workspace import fit_photos
 from nextscale.pipelines.workspace.drafting import SHIPPED, draft
-from nextscale.pipelines.workspace.fit_choice import FITTED_HELD_OUT, LEVEL, YIELDS_TO, choose, unfitted
+from nextscale.pipelines.workspace.fit_choice import FITTED_HELD_OUT, LEVEL, YIELDS_TO, choose, find_empty_fit
 from nextscale.pipelines.workspace.fit_finetune import FINETUNE, for_model, for_sources, padded
 from nextscale.pipelines.workspace.home import Workspace, _find_stored
 
@@ -33,7 +33,7 @@ FOLDER = "folder"
 FITTED = (FOLDER, fit_photos.PHOTOS)
 
 
-def fitted(
+def draft_with_fit(
     home: str | None,
     recipe: str | None,
     overrides: Sequence[str] | None = None,
@@ -70,7 +70,7 @@ def fitted(
     if fit and resumed:  # The stored recipe already contains the fit's values.
         written = read_recipe(str(select_recipe_file(SHIPPED, name, stored)))
         before = _undo_fit(fit.settings_of(fit.parts if asked else yielded), resumed, written)
-    is_new = fit is None and LEVEL not in yielded and not began_unfitted(place, name)
+    is_new = fit is None and LEVEL not in yielded and not has_run_without_fit(place, name)
     holds_out = asked != "off" and (asked or is_new or (fit and "held_out" in fit.parts))
     if name == FOLDER and holds_out and LEVEL not in yielded:
         own = [*_as_overrides(_align_held_out(own, resumed)), *own]
@@ -122,7 +122,7 @@ def _align_held_out(overrides: Iterable[str], resumed: Recipe | None) -> dict[st
     first, second = FITTED_HELD_OUT
     wanted = {}
     for name, text in map(_split, overrides):
-        for key, value in _flatten(name, _value(text)):
+        for key, value in _flatten(name, _parse_override_value(text)):
             with suppress(TypeError, ValueError):  # validation reports invalid values
                 if re.fullmatch(r"stages\.[^.]+\.packing\.held_out", key) and 0 <= float(value) <= 0.5:
                     wanted[key] = float(value)
@@ -147,7 +147,7 @@ def _read_shipped_finetune(recipe: Recipe, home: str | None) -> Recipe:
 def _choose(name: str, recipe: Recipe, asked: str, downloads: bool) -> Fit:
     if name == fit_photos.PHOTOS:
         return fit_photos.choose(recipe, asked)
-    return unfitted(recipe, asked) or choose(recipe, asked, downloads)
+    return find_empty_fit(recipe, asked) or choose(recipe, asked, downloads)
 
 
 def _list_model_overrides(stored: Recipe) -> list[str]:
@@ -165,7 +165,9 @@ def _list_model_overrides(stored: Recipe) -> list[str]:
 
 def _find_disabled_parts(overrides: Iterable[str]) -> dict[str, str]:
     """Return the parts of a fit that the overrides disable, each with the key that disables it."""
-    settings = ((name, dict(_flatten(name, _value(text)))) for name, text in map(_split, overrides))
+    settings = (
+        (name, dict(_flatten(name, _parse_override_value(text)))) for name, text in map(_split, overrides)
+    )
     keys = [key for name, values in settings for key in (*values, f"{name}=")]
     found = {
         part: key

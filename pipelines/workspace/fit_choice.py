@@ -65,7 +65,7 @@ _MAX_THREADS = 4
 _ENCODER = "facebook/dinov2-small"
 
 
-def unfitted(recipe: Recipe, asked: str) -> Fit | None:
+def find_empty_fit(recipe: Recipe, asked: str) -> Fit | None:
     """Return an empty fit if the recipe should run as written, or None if a fit must be chosen.
 
     The recipe runs as written with `--fit off`, and with `--fit auto` on a cluster.
@@ -85,7 +85,7 @@ def unfitted(recipe: Recipe, asked: str) -> Fit | None:
 def choose(recipe: Recipe, asked: str, downloads: bool) -> Fit:
     """Choose the image size and the tokenizer and transformer settings for the recipe `folder`.
 
-    Call this only if `unfitted` has returned None.
+    Call this only if `find_empty_fit` has returned None.
 
     Args:
         recipe: the recipe to fit, which names the image source and the device.

@@ -6,7 +6,7 @@ import os
 from collections.abc import Sequence
 from typing import Any
 
-from nextscale.infra.yaml_model import _split, _value
+from nextscale.infra.yaml_model import _parse_override_value, _split
 from nextscale.jobs.curate.edit.settings import even_target
 from nextscale.jobs.models.finetune_settings import read_finetune_settings
 from nextscale.jobs.recipe import Recipe
@@ -40,7 +40,7 @@ def for_sources(overrides: Sequence[str], stored: Recipe | None) -> dict[str, An
     Args:
         stored: the home's recipe if the overrides apply to it, or None if they apply to the shipped file.
     """
-    given: dict[str, Any] = {key: _value(text) for key, text in map(_split, overrides)}
+    given: dict[str, Any] = {key: _parse_override_value(text) for key, text in map(_split, overrides)}
     edit = given.get("sources.edit") or {"uri": given.get("sources.edit.uri")}
     uri = edit.get("uri") if isinstance(edit, dict) else None
     if (stored and stored.sources.edit) or not (uri or given.get("sources.edit")):

@@ -8,7 +8,14 @@ from nextscale.assets.home.history.fit import Fit
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.t2i.settings import MainSubject
 from nextscale.jobs.recipe import Recipe
-from nextscale.pipelines.workspace.fit_choice import LEVEL, _count, _one_worker, _size, unfitted, uses_gpu
+from nextscale.pipelines.workspace.fit_choice import (
+    LEVEL,
+    _count,
+    _one_worker,
+    _size,
+    find_empty_fit,
+    uses_gpu,
+)
 
 PHOTOS = "photos"
 
@@ -47,7 +54,7 @@ def choose(recipe: Recipe, asked: str) -> Fit:
     Raises:
         UserError: the value is unknown, or the size is too small for photographs.
     """
-    if fit := unfitted(recipe, asked):
+    if fit := find_empty_fit(recipe, asked):
         # A cluster's hardware is unknown here, but passes and cropping help on any hardware.
         return fit if asked == "off" else fit.model_copy(update={"parts": _build_quality_parts(_SIZES[0])})
     if asked != "auto" and int(asked) not in _SIZES:

@@ -17,7 +17,7 @@ from nextscale.assets.home.history.fit import Fit, find_fit, store_fit
 from nextscale.assets.home.history.moved_paths import follow_move
 from nextscale.assets.home.history.recipes import CURRENT as CURRENT
 from nextscale.assets.home.history.recipes import (
-    _leaves_other_keys_open,
+    _unset_gpu_keys_differ,
     is_archived,
     replace_current,
     require_not_newer,
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from dagster import DagsterInstance
 
     from nextscale.assets.home.dagster_records import Records
-    from nextscale.assets.home.history.stored import Stored
+    from nextscale.assets.home.history.stored import StoredOutput
     from nextscale.assets.home.locate import Place
     from nextscale.assets.home.project import Project, Watch
     from nextscale.assets.partitions import Drops
@@ -68,7 +68,7 @@ class Workspace:
     fitted_recipe: str = "folder"
     """The name of the shipped recipe that `fit` belongs to. An override may change `recipe.name`."""
 
-    def stored(self, areas: Sequence[str] | None = None) -> list[Stored]:
+    def stored(self, areas: Sequence[str] | None = None) -> list[StoredOutput]:
         """Return the outputs of all recipes in the home, upstream first, or only those in `areas`."""
         from nextscale.assets.home.history.stored import AREAS, stored_outputs
 
@@ -242,7 +242,7 @@ class Workspace:
             before is None
             or before.recipe.model_dump_json() != self.recipe.model_dump_json()
             or self._has_edited_plugins()
-            or _leaves_other_keys_open(self.home, before.recipe, self.recipe)
+            or _unset_gpu_keys_differ(self.home, before.recipe, self.recipe)
         ):
             replace_current(self.home, self.recipe)
         elif then not in (None, self.home.encode()):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from nextscale.assets.lineage import trace as lineage
-from nextscale.assets.lineage.stale_outputs import behind_models, whole_home
+from nextscale.assets.lineage.stale_outputs import home_with_stale_outputs, without_unused_stale_outputs
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.resolve import choose_model, is_stored_model
@@ -20,12 +20,12 @@ def trace_lineage(workspace: Workspace, what: str) -> lineage.Trace:
         UserError: the name matches nothing in the home, or is ambiguous.
     """
     project = workspace.project()
-    whole, recipe = whole_home(workspace.stored(), project), project.recipe
+    whole, recipe = home_with_stale_outputs(workspace.stored(), project), project.recipe
     if is_stored_model(workspace.home, what.partition("@")[0]):
         folder = choose_model(workspace, what, None, finished=False).place.folder
         place = next(one for one in whole.places if one.folder == folder)
         return lineage.trace_checkpoint(whole, recipe, place)
-    shown = behind_models(whole)
+    shown = without_unused_stale_outputs(whole)
     if len(shown.places) < len(whole.places):
         with suppress(UserError):
             return lineage.trace(shown, recipe, what)

@@ -20,7 +20,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import MANIFEST, read_table
 from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.evaluate.settings import Evaluation
-from nextscale.jobs.fingerprints.pins import pinned, revisions
+from nextscale.jobs.fingerprints.pins import apply_pins, revisions
 from nextscale.jobs.fingerprints.places import map_places
 from nextscale.jobs.models.exported import Exported, words_in
 from nextscale.jobs.models.resolve import exported_with
@@ -35,7 +35,7 @@ from nextscale.jobs.train.so_far import export_folder, name_of, sampled_steps, s
 from nextscale.pipelines.compat.unrecorded_models import have_same_codes, likely_recipe, nearest_tokenizer
 
 if TYPE_CHECKING:
-    from nextscale.assets.home.history.stored import Stored
+    from nextscale.assets.home.history.stored import StoredOutput
     from nextscale.assets.home.locate import Place
     from nextscale.pipelines.workspace.home import Workspace
 
@@ -50,8 +50,8 @@ class StoredModel:
     """A transformer training in a home that has finished or has a checkpoint. It implements `Description`."""
 
     workspace: Workspace
-    stored: Stored
-    checkpoints: Sequence[Stored]
+    stored: StoredOutput
+    checkpoints: Sequence[StoredOutput]
     """The outputs of every training in the home, including the trainings of tokenizers."""
     step: tuple[int, ...] = ()
     """The step of the selected checkpoint, or the steps of several to average. Empty for the final model."""
@@ -84,7 +84,7 @@ class StoredModel:
 
         Unlike `settings`, this reads neither the base model nor any documents.
         """
-        found = of_stage(pinned(self.workspace.home, self.recipe), self.stage, self.weights, self.decoder)
+        found = of_stage(apply_pins(self.workspace.home, self.recipe), self.stage, self.weights, self.decoder)
         return replace(found, refiner=self.refiner)
 
     @cached_property
@@ -320,10 +320,10 @@ class StoredModel:
             spec, steps, (lambda one: start_policy(task_of(one))) if self.stage == RL else start_stage
         )
 
-    def _finished(self, key: str) -> list[Stored]:
+    def _finished(self, key: str) -> list[StoredOutput]:
         return [one for one in self.checkpoints if one.place.asset.key == key and one.place.manifest]
 
-    def _companions(self, key: str) -> list[Stored]:
+    def _companions(self, key: str) -> list[StoredOutput]:
         """Return the finished outputs of the asset `key` that were trained with this model's tokenizer.
 
         Outputs of the model's own recipe come first, then outputs of the current recipe.

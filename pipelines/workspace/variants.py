@@ -16,7 +16,7 @@ from typing import Any
 from pydantic import BaseModel, TypeAdapter
 
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home.history.recipes import CURRENT, _left_open
+from nextscale.assets.home.history.recipes import CURRENT, _unset_gpu_keys
 from nextscale.assets.partitions import SEPARATOR
 from nextscale.infra import storage, yaml_model
 from nextscale.infra.errors import UserError
@@ -127,7 +127,7 @@ def differences(baseline: Recipe, variant: Recipe) -> dict[str, tuple[Any, Any]]
 
 
 def _values(recipe: Recipe) -> dict[str, Any]:
-    return recipe.model_dump(mode="json", exclude=_left_open(recipe) | {"variants": True})
+    return recipe.model_dump(mode="json", exclude=_unset_gpu_keys(recipe) | {"variants": True})
 
 
 def _variant(recipe: Recipe, name: str, path: str, home: str) -> Recipe:
@@ -139,7 +139,7 @@ def _variant(recipe: Recipe, name: str, path: str, home: str) -> Recipe:
         for key, value in changes.items():
             yaml_model._set(values, key, deepcopy(value))
         typed = {key: json.dumps(value, ensure_ascii=False) for key, value in changes.items()}
-        variant = yaml_model._validated(Recipe, path, None, values, typed, context)
+        variant = yaml_model._validate(Recipe, path, None, values, typed, context)
         job_assets(variant)
     except UserError as error:
         raise UserError(f"variants.{name}: {error.what}", _locate_variant(path, name), error.fix) from error

@@ -53,7 +53,7 @@ def estimate_seconds(workspace: Workspace, keys: Collection[str]) -> dict[str, f
 
     from nextscale.jobs.estimate.hours import Cluster, estimate
     from nextscale.jobs.estimate.rates import RATES, Rates
-    from nextscale.jobs.fingerprints.pins import pinned
+    from nextscale.jobs.fingerprints.pins import apply_pins
     from nextscale.pipelines.workspace.fit_choice import cores
 
     if workspace.recipe.launcher != "in_process":  # The cluster's size is not known here.
@@ -61,7 +61,7 @@ def estimate_seconds(workspace: Workspace, keys: Collection[str]) -> dict[str, f
     rates = Rates.model_validate_json(RATES.read_text())
     here = Cluster(cores(), torch.cuda.device_count())
     try:
-        works = recipe_work(pinned(workspace.home, workspace.recipe), rates)
+        works = recipe_work(apply_pins(workspace.home, workspace.recipe), rates)
         return {one.step.key: estimate(one, here, rates).seconds for one in works if one.step.key in keys}
     # The cause may be a source that this run does not read. The run reports its own problems.
     except UserError:

@@ -36,7 +36,7 @@ def install() -> None:
         sys.meta_path.insert(0, _FINDER)
 
 
-def todays_name(name: str) -> str:
+def resolve_current_name(name: str) -> str:
     """Return the current full name of a module, given its name in any release."""
     short = name.removeprefix("nextscale.")
     return f"nextscale.{_MODULES.get(short, short)}"
@@ -44,11 +44,11 @@ def todays_name(name: str) -> str:
 
 def forward(name: str) -> None:
     """Make the import of the old module `name`, which is in progress, return the current module, and warn."""
-    _warn(name, todays_name(name), stacklevel=4)
+    _warn(name, resolve_current_name(name), stacklevel=4)
     if "." not in name:
         install()
         _share_source_with_children()
-    _register(name, import_module(todays_name(name)))
+    _register(name, import_module(resolve_current_name(name)))
 
 
 def _warn(old: str, new: str, stacklevel: int) -> None:
@@ -125,27 +125,27 @@ class _Finder(Loader):
         self, name: str, path: Sequence[str] | None = None, _target: object = None
     ) -> ModuleSpec | None:
         parent = name.rpartition(".")[0]
-        has_moved = name.startswith("nextscale.") and todays_name(name) != name
+        has_moved = name.startswith("nextscale.") and resolve_current_name(name) != name
         if not has_moved and name.startswith("nextscale.") and name.removeprefix("nextscale.") in _NAMES:
             if (spec := PathFinder.find_spec(name, path)) and isinstance(spec.loader, SourceFileLoader):
                 spec.loader = _WithForwards(name, spec.loader.path)
             return spec
         if not has_moved and getattr(sys.modules.get(parent), "__name__", None) != f"nextscale.{parent}":
             return None
-        new = find_spec(todays_name(name))
+        new = find_spec(resolve_current_name(name))
         return new and ModuleSpec(name, self, origin=new.origin)
 
     def create_module(self, spec: ModuleSpec) -> None:
         # Import before the old name enters `sys.modules`, where other threads would find an empty module.
-        import_module(todays_name(spec.name))
+        import_module(resolve_current_name(spec.name))
 
     def exec_module(self, module: ModuleType) -> None:
         forward(module.__name__)
 
     def get_code(self, name: str) -> CodeType:
         """Return the code object of the current module, so that `python -m` works with an old name."""
-        _warn(name, todays_name(name), stacklevel=1)
-        new = cast(Any, find_spec(todays_name(name)))
+        _warn(name, resolve_current_name(name), stacklevel=1)
+        new = cast(Any, find_spec(resolve_current_name(name)))
         return cast(CodeType, new.loader.get_code(new.name))
 
 

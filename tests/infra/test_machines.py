@@ -8,7 +8,7 @@ import torch
 
 from nextscale.infra import machines, nccl
 from nextscale.infra.errors import UserError
-from nextscale.infra.gpu_checks import mixed_gpus, require_bf16, transport_report
+from nextscale.infra.gpu_checks import describe_mixed_gpus, require_bf16, transport_report
 from nextscale.infra.launch import InProcessLauncher
 from nextscale.infra.machines import Gpu, Machine
 from nextscale.infra.nccl import Transport, nccl_transport
@@ -91,9 +91,11 @@ def test_the_transport_is_reported_once_for_equal_nodes():
 def test_cards_without_bf16_or_of_another_kind_are_named():
     nodes = [machine("a", H100, H100), machine("b", H100)]
     require_bf16(nodes)
-    assert mixed_gpus(nodes) is None
+    assert describe_mixed_gpus(nodes) is None
     nodes.append(machine("c", H100, T4))
-    assert "4 x NVIDIA H100 (79 GiB) on a and 2 more; 1 x Tesla T4 (15 GiB) on c" in mixed_gpus(nodes)
+    assert "4 x NVIDIA H100 (79 GiB) on a and 2 more; 1 x Tesla T4 (15 GiB) on c" in describe_mixed_gpus(
+        nodes
+    )
     with pytest.raises(UserError, match=r"node c: its Tesla T4 has no bfloat16.*CUDA_VISIBLE_DEVICES"):
         require_bf16(nodes)
 
@@ -102,7 +104,7 @@ def test_cards_are_those_of_torch(monkeypatch):
     card = SimpleNamespace(name="NVIDIA L4", total_memory=22 << 30, major=8, minor=9)
     for name, value in {"is_available": True, "device_count": 2, "get_device_properties": card}.items():
         monkeypatch.setattr(torch.cuda, name, lambda *_, value=value: value)
-    assert machines._ask_torch() == [Gpu(name="NVIDIA L4", gib=22, capability=(8, 9))] * 2
+    assert machines._list_gpus_with_torch() == [Gpu(name="NVIDIA L4", gib=22, capability=(8, 9))] * 2
 
 
 @pytest.mark.chaos

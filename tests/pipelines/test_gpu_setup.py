@@ -185,7 +185,7 @@ def test_the_cards_that_a_build_has_kernels_for(monkeypatch, built, runs, fails)
     for name, value in {"is_available": True, "device_count": len(cards), "get_arch_list": built}.items():
         monkeypatch.setattr(torch.cuda, name, lambda value=value: value)
     monkeypatch.setattr(torch.cuda, "get_device_properties", cards.__getitem__)
-    assert [gpu.capability for gpu in machines._ask_torch() if gpu.has_kernels] == runs
+    assert [gpu.capability for gpu in machines._list_gpus_with_torch() if gpu.has_kernels] == runs
 
 
 def test_the_build_is_that_of_the_real_torch():

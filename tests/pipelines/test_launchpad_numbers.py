@@ -6,7 +6,7 @@ import dagster as dg
 import pytest
 from dagster_shared.yaml_utils import load_run_config_yaml
 
-from nextscale.assets.execution.at_launch import as_launched
+from nextscale.assets.execution.at_launch import apply_launch_hyperparameters
 from nextscale.assets.home.project import Project
 from nextscale.pipelines.build_definitions import build_definitions
 from nextscale.pipelines.project import load_recipe
@@ -69,5 +69,7 @@ def test_a_fraction_is_not_rounded(launch):
 def test_the_recipe_gets_numbers(project):
     changes = []
     watched = replace(project, change_stage=lambda *change: changes.append(change) or project.recipe)
-    as_launched(watched, typed("training__sft", "learning_rate: 1e-4, steps: 1e3, mixture: {t2i: 1e0}"))
+    apply_launch_hyperparameters(
+        watched, typed("training__sft", "learning_rate: 1e-4, steps: 1e3, mixture: {t2i: 1e0}")
+    )
     assert repr(changes) == repr([("sft", {"learning_rate": 1e-4, "steps": 1000, "mixture": {"t2i": 1.0}})])

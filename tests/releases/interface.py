@@ -27,7 +27,7 @@ from fastapi import FastAPI
 from pydantic import BaseModel
 from starlette.routing import Mount
 
-from nextscale._old_names import _NAMES, todays_name
+from nextscale._old_names import _NAMES, resolve_current_name
 from nextscale.assets.home.project import Project
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.serve.deployment import Replica
@@ -140,7 +140,7 @@ def _forwarded(name: str) -> str:
     parts = name.split(".")
     for end in range(2, len(parts) + 1) if parts[0] == "nextscale" else ():
         old, rest = ".".join(parts[:end]), parts[end:]
-        new = todays_name(old)
+        new = resolve_current_name(old)
         if rest and (home := _NAMES.get(new.removeprefix("nextscale."), {}).get(rest[0])):
             new = f"nextscale.{home}"
         if new != old:

@@ -55,7 +55,7 @@ def store_fit(home: str, fit: Fit, recipe: str = "folder") -> None:
         storage.publish_bytes(uri, data)
 
 
-def began_unfitted(home: str, name: str) -> bool:
+def has_run_without_fit(home: str, name: str) -> bool:
     """Return whether a home has ever run the shipped recipe `name`, even if another recipe replaced it.
 
     This is for homes without a stored fit, which must then have run the recipe without automatic settings.

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from nextscale.assets.home.history.origins import find_origin
 from nextscale.assets.home.history.recipes import read_archived
 from nextscale.assets.home.project import Project
-from nextscale.jobs.reinforce.judge_identity import addresses, identity, read_asked
+from nextscale.jobs.reinforce.judge_identity import addresses, identity, read_judge_urls
 from nextscale.jobs.reinforce.settings import PluginReward, ServedReward
 
 
@@ -42,7 +42,7 @@ def describe_judges(project: Project, folder: str | None) -> Iterator[str]:
 
 def _read_queried_addresses(project: Project, folder: str) -> dict[str, list[str]]:
     """Return the addresses that the training in `folder` queried for each reward, by the reward's name."""
-    if (noted := read_asked(folder)) or not project.find_manifest(folder):
+    if (noted := read_judge_urls(folder)) or not project.find_manifest(folder):
         return noted
     # Release 0.1.1 did not record the addresses, so read them from the archived recipe.
     origin = find_origin(project, folder)

@@ -36,23 +36,23 @@ _WRITER = re.compile(rb"# Stored by nextscale (\d+(?:\.\d+)*)")
 
 def recipe_bytes(recipe: Recipe) -> bytes:
     """Serialise a recipe as YAML with all its keys, except the unset keys that are chosen to fit the GPUs."""
-    values = recipe.model_dump(mode="json", exclude=_left_open(recipe))
+    values = recipe.model_dump(mode="json", exclude=_unset_gpu_keys(recipe))
     return f"# Stored by nextscale {__version__}\n{_as_yaml(values)}".encode()
 
 
-def _left_open(node: Any) -> dict[str, Any]:
+def _unset_gpu_keys(node: Any) -> dict[str, Any]:
     """Return the unset `_FITTED` keys of a section at any depth, in the format of pydantic's `exclude`."""
     parts = dict(node) if isinstance(node, Section | dict) else {}
     unset = _FITTED & parts.keys() - node.model_fields_set if isinstance(node, Section) else ()
-    return {key: found for key, part in parts.items() if (found := key in unset or _left_open(part))}
+    return {key: found for key, part in parts.items() if (found := key in unset or _unset_gpu_keys(part))}
 
 
-def _leaves_other_keys_open(home: str, stored: Recipe, recipe: Recipe) -> bool:
+def _unset_gpu_keys_differ(home: str, stored: Recipe, recipe: Recipe) -> bool:
     """Return whether two otherwise equal recipes leave different keys to be chosen for the GPUs.
 
     The result is False if release 0.1.1 stored the current recipe, because its files do not record this.
     """
-    if _left_open(stored) == _left_open(recipe):
+    if _unset_gpu_keys(stored) == _unset_gpu_keys(recipe):
         return False
     return _WRITER.match(storage.read_bytes(storage.join(home, CURRENT))) is not None
 

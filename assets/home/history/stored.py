@@ -38,7 +38,7 @@ _OUTPUT = re.compile(rf"(.+?/[0-9a-f]{{16}})/(?:{MANIFEST}|checkpoints/step-.+)"
 
 
 @dataclass(frozen=True)
-class Stored:
+class StoredOutput:
     """A finished output, or a training with at least one checkpoint, and the recipe that built it."""
 
     place: Place
@@ -50,7 +50,9 @@ class Stored:
     is_current: bool = False
 
 
-def stored_outputs(project: Project, current: Iterable[Place], areas: Sequence[str] = AREAS) -> list[Stored]:
+def stored_outputs(
+    project: Project, current: Iterable[Place], areas: Sequence[str] = AREAS
+) -> list[StoredOutput]:
     """Return the outputs of all recipes in some folders of a home, each after its inputs.
 
     This lists every file in those folders, which can be slow.
@@ -63,7 +65,9 @@ def stored_outputs(project: Project, current: Iterable[Place], areas: Sequence[s
     places = {place.folder: place for place in current if not is_stand_in(place)}
     finder = _Finder(project)
     found = {
-        folder: Stored(places[folder], project.recipe, True) if folder in places else finder.find(folder)
+        folder: StoredOutput(places[folder], project.recipe, True)
+        if folder in places
+        else finder.find(folder)
         for folder in _folders(project.home, areas)
         if folder in places or _is_readable(project, folder)
     }
@@ -72,7 +76,9 @@ def stored_outputs(project: Project, current: Iterable[Place], areas: Sequence[s
         by_asset[one.place.asset.key].append(one.place)
     for folder, one in found.items():
         if one.recipe is None and not one.place.upstream:
-            found[folder] = Stored(replace(one.place, upstream=_possible_inputs(one.place, by_asset)), None)
+            found[folder] = StoredOutput(
+                replace(one.place, upstream=_possible_inputs(one.place, by_asset)), None
+            )
     found = {folder: _add_start_input(one, found) for folder, one in found.items()}
     graph = {
         folder: found.keys() & set().union(*one.place.upstream.values()) for folder, one in found.items()
@@ -96,7 +102,7 @@ def _is_readable(project: Project, folder: str) -> bool:
     return True
 
 
-def _add_start_input(stored: Stored, folders: Collection[str]) -> Stored:
+def _add_start_input(stored: StoredOutput, folders: Collection[str]) -> StoredOutput:
     """Add another training's folder to a training's inputs, if its `start_from` points into that folder."""
     place, recipe = stored.place, stored.recipe
     if recipe is None or place.asset.group != "training":
@@ -122,12 +128,12 @@ class _Finder:
         self._assets = job_assets(project.recipe)
         self._archived = cache(partial(read_archived, project.home))
 
-    def find(self, folder: str) -> Stored:
+    def find(self, folder: str) -> StoredOutput:
         project, name = self._project, folder.rpartition("/")[2]
         origin = find_origin(project, folder)
         if origin is None:
             key, partition = self._identify(folder)
-            return Stored(
+            return StoredOutput(
                 Place(self._asset_for(key, folder), partition, folder, name, {}, project.find_manifest), None
             )
         recipe = find_legacy_recipe(project, origin.recipe) or self._archived(origin.recipe)
@@ -138,7 +144,7 @@ class _Finder:
         }
         older = None if origin.version == asset.version else origin.version
         place = Place(asset, origin.partition, folder, name, inputs, project.find_manifest, older=older)
-        return Stored(place, recipe)
+        return StoredOutput(place, recipe)
 
     def _identify(self, folder: str) -> tuple[str, str | None]:
         if manifest := self._project.find_manifest(folder):

@@ -26,7 +26,7 @@ It is three times the limit for duplicates, because a missed copy costs more her
 """
 
 
-def reduced(data: bytes) -> Image.Image:
+def decode_for_measures(data: bytes) -> Image.Image:
     """Decode an image at the reduced size that curation measures, with no limit on its pixel count.
 
     The caller must already have accepted the image's size.
@@ -43,12 +43,12 @@ def compute_signature(image: Image.Image) -> dict[str, Any]:
     return {name: measures[name] for name in COLUMNS}
 
 
-def looks_of(images: Iterable[Image.Image]) -> Looks:
+def compute_signatures(images: Iterable[Image.Image]) -> Looks:
     """Compute the perceptual signatures of several RGB images, for duplicate detection."""
     return Looks.of(pa.Table.from_pylist(list(map(compute_signature, images)), pa.schema(FIELDS)))
 
 
-def original_of(known: Looks, looks: Looks, one: int, max_distance: int) -> int | None:
+def find_original(known: Looks, looks: Looks, one: int, max_distance: int) -> int | None:
     """Return the index of the first `known` image that image number `one` of `looks` copies, or None.
 
     `max_distance` is the largest Hamming distance between the perceptual hashes of copies.

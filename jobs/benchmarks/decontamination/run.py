@@ -17,7 +17,11 @@ from nextscale.infra.families import TEXT_ONLY, families_with_records
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Receipt, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.benchmarks.decontamination.images import looks_of, original_of, reduced
+from nextscale.jobs.benchmarks.decontamination.images import (
+    compute_signatures,
+    decode_for_measures,
+    find_original,
+)
 from nextscale.jobs.benchmarks.decontamination.index import FILE
 from nextscale.jobs.benchmarks.decontamination.settings import INDEX
 from nextscale.jobs.benchmarks.decontamination.texts import PromptIndex
@@ -90,14 +94,17 @@ class _Matcher(Caller):
 
     def _decoded_copy(self, item: Item) -> int | None:
         if self._family in families_with_records("video"):
-            looks = looks_of([item.images["image"](), *item.images["others"]()])
+            looks = compute_signatures([item.images["image"](), *item.images["others"]()])
         else:
-            looks = looks_of(reduced(data) for data in item.files() if isinstance(data, bytes))
+            looks = compute_signatures(
+                decode_for_measures(data) for data in item.files() if isinstance(data, bytes)
+            )
         return next((copy for copy in self._copies(looks) if copy is not None), None)
 
     def _copies(self, looks: Looks) -> Iterator[int | None]:
         return (
-            original_of(self._originals, looks, one, self._options.max_distance) for one in range(len(looks))
+            find_original(self._originals, looks, one, self._options.max_distance)
+            for one in range(len(looks))
         )
 
 

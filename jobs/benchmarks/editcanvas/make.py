@@ -35,7 +35,7 @@ from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import A, Question
 from nextscale.jobs.vlm.transcript import Transcript
 from nextscale.jobs.vlm.usage import merge_usage
-from nextscale.jobs.vlm.worker_count import within_memory
+from nextscale.jobs.vlm.worker_count import limit_workers_to_memory
 
 _UNIT = 280
 """The number of images in a work unit. Tasks are balanced per unit, and this many cover every task."""
@@ -64,7 +64,7 @@ def run(spec: JobSpec[CanvasSamples], report: Reporter) -> Manifest:
         raise _no_samples_error(rejected, settings)
     parts = (chosen[start : start + _UNIT] for start in range(0, len(chosen), _UNIT))
     units = [Unit(f"{number:05d}", rows, len(rows)) for number, rows in enumerate(parts)]
-    resources = within_memory(spec.resources, settings.vlm) if len(units) > 1 else spec.resources
+    resources = limit_workers_to_memory(spec.resources, settings.vlm) if len(units) > 1 else spec.resources
     arguments = (output, settings, spec.cache)
     receipts = run_units(output, units, _Writer, report, resources, arguments=arguments, noun="images")
     written = [file for receipt in receipts for file in receipt.files]

@@ -39,7 +39,7 @@ from nextscale.jobs.vlm.question import A, Question, Reply, Vlm
 from nextscale.jobs.vlm.settings import SourceText, VlmSettings
 from nextscale.jobs.vlm.transcript import Transcript
 from nextscale.jobs.vlm.usage import merge_usage
-from nextscale.jobs.vlm.worker_count import within_memory
+from nextscale.jobs.vlm.worker_count import limit_workers_to_memory
 from nextscale.model.hub import PIN
 
 OTHER = "other"
@@ -68,7 +68,7 @@ def run(spec: JobSpec[EditJudgeSettings], report: Reporter) -> Manifest:
     catalogue = kept_rows(read_catalogue(folder))
     units = plan_units(catalogue.to_pylist(), read_shards(folder), None)
     arguments = (output, spec.settings, spec.cache)
-    resources = within_memory(spec.resources, spec.settings.judge, spec.settings.tasks)
+    resources = limit_workers_to_memory(spec.resources, spec.settings.judge, spec.settings.tasks)
     receipts = run_units(output, units, Judge, report, resources, arguments=arguments, noun="edits")
     made = [file for receipt in receipts for file in receipt.files]
     verdicts = read_parts(spec.output, made, VERDICTS_SCHEMA)

@@ -16,7 +16,7 @@ import numpy as np
 import numpy.typing as npt
 from PIL import Image
 
-from nextscale.jobs.media.encoding import encoded
+from nextscale.jobs.media.encoding import encode_image
 
 SIDE = 256
 """The longer side, in pixels, of the downscaled copies that are measured. Smaller images are not enlarged."""
@@ -119,4 +119,4 @@ def thumbnail(picture: Image.Image) -> bytes:
     copy = picture.copy()
     copy.thumbnail((THUMBNAIL_SIDE, THUMBNAIL_SIDE))
     # Without chroma subsampling, small shapes keep their colours.
-    return encoded(copy, "JPEG", quality=88, subsampling=0)
+    return encode_image(copy, "JPEG", quality=88, subsampling=0)

@@ -17,7 +17,7 @@ from nextscale.jobs.curate.faces.detect import Box, Detector, detector
 from nextscale.jobs.curate.faces.settings import FaceBlur
 from nextscale.jobs.formats.curated_tars import Media, iter_unit
 from nextscale.jobs.media.images import decode, decode_rgba
-from nextscale.jobs.media.portable import encoded
+from nextscale.jobs.media.portable import encode_png_or_jpeg
 from nextscale.jobs.runtime.earlier import Earlier
 
 FACES = "blurred_faces"
@@ -112,7 +112,7 @@ def _blur_document(document: Document, media: Media, detect: Detector) -> tuple[
         data = media[member]
         if found[member]:
             stem, _, suffix = member.rpartition(".")
-            suffix, data = encoded(blur(decode_rgba(data, sys.maxsize), found[member]), suffix)
+            suffix, data = encode_png_or_jpeg(blur(decode_rgba(data, sys.maxsize), found[member]), suffix)
             changed = {"member": f"{stem}.{suffix}", "sha256": hashlib.sha256(data).hexdigest()}
             images[member] = image.model_copy(update=changed)
         written[images[member].member] = data

@@ -23,7 +23,7 @@ from nextscale.jobs.curate.pictures.settings import LaionAesthetic
 from nextscale.jobs.encoders.transformers_encoder import unit_length
 from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.runtime.decoding import AnyImage
-from nextscale.model.git_lfs import naming_pointers
+from nextscale.model.git_lfs import explain_lfs_pointers
 from nextscale.model.hub import UnavailableError, local_file, split_name
 
 _HUB = "hf-hub:"
@@ -109,7 +109,7 @@ def _read(weights: str) -> dict[str, Tensor]:
     if weights.startswith(_HUB) and not split_name(weights.removeprefix(_HUB))[1]:
         raise ValueError(f"expected {_HUB}owner/name/file")
     path = local_file(weights.removeprefix(_HUB)) if weights.startswith(_HUB) else Path(weights).expanduser()
-    with naming_pointers(path):
+    with explain_lfs_pointers(path):
         if path.suffix == ".safetensors":
             return load_file(path)
         state = torch.load(path, map_location="cpu", weights_only=True)

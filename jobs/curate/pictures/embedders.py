@@ -29,7 +29,7 @@ from nextscale.jobs.encoders.encoder import DualEncoder, load_encoder
 from nextscale.jobs.encoders.encoder_kind import FIX, SEMANTIC_SETTING, published_config
 from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder, Tower, unit_length
 from nextscale.jobs.fingerprints.shipped_models import find_shipped
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.models.load import model_hash
 from nextscale.jobs.runtime.batch_runner import ON_CPU, Network, Runner
 from nextscale.jobs.runtime.decoding import AnyImage
@@ -87,7 +87,7 @@ def _identify(embedding: Embedding, pretrained: str | None, trained: Sequence[st
     """
     encoder, name, setting = embedding.encoder, *_weights_of(embedding, pretrained, trained)
     place, is_open_clip = name, isinstance(encoder, OpenClipEmbedder)
-    with blaming(setting, FIX):
+    with blame_setting(setting, FIX):
         config = None if is_open_clip else published_config(name)
         if is_open_clip:
             place = name.partition(":")[2]

@@ -26,7 +26,7 @@ from nextscale.jobs.curate.pictures.looks import COLOUR_SIDE as COLOUR_SIDE
 from nextscale.jobs.curate.pictures.looks import LUMINANCE_SIDE as LUMINANCE_SIDE
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import SUFFIX, Measures
-from nextscale.jobs.media.encoding import encoded
+from nextscale.jobs.media.encoding import encode_image
 from nextscale.jobs.media.images import DecodeError, decode_reduced, picture_format
 from nextscale.jobs.runtime.earlier import Earlier, Row, earlier_rows, key_of
 from nextscale.jobs.sources import Record
@@ -92,7 +92,7 @@ def measure(picture: Image.Image) -> dict[str, Any]:
     subject_hw = grey_hw[subject_box(pixels_hwc)]
     share_n = np.bincount(subject_hw.ravel()) / subject_hw.size
     present_n = share_n[share_n > 0]
-    thumbnail = encoded(Image.fromarray(_fit(pixels_hwc, THUMBNAIL_SIDE)), "JPEG", quality=80)
+    thumbnail = encode_image(Image.fromarray(_fit(pixels_hwc, THUMBNAIL_SIDE)), "JPEG", quality=80)
     return {
         "entropy": float(-(present_n * np.log2(present_n)).sum()),
         "sharpness": _standard_deviation(cv2.Laplacian(grey_hw, cv2.CV_16S)) ** 2,

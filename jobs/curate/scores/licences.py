@@ -28,7 +28,7 @@ The URL comes first because, unlike a name, it includes the version.
 _VERSION = re.compile(r"-\d+(?:\.\d+)*$")
 
 
-def stated(metadata: Mapping[str, Any], key: str | None = None) -> str:
+def read_stated_licence(metadata: Mapping[str, Any], key: str | None = None) -> str:
     """Return the normalised licence that a record's metadata states, or `unknown`."""
     values = values_of(metadata, _KEYS) if key is None else [metadata.get(key, _nested(metadata, key))]
     return next((name for name in map(_name_of, values) if name != UNKNOWN), UNKNOWN)
@@ -43,7 +43,7 @@ def values_of(metadata: Mapping[str, Any], keys: Sequence[str]) -> list[Any]:
     return [metadata[by_letters[name]] for name in keys if name in by_letters]
 
 
-def joined(licences: Iterable[str]) -> str:
+def join_licences(licences: Iterable[str]) -> str:
     """Combine licences that all apply to a record into one name, such as `cc-by-4.0+and+mit`."""
     return _AND.join(sorted(set(licences))) or UNKNOWN
 
@@ -76,7 +76,7 @@ class Unlicensed:
         return [(self._allow is not None and not is_among(one, self._allow), one) for one in found]
 
     def _licence(self, metadata: Mapping[str, Any], name: str) -> str:
-        if (own := stated(metadata, self._key)) != UNKNOWN:
+        if (own := read_stated_licence(metadata, self._key)) != UNKNOWN:
             return own
         found = (one for place, one in self._declared if f"{name}/".startswith((f"{place}/", f"{place}#")))
         return next(found, self._default)
@@ -90,7 +90,7 @@ def _nested(value: Any, key: str) -> Any:
 
 def _name_of(value: Any) -> str:
     if isinstance(value, list):
-        return joined(map(_name_of, value))
+        return join_licences(map(_name_of, value))
     if isinstance(value, Mapping):
         # A mapping of an unknown form still states a licence, so the record must not get the default.
         named = value.get("spdx_id") or value.get("url") or value.get("name") or value.get("value")

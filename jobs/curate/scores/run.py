@@ -238,7 +238,7 @@ class Caller:
         columns = {name: [one[name] for one in inputs] for name in inputs[0]}
         check: Any = return_values.number if score_name(self._spec.asset) else return_values.text
         if self._plugin._label:
-            check = return_values.labelled
+            check = return_values.number_and_text
         return self._host.each(columns.pop(self._first), check=check, keywords=columns)
 
     def _pixels(self, item: Item) -> int:

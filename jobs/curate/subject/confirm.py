@@ -53,7 +53,7 @@ from nextscale.jobs.vlm.question import Question, Reply
 from nextscale.jobs.vlm.settings import SourceText
 from nextscale.jobs.vlm.transcript import Transcript
 from nextscale.jobs.vlm.usage import merge_usage
-from nextscale.jobs.vlm.worker_count import within_memory
+from nextscale.jobs.vlm.worker_count import limit_workers_to_memory
 
 Row = dict[str, Any]
 
@@ -85,7 +85,7 @@ def run(spec: JobSpec[ConfirmSettings], report: Reporter) -> Manifest:
     # The small encoder that a project trains is too weak to confirm a pair by itself.
     alike_from = math.inf if encoder == OWN else thresholds_of(encoder).subject
     arguments = (output, spec.settings, spec.cache, alike_from)
-    resources = within_memory(spec.resources, spec.settings.vlm)
+    resources = limit_workers_to_memory(spec.resources, spec.settings.vlm)
     receipts = run_units(output, units, ConfirmWorker, report, resources, arguments=arguments, noun="pairs")
     files = [file for receipt in receipts for file in receipt.files]
     # The verdicts replace the earlier status.

@@ -58,7 +58,7 @@ from nextscale.jobs.vlm.question import Question, Reply
 from nextscale.jobs.vlm.settings import TransformersModel, VlmSettings, fills_captions
 from nextscale.jobs.vlm.transcript import Transcript
 from nextscale.jobs.vlm.usage import merge_usage
-from nextscale.jobs.vlm.worker_count import within_memory
+from nextscale.jobs.vlm.worker_count import limit_workers_to_memory
 
 _TARGET_UNITS, _UNIT_SIZE_STEP = 64, 16
 """The target number of units per drop for a local VLM, and the number that a unit's size is a multiple of."""
@@ -100,7 +100,7 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
             units = _split_units(units)
         units = [Unit(f"asked-{unit.name}", unit.payload, unit.size) for unit in units]
         arguments = (output, settings, settings.vlm, spec.cache)
-        resources = within_memory(spec.resources, settings.vlm) if units else spec.resources
+        resources = limit_workers_to_memory(spec.resources, settings.vlm) if units else spec.resources
         receipts = run_units(
             output, units, Describer, report, resources, arguments=arguments, noun="captions"
         )

@@ -17,7 +17,7 @@ from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import bar_chart
-from nextscale.jobs.charts.fractions_chart import rings
+from nextscale.jobs.charts.fractions_chart import ring_chart
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, set_column
 from nextscale.jobs.curate.pictures.settings import Topics
 from nextscale.jobs.curate.show import ranked, show
@@ -67,7 +67,7 @@ def _show_subtopics(output: Output, report: Reporter, rows: pa.Table, title: str
     groups: dict[str, dict[str, int]] = {}
     for (topic, subtopic), count in sorted(Counter(leaves).items()):
         groups.setdefault(topic, {})[subtopic] = count
-    show(output, report, "subtopics", rings(groups, title, "images"))
+    show(output, report, "subtopics", ring_chart(groups, title, "images"))
     return {"subtopics": groups}
 
 

@@ -22,7 +22,7 @@ from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.settings import Topics
 from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 
 
 @dataclass(frozen=True)
@@ -76,7 +76,9 @@ def classify_pictures(spec: JobSpec[TopicSettings], sources: Sequence[str]) -> l
     vectors_ND = read_embeddings(only_input(spec, "t2i/embedded"), sources)
     with computing_on(threads=1):
         embedder = open_embedder(settings.embedding, settings.pretrained, trained, tower="text")
-        with blaming("curation.t2i.topics.by", "Use SigLIP or CLIP with its tokenizer, or set it to caption"):
+        with blame_setting(
+            "curation.t2i.topics.by", "Use SigLIP or CLIP with its tokenizer, or set it to caption"
+        ):
             classify = PictureClassifier(embedder, settings.topics)
         return [classify(torch.from_numpy(vector_D)) for vector_D in vectors_ND]
 

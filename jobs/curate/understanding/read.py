@@ -22,13 +22,13 @@ from nextscale.infra.document import Document, ImageSegment
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
-from nextscale.infra.out_of_memory import enough_memory
+from nextscale.infra.out_of_memory import explain_out_of_memory
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import CATALOGUE, read_parts
 from nextscale.jobs.curate.originals import tar_units
 from nextscale.jobs.curate.understanding.settings import ReadTextSettings
 from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit
-from nextscale.jobs.runtime.decoding import AnyImage, LazyImage, prepared_ahead
+from nextscale.jobs.runtime.decoding import AnyImage, LazyImage, prepare_ahead
 from nextscale.jobs.runtime.unit_progress import track
 from nextscale.jobs.runtime.units import Unit, run_units
 
@@ -178,12 +178,12 @@ class Recogniser:
     def read(self, images: Iterable[AnyImage]) -> Iterator[FoundText]:
         """Yield the recognised text of each image, while the next images are decoded in the background."""
         with self._memory():
-            yield from map(self._text_in, prepared_ahead(images, _downscale, _AHEAD, self._on_gpu))
+            yield from map(self._text_in, prepare_ahead(images, _downscale, _AHEAD, self._on_gpu))
 
     def _memory(self) -> AbstractContextManager[None]:
         where, fix = ("gpus_per_worker", "Raise it") if self._on_gpu else ("workers", "Lower it")
         fix += ", then run again: finished work is kept"
-        return enough_memory("there is too little memory for OCR", f"inference.{where}", fix)
+        return explain_out_of_memory("there is too little memory for OCR", f"inference.{where}", fix)
 
     def _text_in(self, small: Image.Image) -> FoundText:
         result: Any = self._read(np.ascontiguousarray(np.asarray(small)[:, :, ::-1]))

@@ -21,7 +21,7 @@ from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.video.score import FAMILY
 from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.media.encoding import encoded
+from nextscale.jobs.media.encoding import encode_image
 from nextscale.jobs.media.videos import Frame
 from nextscale.jobs.vlm.answers import Caption, Transition
 from nextscale.jobs.vlm.question import Question
@@ -45,7 +45,7 @@ class Still:
     @classmethod
     def of(cls, frame: Frame) -> Still:
         """Encode a decoded frame as JPEG. Equal frames give equal bytes."""
-        data = encoded(Image.fromarray(frame.pixels_hw3), "JPEG", quality=_QUALITY, subsampling=0)
+        data = encode_image(Image.fromarray(frame.pixels_hw3), "JPEG", quality=_QUALITY, subsampling=0)
         height, width, _ = frame.pixels_hw3.shape
         return cls(frame.time, data, width, height)
 

@@ -138,7 +138,7 @@ def _weights(method: RaftFlow) -> dict[str, Tensor]:
     from torchvision.models import optical_flow
 
     from nextscale.jobs.models.state_dicts import load_weights
-    from nextscale.model.git_lfs import naming_pointers
+    from nextscale.model.git_lfs import explain_lfs_pointers
 
     fix = f"Specify a file with the weights of torchvision's raft_{method.model}, or use `kind: dis`"
     if method.weights is None or Path(method.weights).suffix != ".safetensors":
@@ -147,7 +147,7 @@ def _weights(method: RaftFlow) -> dict[str, Tensor]:
         published = small if method.model == "small" else large
         return load_weights(method.weights, published.url, _SETTING, fix)
     try:
-        with naming_pointers(method.weights):
+        with explain_lfs_pointers(method.weights):
             return load_file(method.weights)
     except (OSError, ValueError, SafetensorError) as error:
         raise UserError(

@@ -44,7 +44,7 @@ from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Reply
 from nextscale.jobs.vlm.transcript import Transcript
 from nextscale.jobs.vlm.usage import merge_usage
-from nextscale.jobs.vlm.worker_count import within_memory
+from nextscale.jobs.vlm.worker_count import limit_workers_to_memory
 
 OUTCOMES = pa.schema([(name, pa.string()) for name in ("source", "status", "reason", "detail", "unit")])
 """The schema of the per-unit tables of outcomes, one row per clip. `unit` names the tar with the document."""
@@ -63,7 +63,7 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     clips = kept_rows(read_catalogue(folder))
     units = plan_units([_with_frame_bytes(row) for row in rows_of(clips, _CLIP)], read_shards(folder))
     arguments = (output, spec.settings, spec.cache)
-    resources = within_memory(spec.resources, spec.settings.vlm)
+    resources = limit_workers_to_memory(spec.resources, spec.settings.vlm)
     receipts = run_units(output, units, Interleaver, report, resources, arguments=arguments, noun="clips")
     files = [file for receipt in receipts for file in receipt.files]
     outcomes = read_parts(spec.output, files, OUTCOMES)

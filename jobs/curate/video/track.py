@@ -31,7 +31,7 @@ from nextscale.jobs.curate.video.motion import SIDE, STEP, Interval, Pixels, mea
 from nextscale.jobs.curate.video.originals import UNAVAILABLE, read_again, rows_of
 from nextscale.jobs.curate.video.settings import RaftFlow, TrackSettings
 from nextscale.jobs.curate.video.show import flow_colours, show_flows
-from nextscale.jobs.media.encoding import encoded
+from nextscale.jobs.media.encoding import encode_image
 from nextscale.jobs.media.videos import Frame
 from nextscale.jobs.runtime.unit_progress import track
 from nextscale.jobs.runtime.units import Unit, run_units
@@ -141,4 +141,4 @@ def _flow_picture(intervals: tuple[Interval, ...], seen: dict[float, Pixels], fl
 def _jpeg(pixels_hw3: Pixels, side: int = THUMBNAIL_SIDE) -> bytes:
     picture = Image.fromarray(pixels_hw3)
     picture.thumbnail((side, side))
-    return encoded(picture, "JPEG", quality=80)
+    return encode_image(picture, "JPEG", quality=80)

@@ -20,7 +20,7 @@ from nextscale.infra.git_lfs import pointer_error
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import is_text, json_caption
 from nextscale.jobs.sources import list_columns as guess
-from nextscale.jobs.sources.columns import find_column, listed
+from nextscale.jobs.sources.columns import find_column, format_columns
 from nextscale.jobs.sources.entries import with_columns, with_facts
 from nextscale.jobs.sources.layouts.list_rows import (
     LFS_POINTER,
@@ -115,7 +115,7 @@ class Lists:
         if self._is_told and not notes and (self._source.image_key or not has_sidecars):
             keys = {name: getattr(self._source, name) for name in ("image_key", "caption_key")}
             wanted = " and ".join(f"{name} {key!r}" for name, key in keys.items() if key is not None)
-            fix = f"Correct the setting; columns found: {listed(dict.fromkeys(self._seen))}"
+            fix = f"Correct the setting; columns found: {format_columns(dict.fromkeys(self._seen))}"
             raise UserError(f"no file list matches {wanted}", self._source.uri, fix)
         listing.notes += notes[:10] + ([f"and {len(notes) - 10} more lists"] if len(notes) > 10 else [])
         self.auxiliary -= self._said.keys()
@@ -320,7 +320,7 @@ def _iter_named_files(finder: Finder, rows: Sequence[Row | Broken], column: str)
 
 def _require_one_column(columns: list[str], what: str, setting: str, file: FileInfo) -> str:
     if len(columns) > 1:
-        problem = f"several columns may have the {what}: {listed(columns)}"
+        problem = f"several columns may have the {what}: {format_columns(columns)}"
         raise UserError(problem, file.uri, f"Choose one with the source's {setting}")
     return columns[0]
 

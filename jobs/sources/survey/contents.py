@@ -22,7 +22,7 @@ from nextscale.infra.document import Family
 from nextscale.infra.git_lfs import is_pointer
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES
-from nextscale.jobs.sources.columns import column_key, listed
+from nextscale.jobs.sources.columns import column_key, format_columns
 from nextscale.jobs.sources.files import why_damaged
 from nextscale.jobs.sources.list_columns import Rows, columns_of, likeliest_captions
 from nextscale.jobs.sources.messages import MESSAGE_KEYS
@@ -231,7 +231,7 @@ def _of_rows(type_: FileType, rows: Rows) -> Contents:
     found = _of_strings(type_, {name: texts for name in names if (texts := _strings(rows, name))})
     if found is UNKNOWN and type_ in (FileType.PARQUET, FileType.CSV):
         return Contents(
-            f"the columns {listed(names)}", fix="No column seems to hold images, paths, URLs or texts"
+            f"the columns {format_columns(names)}", fix="No column seems to hold images, paths, URLs or texts"
         )
     return found
 

@@ -10,7 +10,7 @@ from tests.clocks import REPORT_HANG, skip_time_when_plugins_hang
 from tests.waiting import child_process, is_running, wait_for_exit, wait_until
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.plugins.archive import shipped
+from nextscale.infra.plugins.archive import archive_plugins
 from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.infra.plugins.return_values import number
 from nextscale.infra.plugins.settings import Plugin
@@ -95,7 +95,7 @@ def test_a_squeezed_batch_of_one_has_its_value(tmp_path):
 
 def test_an_edit_during_a_run_is_not_loaded_after_a_crash(tmp_path):
     text = "import os\ndef f(items):\n    return [x or os._exit(1) for x in items]"
-    with Host(shipped(str(tmp_path / "home"), plugin(tmp_path, text))) as host:
+    with Host(archive_plugins(str(tmp_path / "home"), plugin(tmp_path, text))) as host:
         (tmp_path / "mine.py").write_text("def f(items):\n    return [9 for x in items]")
         assert details(host.each([0, 1], check=number)) == [
             "mine.py:3: crashed its process (exit status 1)",
@@ -173,7 +173,7 @@ def test_a_machine_without_the_files_runs_their_copy(tmp_path):
     )
     (folder / "n.txt").write_text("7")
     here = plugin(folder, "from helper import N\ndef f(items):\n    return [int(N) / x for x in items]")
-    sent = Plugin.model_validate_json(shipped(str(tmp_path / "home"), here).model_dump_json())
+    sent = Plugin.model_validate_json(archive_plugins(str(tmp_path / "home"), here).model_dump_json())
     shutil.rmtree(folder)
     with Host(sent) as host:
         found = host.each([1, 0], check=number)

@@ -15,7 +15,11 @@ from nextscale.infra.manifest import read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks.decontamination import index
 from nextscale.jobs.benchmarks.decontamination.image_cells import images_in
-from nextscale.jobs.benchmarks.decontamination.images import looks_of, original_of, reduced
+from nextscale.jobs.benchmarks.decontamination.images import (
+    compute_signatures,
+    decode_for_measures,
+    find_original,
+)
 from nextscale.jobs.benchmarks.decontamination.settings import Dataset, IndexSettings
 from nextscale.jobs.benchmarks.decontamination.texts import PromptIndex
 from nextscale.jobs.benchmarks.settings import Benchmark, LmmsEval
@@ -75,8 +79,8 @@ def test_copies_of_a_datasets_images_are_found_and_other_images_are_not(tmp_path
     assert table["prompt"].drop_null().to_pylist() == ["0?", "1?"]
     table = table.filter(table["prompt"].is_null())
     files = [encoded(image(1).resize((120, 90)), "JPEG"), encoded(image(1).resize((300, 300)), "WEBP")]
-    looks = looks_of([*map(reduced, files), ImageOps.mirror(image(0)), image(2)])
-    found = [original_of(Looks.of(table), looks, n, Overlap().max_distance) for n in range(4)]
+    looks = compute_signatures([*map(decode_for_measures, files), ImageOps.mirror(image(0)), image(2)])
+    found = [find_original(Looks.of(table), looks, n, Overlap().max_distance) for n in range(4)]
     assert [None if n is None else table["item"][n].as_py() for n in found] == [
         "row 1",
         "row 1",

@@ -22,7 +22,7 @@ from nextscale.infra.plugins.trust import is_trusted
 from nextscale.jobs.curate.scores.blocked_hashes import BlockedHashes, perceptual_hash
 from nextscale.jobs.curate.scores.classifier import Classifier
 from nextscale.jobs.curate.scores.licence_settings import normalise_licence
-from nextscale.jobs.curate.scores.licences import Unlicensed, is_among, stated
+from nextscale.jobs.curate.scores.licences import Unlicensed, is_among, read_stated_licence
 from nextscale.jobs.curate.scores.settings import Score
 from nextscale.jobs.fingerprints.named_models import named_models
 from nextscale.jobs.pack.plugin_scores import with_scores
@@ -183,14 +183,14 @@ def test_a_licence_has_one_name(name, spellings):
 
 def test_a_stricter_licence_is_not_taken_for_a_freer_one():
     assert is_among("cc-by-4.0", ["cc-by"])
-    assert is_among(stated({"licenses": ["CC0", "CC BY 4.0"]}), ["cc-by", "cc0-1.0"])
+    assert is_among(read_stated_licence({"licenses": ["CC0", "CC BY 4.0"]}), ["cc-by", "cc0-1.0"])
     others = ["CC BY-NC 4.0", "CC BY 4.0 NC", "cc-by-nd", "not CC BY", "CC BY, no AI", ["cc-by", "GPL"], 4]
     address = "https://creativecommons.org/licenses"
     others += [f"{address}/by/2.0/{joint}{address}/by-nc/2.0/" for joint in ",;|"]
     others += [{"id": "cc-by-nc-4.0"}, {"spdx_id": "GPL-3.0"}, {"type": "cc-by", "commercial": False}]
     score = Unlicensed(None, "cc-by", {}, ["cc-by"])
     assert not [one for one in others if not score([{"license": one}], ["a"])[0][0]]
-    assert stated({"license": f"{address}/by/4.0/?ref=chooser-v1"}) == "cc-by-4.0"
+    assert read_stated_licence({"license": f"{address}/by/4.0/?ref=chooser-v1"}) == "cc-by-4.0"
 
 
 def test_a_record_states_its_licence_or_takes_that_of_its_folder():
@@ -198,7 +198,7 @@ def test_a_record_states_its_licence_or_takes_that_of_its_folder():
     both = {"licensename": "Attribution License", "LicenseURL": "creativecommons.org/licenses/by/2.0"}
     found = score([both, {"Licence": None}, {}, {}], ["a/x", "a/b/x", "a/bc/x", "ab/x"])
     assert found == [(False, "cc-by-2.0"), (False, "cc0-1.0"), (True, "mit"), (True, "unknown")]
-    assert stated({"page": {"terms": "CC0"}, "license": "MIT"}, "page.terms") == "cc0-1.0"
+    assert read_stated_licence({"page": {"terms": "CC0"}, "license": "MIT"}, "page.terms") == "cc0-1.0"
 
 
 def test_a_subject_pair_is_selected_only_if_both_licences_fit(tmp_path):

@@ -18,7 +18,7 @@ from nextscale.jobs.media.images import fit
 from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.tokenizer.teacher_size import sized_for
+from nextscale.model.tokenizer.teacher_size import adapt_to_encoder
 from nextscale.model.tokenizer.vision import frozen_teacher, load_vision_tower
 from nextscale.model.tokenizer.warm_start import take_pixel_branch
 
@@ -114,7 +114,9 @@ def test_other_models_are_refused(tmp_path, config, words):
 def test_the_teacher_gives_the_states_of_transformers_for_each_cell(tiny, family, tmp_path):
     folder, model, processor, *_ = tiny[family]
     patch, cells = (8, 3) if family == "naflex" else (14, 2)
-    tokenizer = ImageTokenizer(sized_for(replace(TINY, vision_patch=patch), read_encoder_config(folder)))
+    tokenizer = ImageTokenizer(
+        adapt_to_encoder(replace(TINY, vision_patch=patch), read_encoder_config(folder))
+    )
     load_vision_tower(tokenizer.semantic_encoder, folder)
     tokenizer.save_pretrained(tmp_path)
     loaded = ImageTokenizer.from_pretrained(tmp_path)
@@ -135,7 +137,7 @@ def test_the_teacher_gives_the_states_of_transformers_for_each_cell(tiny, family
 @pytest.mark.parametrize("family", ["siglip", "naflex", "clip", "dinov2"])
 def test_patches_of_another_size_follow_the_grid_and_every_weight_learns(tiny, family):
     folder = tiny[family][0]
-    tokenizer = ImageTokenizer(sized_for(TINY, read_encoder_config(folder)))
+    tokenizer = ImageTokenizer(adapt_to_encoder(TINY, read_encoder_config(folder)))
     take_pixel_branch(tokenizer, ImageTokenizer(TINY.pixel_branch()))
     images = torch.rand(1, 3, 32, 128)  # 9 patches of 14 pixels would fit into a row
     features = tokenizer.features(images)
@@ -155,13 +157,13 @@ def test_a_preset_that_describes_the_encoder_stays_as_it_is(tmp_path):
     }
     (tmp_path / "config.json").write_text(json.dumps({"model_type": "siglip2", "vision_config": sizes}))
     paper, encoder = TokenizerConfig.preset("nextflow"), read_encoder_config(tmp_path)
-    assert sized_for(paper, encoder) == paper
-    assert sized_for(replace(paper, vision_width=8, vision_layers=1), encoder) == paper
+    assert adapt_to_encoder(paper, encoder) == paper
+    assert adapt_to_encoder(replace(paper, vision_width=8, vision_layers=1), encoder) == paper
 
 
 def test_an_encoder_with_registers_is_no_teacher(tiny):
     with pytest.raises(ValueError, match="has registers"):
-        sized_for(TINY, read_encoder_config(tiny["dinov2-registers"][0]))
+        adapt_to_encoder(TINY, read_encoder_config(tiny["dinov2-registers"][0]))
 
 
 # Published weights ------------------------------------------------------------------------------

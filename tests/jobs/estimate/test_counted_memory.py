@@ -14,15 +14,19 @@ import torch
 from tests.model.tokenizer import var_reference
 
 from nextscale.jobs.estimate import activations
-from nextscale.jobs.estimate.activations import Learner, coding, transformer_step
+from nextscale.jobs.estimate.activations import Learner, tokenizer_inference_bytes, transformer_step
 from nextscale.jobs.estimate.gpu_cards import H100, Hardware
 from nextscale.jobs.estimate.inference_loads import image_generation_bytes
 from nextscale.jobs.estimate.loads import Setup
 from nextscale.jobs.estimate.network_sizes import shapes_of, tokenizer_shapes
-from nextscale.jobs.estimate.training_memory import TokenizerTraining, TransformerTraining, weights_of
+from nextscale.jobs.estimate.training_memory import (
+    TokenizerTraining,
+    TransformerTraining,
+    count_transformer_parameters,
+)
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.tokenizer.gradient import Gradient
+from nextscale.jobs.tokenizer.gradient import GradientAccumulator
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.world import ALONE
@@ -108,7 +112,11 @@ def test_a_model_with_every_option_is_counted():
         transformer_step(Learner(one), 256, False, torch.bfloat16, True) for one in (config, TRANSFORMER)
     )
     assert step > 1.5 * plain  # the adapter needs a second pass
-    assert activations.generating(config, SCHEDULE, 2) >= activations.generating(TRANSFORMER, SCHEDULE, 2) > 0
+    assert (
+        activations.generation_bytes(config, SCHEDULE, 2)
+        >= activations.generation_bytes(TRANSFORMER, SCHEDULE, 2)
+        > 0
+    )
 
 
 def train_tokenizer(how, share, at_once):
@@ -124,7 +132,7 @@ def train_tokenizer(how, share, at_once):
     optimizer = torch.optim.Adam(learning, fused=True)
     optimizer.step()  # which makes the moments
     images = torch.rand(share, 3, SCHEDULE.height, SCHEDULE.width)
-    _, decoded = Gradient(losses, 0.5).compute(images, SCHEDULE, torch.Generator, judge, at_once)
+    _, decoded = GradientAccumulator(losses, 0.5).compute(images, SCHEDULE, torch.Generator, judge, at_once)
     if judge:
         DiscriminatorLoss(judge)(images, decoded).backward()
 
@@ -162,15 +170,15 @@ def test_encoding_and_decoding():
     )
     encoding = real_peak(lambda: ImageTokenizer(TOKENIZER).encode(torch.rand(images), SCHEDULE))
     decoding = real_peak(lambda: ImageTokenizer(TOKENIZER).decode(codes, SCHEDULE))
-    assert coding("encode", TOKENIZER, SCHEDULE, 8) / encoding == pytest.approx(1, abs=0.1)
-    assert coding("decode", TOKENIZER, SCHEDULE, 8) / decoding == pytest.approx(1, abs=0.1)
+    assert tokenizer_inference_bytes("encode", TOKENIZER, SCHEDULE, 8) / encoding == pytest.approx(1, abs=0.1)
+    assert tokenizer_inference_bytes("decode", TOKENIZER, SCHEDULE, 8) / decoding == pytest.approx(1, abs=0.1)
 
 
 def test_one_layer_stands_for_all():
     config = replace(TRANSFORMER, prefix_scales=2, prefix_rank=4)
     with torch.device("meta"):
         whole = sum(weight.numel() for weight in NextScaleTransformer(config).parameters())
-    assert weights_of(Learner(config)).whole == whole
+    assert count_transformer_parameters(Learner(config)).whole == whole
 
 
 @pytest.mark.chaos
@@ -179,14 +187,16 @@ def test_generation_against_the_generator_on_fake_cuda(images):
     counted = runpy.run_module("bench.generation.generate_memory")["gibibytes"](images)
     recipe = read_recipe(str(SHIPPED / "paper-7b.yaml"), ["tokenizer.semantic.pretrained=null"])
     setup, schedule = Setup(recipe, Hardware(H100, 1)), nearest(table14(18), 1, 1)
-    weights = 2 * weights_of(Learner(setup.transformer)).whole
+    weights = 2 * count_transformer_parameters(Learner(setup.transformer)).whole
     planned = (weights + image_generation_bytes(setup, schedule, Sampling(), images)) / GIB
     assert planned == pytest.approx(counted["peak"], rel=0.05)
 
 
 @pytest.mark.parametrize(("name", "billions"), [("one-gpu", 0.494), ("one-node", 1.544), ("paper-7b", 7.616)])
 def test_known_backbones_have_their_published_sizes(name, billions):
-    weights = weights_of(Learner(shapes_of(read_recipe(str(SHIPPED / f"{name}.yaml"))), frozen=True))
+    weights = count_transformer_parameters(
+        Learner(shapes_of(read_recipe(str(SHIPPED / f"{name}.yaml"))), frozen=True)
+    )
     assert (weights.whole - weights.learning) / 1e9 == pytest.approx(billions, abs=0.001)
 
 

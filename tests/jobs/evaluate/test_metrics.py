@@ -31,7 +31,7 @@ from nextscale.jobs.evaluate.metrics_table import as_markdown
 from nextscale.jobs.evaluate.real_images import read_split
 from nextscale.jobs.evaluate.settings import Metrics, MetricsSettings, Sampling
 from nextscale.jobs.formats.curated_tars import tar_bytes
-from nextscale.jobs.pack.inputs import _held_out
+from nextscale.jobs.pack.inputs import _held_out_reasons
 from nextscale.jobs.tokenizer.settings import Level
 
 LEAST, SCENES = 8, 40
@@ -58,7 +58,7 @@ def home(tmp_path_factory):
 
 
 def held_out(ids, share):
-    reasons = _held_out(pa.array([[one] for one in ids], pa.list_(pa.uint64())), share, 0)
+    reasons = _held_out_reasons(pa.array([[one] for one in ids], pa.list_(pa.uint64())), share, 0)
     return {one for one, reason in zip(ids, reasons, strict=True) if reason}
 
 

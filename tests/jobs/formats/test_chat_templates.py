@@ -15,7 +15,7 @@ from nextscale.jobs.formats.sequences import as_dialogue, to_parts
 from nextscale.jobs.generation.generator import Generator
 from nextscale.jobs.models.load import load_text, load_tokenizer, new_transformer
 from nextscale.jobs.models.settings import Model
-from nextscale.jobs.serve.conversation import Said, as_trained
+from nextscale.jobs.serve.conversation import DecodedMessage, to_training_format
 from nextscale.model.hub import local_folder
 from nextscale.model.text import BUILTIN_FILE, begin_id_of, save_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig
@@ -192,5 +192,7 @@ def test_a_system_prompt_follows_the_template_or_begins_the_question(template, c
     messages = [{"role": role, "content": content(said)} for role, said in opening]
     read = [id_ for one in marked.segments if not one.loss for id_ in one.ids.tolist()]
     assert read == theirs.apply_chat_template(messages, add_generation_prompt=True, return_dict=False)
-    served, _ = as_trained([Said("system", TURNS[:1]), Said("user", TURNS[1:2])], True, True, has_role)
+    served, _ = to_training_format(
+        [DecodedMessage("system", TURNS[:1]), DecodedMessage("user", TURNS[1:2])], True, True, has_role
+    )
     assert [id_ for part in generator_of(text).read(served, "text") for id_ in part.ids] == read

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.models.configuration import reconfigured
+from nextscale.jobs.models.configuration import reconfigure_transformer
 from nextscale.jobs.models.load import load_text, load_tokenizer, load_transformer, transformer_config
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.recipe import read_recipe
@@ -69,7 +69,7 @@ def test_packs_and_estimates_have_the_configuration_that_is_trained():
     model = Model(pretrained="builtin", context_mode="final", extra_inputs=["source"], separate_heads=True)
     start = load_transformer("builtin/transformer")
     expected = transformer_config(model, load_text("builtin"), load_tokenizer("builtin/joint").config)
-    assert reconfigured(start, model, 0).config == expected != start.config
+    assert reconfigure_transformer(start, model, 0).config == expected != start.config
 
 
 def test_a_trained_model_gets_an_option_in_its_modules_unless_that_needs_other_weights():

@@ -10,7 +10,7 @@ import pytest
 
 from nextscale.assets.execution.at_launch import form, with_given
 from nextscale.assets.execution.build import spec_of
-from nextscale.assets.execution.memory_check import check_gpus_of, fitted_to_gpus
+from nextscale.assets.execution.memory_check import check_gpus_of, fit_spec_to_gpus
 from nextscale.assets.execution.model_check import settings_of
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
@@ -22,11 +22,11 @@ from nextscale.infra.launch import InProcessLauncher
 from nextscale.infra.machines import Gpu, Machine
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.estimate.gpu_cards import Hardware, card_named
+from nextscale.jobs.estimate.gpu_cards import Hardware, parse_card
 from nextscale.jobs.estimate.memory_fit import Fitter
 from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.generation.device import device_of
-from nextscale.pipelines.api.announcements import cautions
+from nextscale.jobs.generation.device import job_device
+from nextscale.pipelines.api.announcements import describe_training_caveats
 from nextscale.pipelines.api.build import build
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.workspace.drafting import draft
@@ -56,7 +56,7 @@ def machine(monkeypatch):
 
 def shares(project, card, gpus):
     """Of the card, for each job that uses a GPU."""
-    hardware = Hardware(card_named(card, "test"), gpus)
+    hardware = Hardware(parse_card(card, "test"), gpus)
     on_gpus = [asset for asset in job_assets(project.recipe) if asset.resources.gpus != 0]
     fitter = Fitter(project.recipe, hardware)
     fits = {key: fitter.fit(key, settings)[1] for key, settings in settings_of(project, on_gpus).items()}
@@ -76,7 +76,7 @@ def told(project, key, **given):
         {name: field.default_value for name, field in schema.config_type.fields.items()} if schema else {}
     )
     spec = with_given(asset, spec_of(Place(asset, None, project.home, "f", {}), project), defaults | given)
-    return asset, fitted_to_gpus(project, asset, spec, SilentReporter()).settings
+    return asset, fit_spec_to_gpus(project, asset, spec, SilentReporter()).settings
 
 
 @pytest.mark.integration
@@ -169,7 +169,7 @@ def test_a_job_whose_memory_cannot_be_counted_runs_with_a_warning(project_of, ma
 def test_images_are_generated_where_they_were_trained_wherever_judges_run(project_of, device, judges, wanted):
     project = project_of("one-gpu", f"device={device}", f"inference.device={judges}")
     asset = next(one for one in job_assets(project.recipe) if one.key.endswith("/fixed_prompts"))
-    assert device_of(spec_of(Place(asset, None, project.home, "f", {}), project)) == wanted
+    assert job_device(spec_of(Place(asset, None, project.home, "f", {}), project)) == wanted
 
 
 def test_main_memory_counts(project_of, machine):
@@ -237,7 +237,7 @@ def test_a_stage_that_0_1_1_trained_on_some_packs_is_named(project_of, zero_stag
     key, folder = "training/pretrain_256", f"{project.home}/checkpoints/pretrain_256/f"
     made = Manifest(asset=key, partition=None, fingerprint="f", files=(), counts=Counts(), metadata=figures)
     Output(folder).commit(made)
-    lines = list(cautions(project, [StageStatus(key, None, "fresh", None, folder)]))
+    lines = list(describe_training_caveats(project, [StageStatus(key, None, "fresh", None, folder)]))
     assert [line.endswith("/checkpoints/pretrain_256 elsewhere") for line in lines] == [True] * warns
 
 
@@ -271,7 +271,7 @@ def test_a_run_is_refused_before_anything_is_made(tmp_path, machine):
     [("4090", 23.5), ("NVIDIA GeForce RTX 3090", 23.6), ("a100 40GB", 39.4), ("16", 16), ("7.5 GiB", 7.5)],
 )
 def test_cards_by_name_or_size(name, gib):
-    assert card_named(name, "--card").gib == gib
+    assert parse_card(name, "--card").gib == gib
 
 
 @pytest.mark.parametrize("name", ["A100", "3080", "0", "-1", "nan", "", "H100\nH200"])

@@ -9,7 +9,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.recipe import Recipe
 from nextscale.model.scales import nearest
-from nextscale.pipelines.cli.plan import _never_trained_on
+from nextscale.pipelines.cli.plan import _describe_unused_families
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
 TABLE_2 = {
@@ -66,7 +66,7 @@ def test_sft_and_no_other_stage_has_the_text_dialogues(recipe: Recipe) -> None:
 def test_every_curated_family_is_trained_on(recipe: Recipe) -> None:
     curated = {asset.key.partition("/")[0] for asset in job_assets(recipe) if asset.tokens}
     assert curated == {one.family for stage in recipe.stages.values() for one in stage.portions.values()}
-    assert _never_trained_on(job_assets(recipe)) == []
+    assert _describe_unused_families(job_assets(recipe)) == []
 
 
 @pytest.mark.parametrize(
@@ -78,7 +78,7 @@ def test_every_curated_family_is_trained_on(recipe: Recipe) -> None:
     ],
 )
 def test_a_family_that_is_not_gets_a_warning(file: str, overrides: list[str], unused: list[str]) -> None:
-    warnings = _never_trained_on(job_assets(load_yaml_model(Recipe, str(SHIPPED / file), overrides)))
+    warnings = _describe_unused_families(job_assets(load_yaml_model(Recipe, str(SHIPPED / file), overrides)))
     assert [line.split()[0] for line in warnings] == unused
 
 

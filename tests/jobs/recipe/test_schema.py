@@ -24,7 +24,7 @@ stages: {sft: {level: 256, steps: 10_000, learning_rate: 1e-4, packing: {max_tok
 
 
 def as_in_an_editor(text):
-    return safe_yaml.with_types(safe_yaml.construct(safe_yaml.compose(text)))
+    return safe_yaml.convert_unquoted(safe_yaml.construct(safe_yaml.compose(text)))
 
 
 @pytest.mark.parametrize(

@@ -4,13 +4,15 @@ import pytest
 from PIL import Image
 
 from nextscale.jobs.curate.understanding.tasks import DESCRIBE
-from nextscale.jobs.serve.conversation import Said, as_trained
+from nextscale.jobs.serve.conversation import DecodedMessage, to_training_format
 
 A, B = Image.new("L", (1, 1)), Image.new("L", (2, 2))
 
 
 def read(*messages, converses=False, describes=True):
-    return as_trained([Said(role, parts) for role, *parts in messages], converses, describes)
+    return to_training_format(
+        [DecodedMessage(role, parts) for role, *parts in messages], converses, describes
+    )
 
 
 @pytest.mark.parametrize("question", [[A], [A, "How many?"], ["a cat"], ["Is", A, "like", B]])

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 import torch
 
-from nextscale.jobs.tokenizer.gradient import Gradient
+from nextscale.jobs.tokenizer.gradient import GradientAccumulator
 from nextscale.jobs.tokenizer.settings import Level, TokenizerShared
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.gradient_checkpointing import checkpoint_blocks
@@ -27,7 +27,7 @@ def step(at_once=5, images=IMAGES, judged=True, checkpointing=False, alone=False
         checkpoint_blocks(tokenizer)
     torch.manual_seed(0)
     judge = PatchDiscriminator(channels=4) if judged else None
-    found, _ = Gradient(losses, 0.5).compute(
+    found, _ = GradientAccumulator(losses, 0.5).compute(
         images, SCHEDULE, lambda: torch.Generator().manual_seed(1), judge, at_once
     )
     gradient = torch.cat([one.grad.flatten() for one in tokenizer.parameters() if one.requires_grad])

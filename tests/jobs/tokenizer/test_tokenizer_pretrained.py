@@ -21,7 +21,7 @@ from nextscale.infra.job import JobSpec, load_job
 from nextscale.infra.manifest import read_manifest
 from nextscale.infra.notices import Notice
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.fingerprints.pins import pinned
+from nextscale.jobs.fingerprints.pins import apply_pins
 from nextscale.jobs.fingerprints.places import find_weights
 from nextscale.jobs.models.load import load_tokenizer, load_transformer, new_transformer
 from nextscale.jobs.preflight.model_checks import check_models
@@ -132,7 +132,7 @@ def test_an_export_is_copied_byte_for_byte(name, export, repository, tmp_path):
     shutil.copytree(export, repository, dirs_exist_ok=True)
     recipe = recipe_with(name.format(export=export), curation={"t2i": {"embedding": {}}})
     check_before_a_run(recipe, tmp_path)
-    recipe = pinned(str(tmp_path), recipe)
+    recipe = apply_pins(str(tmp_path), recipe)
     for part in ("semantic", "joint", "decoder"):
         made = Path(make(recipe, f"tokenizer/{part}", tmp_path), "model")
         wanted = {path.name: path.read_bytes() for path in (BUILTIN / part).iterdir()}

@@ -10,7 +10,7 @@ import pytest
 from tests.jobs.train.conftest import run_two
 
 from nextscale.jobs.train.deepspeed_setup import overlapped_bucket
-from nextscale.model.meta_init import unallocated
+from nextscale.model.meta_init import init_on_meta
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -28,7 +28,7 @@ def test_every_tensor_of_the_7b_model_fits_a_bucket_that_is_a_small_part_of_it()
     config = TransformerConfig.preset(
         "7b", text_vocabulary=152_064, codebook_size=32_768, codebook_width=40, end_id=0
     )
-    with unallocated():
+    with init_on_meta():
         sizes = [parameter.numel() for parameter in NextScaleTransformer(config).parameters()]
     assert max(sizes) <= overlapped_bucket(sizes) < sum(sizes) / 10
 

@@ -12,7 +12,7 @@ import torch
 from fake_gpu import CARDS, fake_gpu
 from torch._dynamo.utils import counters
 
-from nextscale.model.meta_init import allocate, unallocated
+from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import nearest, table14
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import IGNORED, ImagePart, TextPart, pack
@@ -45,7 +45,7 @@ def step(model, batch, supervised):
 def main(library, capability):
     packs = [make_pack(length) for length in LENGTHS]
     supervised = [int((batch.targets_T != IGNORED).sum()) for batch in packs]
-    with unallocated():
+    with init_on_meta():
         model = NextScaleTransformer(CONFIG)
     model.model.set_compilation(True)
     model.model.set_checkpointing(True)

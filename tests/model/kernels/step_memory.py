@@ -12,7 +12,7 @@ from fake_gpu import CARDS, fake_gpu
 
 from nextscale.jobs.estimate.activations import Learner, transformer_step
 from nextscale.model.memory import GIB, MemoryCounter
-from nextscale.model.meta_init import allocate, unallocated
+from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.transformer.layout import IGNORED
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -40,7 +40,7 @@ def main(library):
         )
         for name, (frozen, checkpointing) in CASES.items()
     }
-    with unallocated():
+    with init_on_meta():
         model = NextScaleTransformer(config)
     model.model.set_compilation(True)
     with fake_gpu(library, CARDS[90], build=False):

@@ -22,7 +22,7 @@ from nextscale.assets.home.history.fit import Fit, store_fit
 from nextscale.infra.notices import Notice
 from nextscale.jobs.formats.schemas import read_format
 from nextscale.model.hub import commit_of
-from nextscale.pipelines.workspace.fit import fitted
+from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.trained import find_trained
 
@@ -223,17 +223,17 @@ def test_the_size_follows_the_machine_and_the_photos(monkeypatch, tmp_path, has_
     (tmp_path / "photos").mkdir()
     Image.new("RGB", (side, side)).save(tmp_path / "photos/0.png")
     home, source = str(tmp_path / "home"), [f"sources.t2i.uri={tmp_path / 'photos'}"]
-    workspace = fitted(home, "photos", source)
+    workspace = draft_with_fit(home, "photos", source)
     workspace.keep_recipe()
     assert workspace.recipe.levels["photo"].pixels == pixels**2
     assert workspace.recipe.tokens.device == ("cuda" if has_gpu else "cpu")
     # The fit of `folder` is another one, and leaves this one alone.
-    other = fitted(home, "folder", source, "32")
+    other = draft_with_fit(home, "folder", source, "32")
     other.keep_recipe()
     assert "--recipe photos" in other.fit_note
     monkeypatch.setattr(torch.cuda, "is_available", lambda: not has_gpu)
-    assert fitted(home, "photos", source).recipe == workspace.recipe
-    assert fitted(home, "photos", source, "256").recipe.levels["photo"].pixels == 256**2
+    assert draft_with_fit(home, "photos", source).recipe == workspace.recipe
+    assert draft_with_fit(home, "photos", source, "256").recipe.levels["photo"].pixels == 256**2
 
 
 @pytest.mark.parametrize(
@@ -241,7 +241,9 @@ def test_the_size_follows_the_machine_and_the_photos(monkeypatch, tmp_path, has_
     [([], None, 16, 400), (["launcher=ray_jobs"], None, 16, None), (["model.passes=1"], "128", 1, 400)],
 )
 def test_a_new_home_gets_passes_and_crops(photos, tmp_path, settings, asked, passes, max_images):
-    recipe = fitted(str(tmp_path / "home"), "photos", ["sources.t2i.uri=photos", *settings], asked).recipe
+    recipe = draft_with_fit(
+        str(tmp_path / "home"), "photos", ["sources.t2i.uri=photos", *settings], asked
+    ).recipe
     assert recipe.model.passes == passes
     assert recipe.curation.t2i.main_subject.crop
     assert recipe.curation.t2i.main_subject.max_images == max_images
@@ -249,13 +251,13 @@ def test_a_new_home_gets_passes_and_crops(photos, tmp_path, settings, asked, pas
 
 def test_crops_can_be_switched_off(photos, tmp_path):
     home, source = str(tmp_path / "home"), "sources.t2i.uri=photos"
-    assert not fitted(
+    assert not draft_with_fit(
         home, "photos", [source, "curation.t2i.main_subject=null"]
     ).recipe.curation.t2i.main_subject
-    fitted(home, "photos", [source]).keep_recipe()
-    as_written = fitted(str(tmp_path / "other"), "photos", [source], "off").recipe
+    draft_with_fit(home, "photos", [source]).keep_recipe()
+    as_written = draft_with_fit(str(tmp_path / "other"), "photos", [source], "off").recipe
     assert not as_written.curation.t2i.main_subject
-    assert fitted(home, None, [], "off").recipe == as_written
+    assert draft_with_fit(home, None, [], "off").recipe == as_written
 
 
 def test_a_home_from_before_passes_keeps_its_settings_until_it_is_fitted_again(photos, tmp_path):
@@ -266,16 +268,16 @@ def test_a_home_from_before_passes_keeps_its_settings_until_it_is_fitted_again(p
         "stages.pretrain.threads": 2,
     }
     store_fit(home, Fit(pixels=128, reason="a CPU", parts={"level": {}, "workers": workers}), "photos")
-    old = fitted(home, "photos", source)
+    old = draft_with_fit(home, "photos", source)
     assert (old.recipe.model.passes, old.recipe.curation.t2i.main_subject) == (None, None)
     assert old.recipe.stages["pretrain"].steps == 3000
     old.keep_recipe()
-    assert fitted(home, None, [], "auto").recipe.model.passes == 16
+    assert draft_with_fit(home, None, [], "auto").recipe.model.passes == 16
 
 
 def test_flowers_is_fine_tuned_with_settings_of_its_own_which_yield_to_the_users(tmp_path):
     def recipe(*settings):
-        return fitted(str(tmp_path / "home"), "finetune", settings).recipe
+        return draft_with_fit(str(tmp_path / "home"), "finetune", settings).recipe
 
     own, plain = recipe("model.pretrained=flowers"), recipe()
     assert (own.stages["finetune"].optimizer, own.tokens.views.count, own.replay.is_on) == ("muon", 64, False)

@@ -94,7 +94,7 @@ class Folder:
 def folder(tmp_path, monkeypatch, capfd):
     """With twelve images, a third of them mostly blue."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    monkeypatch.setattr(trust, "_NAMED", set())
+    monkeypatch.setattr(trust, "_TRUSTED_MARKERS", set())
     monkeypatch.delenv("NEXTSCALE_HOME", raising=False)
     (pictures := tmp_path / "project" / "pictures").mkdir(parents=True)
     rng = np.random.default_rng(0)
@@ -160,7 +160,7 @@ def test_a_home_from_elsewhere_runs_no_code_until_its_recipe_is_named(folder, tm
     folder.write(blocks("A filter", "python")[0] + COUNTED)
     folder.run("--recipe", "finetune", "--select", "t2i/scored", "--set", f"{BLUE}.target=mine.py:blue")
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "another user"))
-    monkeypatch.setattr(trust, "_NAMED", set())
+    monkeypatch.setattr(trust, "_TRUSTED_MARKERS", set())
     for more in ([], ["--set", f"{BLUE}.batch_size=2"]):
         code, _, err = folder.command("run", "--select", "t2i/filtered", *more)
         assert code

@@ -19,7 +19,7 @@ from nextscale.jobs.train.so_far import measurements, name_of, sampled_steps, sa
 from nextscale.pipelines.build_definitions import build_definitions
 from nextscale.pipelines.project import project_from_environment
 from nextscale.pipelines.workspace import disk_usage
-from nextscale.pipelines.workspace.fit import fitted
+from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.resolve import stored_models
 
@@ -159,9 +159,9 @@ def test_a_model_remembers_all_that_it_started_from(trained, home, in_process, t
     assert [one["steps"] for one in settings["trainings"][-2:]] == [3, 6]
     assert "Rings by Example" in settings["credits"]
     assert "initialised from `builtin`" in (tmp_path / "later/README.md").read_text()
-    assert fitted(str(tmp_path / "new"), "finetune", ["model.pretrained=later"]).recipe.replay.prompts == [
-        "a ring"
-    ]
+    assert draft_with_fit(
+        str(tmp_path / "new"), "finetune", ["model.pretrained=later"]
+    ).recipe.replay.prompts == ["a ring"]
     assert "another model needs it" in in_process("clean", trained[1], "--yes").stderr
     assert in_process("clean", "--stale", "--checkpoints", "--yes").returncode == 0
     assert not [

@@ -10,7 +10,7 @@ from tests.jobs.benchmarks import canvas_files
 from tests.jobs.vlm.server import VlmServer
 from tests.pipelines.pages.test_pages import addresses, visit
 
-from nextscale.assets.home.reviews import REVIEWS, decide, read_decisions
+from nextscale.assets.home.reviews import REVIEWS, read_decisions, store_decision
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.errors import UserError
 from nextscale.jobs.benchmarks.prompts import read_prompts
@@ -18,12 +18,12 @@ from nextscale.pipelines.workspace.home import Workspace, resume
 
 
 def test_a_decision_can_be_taken_back_and_a_damaged_file_is_never_empty(tmp_path):
-    decide(home := str(tmp_path), ["a", "b"], "rejected")
-    decide(home, ["a"], None)
+    store_decision(home := str(tmp_path), ["a", "b"], "rejected")
+    store_decision(home, ["a"], None)
     assert read_decisions(home) == {"b": "rejected"}
     (tmp_path / REVIEWS).write_text('{"samples": ')
     with pytest.raises(UserError, match="Restore the file"):
-        decide(home, ["a"], "accepted")
+        store_decision(home, ["a"], "accepted")
 
 
 @pytest.mark.chaos

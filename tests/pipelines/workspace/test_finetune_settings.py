@@ -7,7 +7,7 @@ import pytest
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.fingerprints.shipped_models import shipped_models
-from nextscale.pipelines.workspace.fit import fitted
+from nextscale.pipelines.workspace.fit import draft_with_fit
 
 
 @pytest.fixture
@@ -16,7 +16,9 @@ def model(tmp_path):
 
 
 def read_recipe(model, *settings):
-    return fitted(str(model.parent / "home"), "finetune", [f"model.pretrained={model}", *settings]).recipe
+    return draft_with_fit(
+        str(model.parent / "home"), "finetune", [f"model.pretrained={model}", *settings]
+    ).recipe
 
 
 def test_the_settings_follow_the_file_and_not_the_name(model):

@@ -13,7 +13,7 @@ from nextscale.pipelines.api.first_samples import split_samples_first
 from nextscale.pipelines.api.project import _keep_semantic_if_selected
 from nextscale.pipelines.workspace import home as workspace_module
 from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
-from nextscale.pipelines.workspace.fit import fitted
+from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace
 
 SAMPLES = "evaluation/pretrain_256/fixed_prompts"
@@ -47,7 +47,7 @@ def images(tmp_path):
 
 
 def started(home, *overrides, recipe="folder", asked=None):
-    workspace = fitted(home, recipe, overrides, asked)
+    workspace = draft_with_fit(home, recipe, overrides, asked)
     workspace.keep_recipe()
     return workspace
 
@@ -75,7 +75,7 @@ def keys(workspace):
 def test_the_size_is_the_largest_that_the_images_and_the_machine_can_bear(
     home, images, device, sizes, pixels
 ):
-    workspace = fitted(home, "folder", [images(*sizes), f"device={device}"])
+    workspace = draft_with_fit(home, "folder", [images(*sizes), f"device={device}"])
     assert side(workspace) == pixels
     assert f"fit: {pixels} pixels" in workspace.fit_note
     assert f"of {len(sizes)} sampled images" in workspace.fit_note
@@ -88,13 +88,13 @@ def test_files_that_are_no_images_do_not_count(home, images, tmp_path):
     (tmp_path / "images/2.png").write_bytes(b"\x89PNG cut off")
     assert (
         "64 pixels; a CPU is fast enough only up to 64 pixels, and 0 of 1 "
-        in fitted(home, "folder", [source]).fit_note
+        in draft_with_fit(home, "folder", [source]).fit_note
     )
 
 
 def test_only_many_large_images_get_the_papers_aspect_ratios(home):
     def shapes(count):
-        recipe = fitted(home, "folder", [f"expected.t2i.count={count}", "device=cuda"]).recipe
+        recipe = draft_with_fit(home, "folder", [f"expected.t2i.count={count}", "device=cuda"]).recipe
         check_tokenizer(recipe)
         return len(recipe.levels["256"].schedules())
 
@@ -108,7 +108,7 @@ def test_the_choice_changes_only_when_asked(home, images, monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
     started(home, recipe="demo")
     assert started(home, source).recipe == first
-    assert fitted(home, None).recipe == first
+    assert draft_with_fit(home, None).recipe == first
     assert side(started(home, recipe=None, asked="auto")) == 256
     assert side(started(home, source)) == 256
     assert started(home, recipe=None, asked="32").recipe == first
@@ -133,7 +133,7 @@ def test_a_home_that_began_without_a_fit_gets_none(home, images, tmp_path, befor
 
 def test_a_home_of_the_demo_is_new_to_the_recipe(home, images):
     begin(home, "demo")
-    assert side(fitted(home, "folder", [images((400, 300))])) == 64
+    assert side(draft_with_fit(home, "folder", [images((400, 300))])) == 64
 
 
 @pytest.mark.parametrize(
@@ -149,14 +149,14 @@ def test_a_home_of_the_demo_is_new_to_the_recipe(home, images):
 def test_settings_for_the_written_tokenizer_mean_what_they_did(home, images, override):
     source = images((400, 300))
     meant = draft(home, "folder", [source, override]).recipe
-    assert fitted(home, "folder", [source, override]).recipe == meant
+    assert draft_with_fit(home, "folder", [source, override]).recipe == meant
     started(home, source)
     for recipe in ("folder", None):
-        workspace = fitted(home, recipe, [source, override])
+        workspace = draft_with_fit(home, recipe, [source, override])
         assert workspace.recipe == meant
         assert "since you set" in workspace.fit_note
     with pytest.raises(UserError, match="cannot be combined with"):
-        fitted(home, "folder", [source, override], "64")
+        draft_with_fit(home, "folder", [source, override], "64")
 
 
 @pytest.mark.parametrize(
@@ -178,13 +178,13 @@ def test_other_settings_apply_at_the_chosen_size(home, images, override, section
     meant = read_recipe(str(SHIPPED / "folder.yaml"), [override])
     started(home, source)
     for recipe in ("folder", None):
-        workspace = fitted(home, recipe, [source, override])
+        workspace = draft_with_fit(home, recipe, [source, override])
         assert (side(workspace), section(workspace.recipe)) == (64, section(meant))
 
 
 def test_every_asset_of_the_written_recipe_can_be_selected(home, images):
     source = images((400, 300))
-    workspace, written = fitted(home, "folder", [source]), keys(draft(home, "folder", [source]))
+    workspace, written = draft_with_fit(home, "folder", [source]), keys(draft(home, "folder", [source]))
     assert written - keys(workspace) == {"tokenizer/semantic"}
     assert keys(_keep_semantic_if_selected(workspace, "tokenizer/semantic")) == written
 
@@ -196,7 +196,7 @@ def test_samples_come_before_all_that_they_do_not_need(home, images, monkeypatch
 
     if is_offline:
         monkeypatch.setattr(hub, "local_folder", unreachable)
-    workspace = fitted(home, "folder", [images((400, 300))])
+    workspace = draft_with_fit(home, "folder", [images((400, 300))])
     assert (workspace.recipe.curation.subject.encoder is None) == is_offline
     parts = [part.split(",") for part in split_samples_first(job_assets(workspace.recipe), SAMPLES)]
     assert sorted(key for part in parts for key in part) == sorted(keys(workspace))
@@ -213,7 +213,7 @@ def test_samples_come_before_all_that_they_do_not_need(home, images, monkeypatch
 @pytest.mark.parametrize(("recipe", "asked", "told"), [("folder", "100", "one of"), ("demo", "64", "only")])
 def test_a_fit_that_cannot_be_had(home, recipe, asked, told):
     with pytest.raises(UserError, match=told):
-        fitted(home, recipe, [], asked)
+        draft_with_fit(home, recipe, [], asked)
 
 
 def test_a_damaged_record_is_not_replaced_by_another_choice(home, images, tmp_path):
@@ -221,7 +221,7 @@ def test_a_damaged_record_is_not_replaced_by_another_choice(home, images, tmp_pa
     started(home, source)
     (tmp_path / "home/recipes/fit.json").write_text("{")
     with pytest.raises(UserError, match="damaged"):
-        fitted(home, "folder", [source])
+        draft_with_fit(home, "folder", [source])
 
 
 def test_a_new_fit_yields_to_a_model_that_the_home_was_given_earlier(home, images):
@@ -235,7 +235,9 @@ def test_a_new_fit_yields_to_a_model_that_the_home_was_given_earlier(home, image
     "override", ["stages.pretrain_256.start_from=alignment@50", "stages.alignment.min_workers=2"]
 )
 def test_settings_that_need_the_written_alignment_keep_it(home, images, override):
-    assert fitted(home, "folder", [images((64, 64)), override]).recipe.stages["alignment"].steps == 100
+    assert (
+        draft_with_fit(home, "folder", [images((64, 64)), override]).recipe.stages["alignment"].steps == 100
+    )
 
 
 @pytest.mark.parametrize("killed_after", ["store_fit", "replace_current"])

@@ -7,7 +7,7 @@ import pytest
 from nextscale.assets.graph import job_assets
 from nextscale.pipelines.api.announcements import describe_unused_sources
 from nextscale.pipelines.workspace.drafting import begin
-from nextscale.pipelines.workspace.fit import fitted
+from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.variants import differences
 
 S = "stages.finetune."
@@ -30,36 +30,41 @@ def test_settings_that_were_changed_one_by_one_give_the_recipe_of_all_at_once(tm
         ["sources.t2i.uri=mine", S + "steps=7"],
         [meant.get(one, f"model.pretrained={one}") for one in changes],
     )
-    fitted(str(tmp_path / "home"), "finetune", own).keep_recipe()
+    draft_with_fit(str(tmp_path / "home"), "finetune", own).keep_recipe()
     for setting in settings:
-        (last := fitted(str(tmp_path / "home"), None, [setting])).keep_recipe()
-    assert differences(last.recipe, fitted(str(tmp_path / "new"), "finetune", own + settings).recipe) == {}
+        (last := draft_with_fit(str(tmp_path / "home"), None, [setting])).keep_recipe()
+    assert (
+        differences(last.recipe, draft_with_fit(str(tmp_path / "new"), "finetune", own + settings).recipe)
+        == {}
+    )
 
 
 def test_a_home_that_cropped_goes_on_cropping(tmp_path):
     before = begin(str(tmp_path), "finetune").recipe
     assert (
-        fitted(str(tmp_path), "finetune").recipe == before != fitted(str(tmp_path / "new"), "finetune").recipe
+        draft_with_fit(str(tmp_path), "finetune").recipe
+        == before
+        != draft_with_fit(str(tmp_path / "new"), "finetune").recipe
     )
 
 
 def test_only_a_model_that_says_which_prompts_it_knows_is_replayed(tmp_path):
     def prompts(model):
-        return fitted(str(tmp_path), "finetune", [f"model.pretrained={model}"]).recipe.replay.prompts
+        return draft_with_fit(str(tmp_path), "finetune", [f"model.pretrained={model}"]).recipe.replay.prompts
 
     assert (prompts("builtin"), prompts("scenes"), prompts("emoji")) == ("scenes", "scenes", None)
 
 
 def test_the_last_length_that_is_set_counts(tmp_path):
-    stage = fitted(str(tmp_path), "finetune", ["model.pretrained=flowers", S + "epochs=2"]).recipe.stages[
-        "finetune"
-    ]
+    stage = draft_with_fit(
+        str(tmp_path), "finetune", ["model.pretrained=flowers", S + "epochs=2"]
+    ).recipe.stages["finetune"]
     assert (stage.steps, stage.epochs) == (0, 2)
 
 
 def test_a_source_that_no_stage_reads_is_named_with_settings_that_work(tmp_path):
     edits = "sources.edit={kind: scene_edits, count: 4}"
     (line,) = describe_unused_sources(begin(str(tmp_path), "finetune", [edits]).recipe)
-    recipe = fitted(str(tmp_path), None, shlex.split(line.partition("add: ")[2])[1::2]).recipe
+    recipe = draft_with_fit(str(tmp_path), None, shlex.split(line.partition("add: ")[2])[1::2]).recipe
     assert not list(describe_unused_sources(recipe))
     assert "tokens/edit" in {one.key for one in job_assets(recipe)}

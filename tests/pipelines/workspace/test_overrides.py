@@ -15,7 +15,7 @@ from nextscale.infra.notices import Notice
 from nextscale.jobs.recipe import read_recipe
 from nextscale.model import hub
 from nextscale.pipelines.workspace.drafting import SHIPPED, shipped_recipes
-from nextscale.pipelines.workspace.fit import fitted
+from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace
 
 ROOT = Path(__file__).parents[3]
@@ -28,7 +28,7 @@ def read(tmp_path, monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     monkeypatch.setattr(hub, "local_folder", lambda name, weights: None)
     monkeypatch.setattr(Workspace, "remember_outputs", lambda self: None)
-    return lambda recipe, *overrides: fitted(str(tmp_path / "home"), recipe, overrides)
+    return lambda recipe, *overrides: draft_with_fit(str(tmp_path / "home"), recipe, overrides)
 
 
 def refusal(read, recipe, *overrides):

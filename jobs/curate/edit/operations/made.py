@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from PIL import Image
 
-from nextscale.jobs.media.encoding import encoded
+from nextscale.jobs.media.encoding import encode_image
 
 _QUALITY = 95
 
@@ -39,5 +39,5 @@ def encode(image: Image.Image, suffix: str = "png") -> bytes:
     a lossy format.
     """
     if suffix in ("jpg", "webp", "heic"):
-        return encoded(image, "JPEG", quality=_QUALITY, subsampling=0)
-    return encoded(image, "PNG", compress_level=6)
+        return encode_image(image, "JPEG", quality=_QUALITY, subsampling=0)
+    return encode_image(image, "PNG", compress_level=6)

@@ -10,7 +10,7 @@ from PIL import Image, ImageDraw
 from nextscale.jobs.curate.originals import Row
 from nextscale.jobs.curate.t2i.main_subject.columns import CROP
 from nextscale.jobs.media.images import decode_rgba
-from nextscale.jobs.media.portable import encoded
+from nextscale.jobs.media.portable import encode_png_or_jpeg
 
 
 def crop_original(row: Row, data: bytes) -> tuple[Row, bytes]:
@@ -22,7 +22,7 @@ def crop_original(row: Row, data: bytes) -> tuple[Row, bytes]:
     if left is None or top is None or side is None or side == row["width"] == row["height"]:
         return row, data
     image = decode_rgba(data, sys.maxsize).crop((left, top, left + side, top + side))
-    suffix, data = encoded(image, row["format"])
+    suffix, data = encode_png_or_jpeg(image, row["format"])
     checksum = hashlib.sha256(data).hexdigest()
     return row | {"format": suffix, "width": side, "height": side, "sha256": checksum}, data
 

@@ -22,7 +22,7 @@ from nextscale.jobs.curate.t2i.main_subject.columns import EMBEDDING, MEASURES, 
 from nextscale.jobs.curate.t2i.settings import LocateSettings
 from nextscale.jobs.encoders.memory import worker_bytes
 from nextscale.jobs.media.images import decode
-from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
 from nextscale.jobs.runtime.unit_progress import track
@@ -98,5 +98,5 @@ class LocateWorker:
 
     @cached_property
     def _finder(self) -> SubjectFinder:
-        with blaming(*BLAMED):
+        with blame_setting(*BLAMED):
             return SubjectFinder(self._spec.settings.encoder, Runner.of(self._spec))

@@ -19,7 +19,7 @@ from nextscale.jobs.curate.scores.licence_settings import normalise_licence
 from nextscale.jobs.generation.prompt_files import read_prompt_file
 from nextscale.jobs.media.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile
 from nextscale.jobs.media.images import decode
-from nextscale.jobs.media.portable import portable
+from nextscale.jobs.media.portable import make_portable
 from nextscale.jobs.sources import Record
 
 
@@ -140,10 +140,10 @@ def test_a_private_file_shows_the_same_and_tells_nothing(kind, is_plain):
     told = {"exif": exif.tobytes(), "xmp": secret.encode(), "comment": secret, "pnginfo": text}
     data = saved(photo(), kind, **told, **more, **({"icc_profile": profile} if profile else {}))
     data += secret.encode() * (kind != "AVIF")
-    suffix, bare = portable(data, private=True)
+    suffix, bare = make_portable(data, private=True)
     assert secret.encode() in data
     assert secret.encode() not in bare
     assert set(Image.open(io.BytesIO(bare)).getexif()) <= {274}
     error = np.abs(np.asarray(decode(bare), int) - np.asarray(decode(data))).mean()
     assert error == 0 if suffix == "png" or kind in ("JPEG", "MPO") else error < 2
-    assert (portable(data)[1] == data) is (kind != "AVIF")
+    assert (make_portable(data)[1] == data) is (kind != "AVIF")
