@@ -62,7 +62,10 @@ def assign_passes(grid: Grid, most_passes: int) -> Indices:
 
 @lru_cache(maxsize=1024)
 def list_pass_cells(grid: Grid, most_passes: int) -> tuple[Indices, ...]:
-    """Return the row-major indices of the cells of each pass. Callers must not change the arrays."""
+    """Split a grid into the groups of cells that are sampled together, in the order of their passes.
+
+    Each group is an array of row-major indices. The arrays are cached, so callers must not change them.
+    """
     passes_M = assign_passes(grid, most_passes)
     return tuple(np.flatnonzero(passes_M == number) for number in range(passes_M.max() + 1))
 

@@ -26,7 +26,7 @@ class Fit(BaseModel):
     """The chosen side length of a square image in pixels, or None if the recipe runs unchanged."""
     reason: str
     parts: dict[str, dict[str, Any]] = {}
-    """The overrides by dotted key, in named groups. The overrides in a group only work together."""
+    """The recipe values that the fit sets, by dotted key, in named groups that apply whole or not at all."""
 
     def settings_of(self, parts: Iterable[str]) -> dict[str, Any]:
         """Return the overrides in the named groups as a single mapping from dotted keys to values."""
