@@ -249,7 +249,10 @@ def _no_bad(output: Published) -> Verdict:
 
 
 def _form(output: Published) -> Verdict:
-    """Check that each document has input images, an instruction and a result, which alone has a loss."""
+    """Check that each edit document has input images, an instruction and a result image.
+
+    Only the result image may count towards the training loss.
+    """
     problems: list[str] = []
     number = 0
     for path, _, document in output.documents():

@@ -15,7 +15,10 @@ from nextscale.jobs.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.recipe import Recipe
 
 _MARGIN = 0.1
-"""The margin by which `min_similarity` may be below the encoder's measured threshold without a warning."""
+"""The amount by which `min_similarity` may be below its `auto` value before a check warns.
+
+The `auto` value is the cosine similarity threshold that was measured for the image encoder.
+"""
 
 
 @dataclass(frozen=True)
@@ -30,7 +33,10 @@ class StageEncoder:
 
     @classmethod
     def of(cls, recipe: Recipe, embedding: Embedding | None) -> StageEncoder:
-        """Return the encoder that the `embedding` settings select. For None, it has no inputs or weights."""
+        """Return the weights' origin and the resources of the image encoder that `embedding` selects.
+
+        If `embedding` is None, the result has no input assets and no pretrained weights.
+        """
         if embedding is None:
             return cls()
         inference, is_semantic = recipe._inference, embedding.encoder.kind == "semantic"

@@ -26,7 +26,10 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.vlm.settings import Asked
 
 _FILTER = ("t2i/selected", "t2i/captioned")
-"""The stages that warn if one filter rejects most records. Stages with `scores` settings also warn."""
+"""The keys of the assets that get a warning check for one filter rejecting most of their records.
+
+Stages with `scores` settings get that check too.
+"""
 
 
 @dataclass(frozen=True)

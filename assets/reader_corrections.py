@@ -1,4 +1,7 @@
-"""This module records the fixes to the source readers, which raise the version of each first stage."""
+"""This module lists the bug fixes to the code that reads sources.
+
+Each fix raises the job version of the stages that read source files directly.
+"""
 
 from __future__ import annotations
 

@@ -17,9 +17,10 @@ from nextscale.jobs.reinforce.settings import AT_LAUNCH, HOW_IT_RUNS, NAME, Rein
 from nextscale.jobs.vlm.settings import SPEED_ONLY
 
 MIN_STEPS = 5
-"""The minimum number of steps in a quarter of the training for the check of falling rewards to apply.
+"""The minimum number of steps per quarter of an RL training at which falling rewards are checked.
 
-With fewer steps, a falling reward cannot be distinguished from harder prompts.
+The check compares the first quarter with the last. With fewer steps, a falling reward cannot be distinguished
+from harder prompts.
 """
 
 

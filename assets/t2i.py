@@ -62,7 +62,10 @@ _COMPARED_DROPS = 16
 """The maximum number of earlier drops that the duplicate check reads, evenly spaced from the latest back."""
 
 TOLERANCE = 0.02
-"""The fraction of its quota by which a topic's number of kept images may differ from the expected number."""
+"""The tolerance of the topic balance check, as a fraction of each topic's quota of images.
+
+A topic should keep its quota, or all its images if it has fewer.
+"""
 
 
 def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
@@ -232,7 +235,10 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
 
 
 def _scores(output: Published) -> Verdict:
-    """Check that kept images have all scores and are within the size limits, and that others have none."""
+    """Check that kept images have all scores and are within the size limits.
+
+    Images that were not kept must have no scores.
+    """
     limits, kept = output.settings, output.kept()
     measures = [field.name for field in kept.schema if pa.types.is_floating(field.type)]
     problems = []

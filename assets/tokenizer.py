@@ -46,7 +46,10 @@ Some loss is tolerated because the two trainings see different images.
 
 
 RISE = 1.1
-"""The factor by which the semantic encoder's loss may rise in training. Single batches differ by more."""
+"""The largest ratio of the semantic encoder's final loss to its initial loss that passes the check.
+
+The losses of single batches differ by more than this ratio.
+"""
 
 
 def semantic_assets(recipe: Recipe) -> list[JobAsset]:

@@ -25,7 +25,10 @@ COARSE_SCALES = 3
 """The number of coarsest scales whose loss is checked. They show whether the model learns image layout."""
 
 TOLERANCE = 0.02
-"""The fraction by which the coarse scales' loss may rise, because a stage may start from a trained model."""
+"""The fraction by which the loss of the coarsest image scales may rise in a stage and pass the check.
+
+A small rise is allowed because a stage may start from a trained model.
+"""
 
 STANDARD_ERRORS = 3.0
 """The number of standard errors by which a mean loss may rise, or a mean reward fall, in a check.
@@ -34,7 +37,11 @@ The means of two parts of a training differ by chance, because their steps see d
 """
 
 _FEW_STEPS = 5
-"""The number of steps in a quarter of a stage below which their own variance underestimates the noise."""
+"""The window size, in steps, below which the check for a rising loss allows for extra noise.
+
+The check compares the first and the last quarter of a stage. The variance of so few steps underestimates the
+noise.
+"""
 
 FIRST_STEPS = 20
 """The number of initial steps whose loss is taken as the loss of the previous stage's weights.
@@ -76,7 +83,10 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
 
 
 def _resolution_growth_checks(recipe: Recipe, stage: str, before: Sequence[str]) -> tuple[Check, ...]:
-    """Return the check `COARSE_LOSS_KEPT` if a stage raises the resolution, or else an empty tuple."""
+    """Return the check that the coarse scales' loss does not rise, if a stage raises the resolution.
+
+    For any other stage, the tuple is empty.
+    """
     pixels = [recipe.levels[recipe.stages[name].level].pixels for name in (*before, stage)]
     return (COARSE_LOSS_KEPT,) if pixels[0] < pixels[-1] else ()
 

@@ -43,7 +43,7 @@ from nextscale.jobs.sources.settings import VideoSource
 from nextscale.jobs.vlm.settings import SPEED_ONLY
 
 MANY = 20
-"""The number of clips from which a drop that keeps none gets a warning.
+"""The minimum number of clips in a drop for a check to warn if all of them are rejected.
 
 Such a result suggests that the limits do not suit the source, or that its videos are missing.
 """

@@ -147,7 +147,10 @@ def _skip_without_data(error: NoDataYetError) -> dg.SkipReason:
 def _request_or_skip(
     backlog: Backlog, reason: str | None, run_key: str | None = None, tags: Mapping[str, str] | None = None
 ) -> dg.RunRequest | dg.SkipReason:
-    """Return a request to build the backlog's ready assets, or skip the tick if a `reason` is given."""
+    """Return a Dagster run request for the pending assets that wait for no training.
+
+    If a `reason` is given, return a `SkipReason` with it instead.
+    """
     if reason:
         return dg.SkipReason(f"{reason}. {backlog.words}".removesuffix(". "))
     return dg.RunRequest(

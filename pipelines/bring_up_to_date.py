@@ -118,7 +118,11 @@ def run_config(selection: str, *, refresh_selection: bool = False) -> dg.RunConf
 def _build_selection(
     project: Project, context: dg.OpExecutionContext, config: BringUpToDate
 ) -> Iterator[StageResult]:
-    """Build the configured selection or, with `refresh_selection`, the backlog that `look` just found."""
+    """Build the missing or stale assets in `config.selection`, and yield the result of each output.
+
+    With `config.refresh_selection`, the selection is computed afresh instead. It is then the assets that the
+    packs still need and that wait for no training.
+    """
     selection = config.selection
     if config.refresh_selection:
         project = pin_listings(project)

@@ -25,13 +25,13 @@ class RunLog(SilentReporter):
         self.log("started")
 
     def progress(self, done: int, total: int, unit: str) -> None:
-        """Log the progress, at most once per interval."""
+        """Write "<done> of <total> <unit>" to the Dagster run's log, at most once every `SECONDS` seconds."""
         if time.monotonic() - self._spoke >= SECONDS:
             self._spoke = time.monotonic()
             self.log(f"{done} of {total} {unit}")
 
     def log(self, message: str) -> None:
-        """Log the message immediately."""
+        """Write a message to the Dagster run's log at once, prefixed with the job's name."""
         self._log.info(f"{self._name}: {message}")
 
 

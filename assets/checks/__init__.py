@@ -49,7 +49,7 @@ ROUNDING = 0.005
 
 
 class CheckedAsset(Protocol):
-    """The attributes of a `JobAsset` that its checks may read."""
+    """The read-only view of an asset that its checks get: its key, group, family, inputs and checks."""
 
     @property
     def key(self) -> str: ...  # noqa: D102
@@ -189,7 +189,7 @@ def no_problems(problems: list[str], fine: str, **figures: float | int | str) ->
 
 
 def _accounted_input_folders(output: Published) -> list[str]:
-    """Return the folders of the inputs whose records an output must account for.
+    """Return the input folders whose records an output must each keep, reject or mark as errored.
 
     The list is empty if the stage creates its own records.
     """
@@ -198,7 +198,10 @@ def _accounted_input_folders(output: Published) -> list[str]:
 
 
 def _uncounted_shards(output: Published) -> list[Shard]:
-    """Return the shards of an output's raw listing if discovery did not count their records, or else `[]`."""
+    """Return the source shards that an output reads, if their records were not counted in advance.
+
+    The list is empty if the records were counted when the source's files were listed.
+    """
     for folder in (
         one for key, folders in output.inputs.items() if key.startswith("raw/") for one in folders
     ):

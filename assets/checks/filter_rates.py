@@ -44,7 +44,10 @@ def _has_input(output: Published) -> Verdict:
 
 
 def _describe_missing_input(output: Published, found: list[str]) -> str | None:
-    """Return a warning if the texts or metadata in `found` lack what the plug-in scores, or else None."""
+    """Return a warning if the records seem to lack the data that a scoring plug-in reads, or else None.
+
+    `found` has the non-empty texts or JSON metadata of the records that the plug-in was given.
+    """
     plugin, total = output.settings.plugin, output.manifest.counts.total
     keys = sorted({key for one in found[:100] for key in json.loads(one)}) if plugin.of == "metadata" else []
     hint = f"Their metadata has the keys {', '.join(keys)[:200]}" if keys else "See `nextscale inspect`"

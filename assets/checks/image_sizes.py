@@ -27,9 +27,9 @@ Sizes = npt.NDArray[np.float64]
 MEASURED_BY: dict[str, tuple[Family, str]] = {
     key: (spec.name, setting) for spec in FAMILY_SPECS for key, setting in spec.min_side_settings.items()
 }
-"""The first stages that know the sizes of a family's usable images.
+"""A mapping from each stage that first measures image sizes to its family and minimum-size setting.
 
-Each asset key maps to the family, and to the path of the setting for the minimum side length.
+The keys are asset keys. The setting is given by its path in the recipe, and limits an image's side length.
 """
 
 

@@ -16,6 +16,6 @@ _CORRECTED_IN_0_1_1 = {"training": ["the loss now includes the first token after
 
 
 def describe_legacy_code(asset: JobAsset) -> tuple[str, list[str]]:
-    """Return a phrase for the code that built an asset's legacy outputs, and the corrections made since."""
+    """Return the phrase "made by nextscale 0.1.0", and a list of the fixes to an asset's job since then."""
     corrected = [*_CORRECTED_IN_0_1_1.get(asset.group, ()), *asset.corrections.values()]
     return f"made by nextscale {VERSION}", corrected

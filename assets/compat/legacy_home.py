@@ -1,4 +1,4 @@
-"""Open a legacy home, and find the outputs in it that a recipe can still use.
+"""Open a legacy home, which release 0.1.0 wrote, and find the outputs in it that a recipe can still use.
 
 `Project` and `Locator` import this module, so it cannot import them. Its functions take `Project.old_home`,
 which is None for any other home, and then return an empty result.
@@ -25,7 +25,7 @@ from nextscale.jobs.sources.settings import Source
 
 
 def find_legacy_home(home: str, recipe: Recipe) -> OldHome | None:
-    """Return the legacy recipe and outputs of a home, or None if it has no legacy recipe.
+    """Return the recipe and outputs that release 0.1.0 left in a home, or None if it left no recipe.
 
     Args:
         home: a folder or `s3://bucket/prefix`.
@@ -48,21 +48,24 @@ def adopt_legacy_outputs(
     rebuild: Collection[str],
     find_listings: Callable[[Family], Mapping[str, str]],
 ) -> dict[Key, OldOutput]:
-    """Return the legacy outputs that a recipe uses instead of building its own, by asset key and partition.
+    """Return the outputs of release 0.1.0 that a recipe reuses, by asset key and partition.
 
-    An output is adopted if its settings and data are unchanged, and its asset is not in `rebuild`.
-    `find_listings` gives the folder of each drop's listing, by which the data is compared.
+    An output is reused (adopted) if its settings and data are unchanged, and its asset is not in `rebuild`.
+    `find_listings` gives the folder of each drop's file listing, by which the data is compared.
     """
     return adopt(old, recipe, assets, drops, rebuild, find_listings) if old else {}
 
 
 def list_legacy_drops(old: OldHome | None, family: Family) -> list[str]:
-    """Return the drops of a family that were discovered for the legacy recipe."""
+    """Return the names of a family's drops that release 0.1.0 found, or an empty list if `old` is None."""
     return old.drops[family] if old else []
 
 
 def list_legacy_sources(old: OldHome | None) -> Mapping[Family, Source]:
-    """Return the sources of the legacy recipe, which are needed to translate the names of its records."""
+    """Return the data sources of the recipe that release 0.1.0 stored, by family.
+
+    They are needed to translate that release's record names into current names.
+    """
     return old.recipe.sources.given() if old else {}
 
 

@@ -13,13 +13,13 @@ from nextscale.infra import storage
 
 
 def explain_legacy_repeat(project: Project, asset: JobAsset, then: Origin | None, now: Origin) -> str:
-    """Return why a job would repeat a stored output, or an empty string if it would not.
+    """Return "nextscale 0.1.0 made it" if a job would only repeat an output of that release, or else "".
 
     Args:
         project: the home and its recipe.
         asset: the asset whose job is about to run.
-        then: the origin of a legacy output of the asset, or None for an output without a recorded origin.
-        now: the origin of the output that the job would write.
+        then: the provenance of the asset's output from release 0.1.0, or None if none was recorded.
+        now: the provenance of the output that the job would write.
     """
     is_repeat = _has_legacy_settings(project, asset) and not (then and _has_forgotten(project, then, now))
     return f"nextscale {VERSION} made it" if is_repeat else ""

@@ -13,7 +13,10 @@ from nextscale.jobs.sources.settings import Source
 
 
 def upgrade_record_name(source: Source | None, name: str) -> str:
-    """Return the current name of a record. A name that is not a legacy name is returned unchanged."""
+    """Convert a record's name from release 0.1.0, such as `/data/cats#tom.jpg`, to today's `tom.jpg`.
+
+    Any other name is returned unchanged.
+    """
     for root in roots(source) if source else ():
         if name.startswith((f"{root.folder}#", f"{root.folder}/")):
             return root.name(f"{root.folder}/{name[len(root.folder) + 1 :]}")
@@ -21,7 +24,10 @@ def upgrade_record_name(source: Source | None, name: str) -> str:
 
 
 def list_legacy_names(source: Source | None, names: Iterable[str]) -> list[str]:
-    """Return every name that legacy outputs may use for the records with these current names."""
+    """Return every name that release 0.1.0 may have given to the records with these current names.
+
+    For example, `tom.jpg` gives `/data/cats#tom.jpg` and `/data/cats/tom.jpg`.
+    """
     if source is None:
         return []
     return [

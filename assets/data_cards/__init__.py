@@ -78,7 +78,7 @@ def dataset_settings(recipe: Recipe, documents: str, assets: Sequence[JobAsset])
 
 
 def _record_inputs(asset: JobAsset, known: Assets) -> list[JobAsset]:
-    """Return the input assets whose records an asset processes further."""
+    """Return the input assets that supply an asset's records: its `records_from`, or else its first input."""
     return [known[key] for key in asset.records_from or asset.inputs[:1] if key in known]
 
 
@@ -90,7 +90,10 @@ def _upstream_keys(asset: JobAsset, known: Assets) -> Iterator[str]:
 
 
 def _per_drop_assets(documents: JobAsset, known: Assets) -> list[JobAsset]:
-    """Return the assets that list a dataset's documents per drop: the asset itself, or its inputs."""
+    """Return the asset `documents` as a list if it is partitioned by drop, or else its inputs that are.
+
+    Only inputs that supply its records count. The returned assets list the dataset's documents for each drop.
+    """
     if documents.partitioning == "drop":
         return [documents]
     return [one for one in _record_inputs(documents, known) if one.partitioning == "drop"]

@@ -72,9 +72,10 @@ SECONDS = "seconds"
 """The materialisation metadata key for the duration of the step and its checks. Reused outputs lack it."""
 
 _KINDS = {"packing": ["packs"], "cards": ["data-card"], "training": ["model"]}
-"""The additional Dagster kind labels for each asset group.
+"""The extra labels ("kinds") that Dagster's graph shows on packs, data cards and trainings, by asset group.
 
-Dagster's graph shows only the last part of a key, which is the stage's name in all three groups.
+They tell these assets apart. The graph shows only the last part of a key, which is the training stage's name
+in all three groups.
 """
 
 
@@ -208,7 +209,12 @@ def _materialize(
 
 
 def _prepare_output(key: str, partition: str | None, project: Project, drops: Drops) -> Place:
-    """Locate an output and update the home's records. The result has no manifest if the job must run."""
+    """Return an output's location before its step runs. The result has no manifest if the job must run.
+
+    This also writes to the home. It updates the cached locations of earlier drops' outputs, and adds a new
+    recipe to the history. It marks an incomplete output as unfinished, unless this command has already built
+    it.
+    """
     locator = Locator(project, drops, recall=True)
     place = locator.place(key, partition)
     locator.remember()

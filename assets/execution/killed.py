@@ -24,7 +24,7 @@ _UNFINISHED = [
 ]
 
 _process = ExitStack()
-"""The context managers that stay open until this process exits."""
+"""An exit stack that keeps the files which show that a run is alive open until this process exits."""
 
 
 def living(instance: dg.DagsterInstance, run_id: str) -> AbstractContextManager[int]:

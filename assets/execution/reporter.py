@@ -13,7 +13,9 @@ from nextscale.infra.job_progress import JobProgress
 from nextscale.infra.reporter import Reporter
 
 SECONDS = 2.0
-"""The minimum number of seconds between two events of one kind. A job may report a thousand times a second.
+"""The minimum number of seconds between two progress lines, or two metric reports, sent to Dagster.
+
+A job may report a thousand times a second.
 """
 
 

@@ -25,7 +25,9 @@ class ChainLink(NamedTuple):
 
 
 def read_chain(home: str, key: str, makers: str) -> list[ChainLink]:
-    """Return the cached entries for an asset's first drops, or an empty list if the cache is invalid.
+    """Read the cached fingerprint and content hash of an asset's output for each drop, in drop order.
+
+    The list may cover only the first drops, and is empty if the cache is invalid.
 
     Args:
         makers: a hash of the settings, code and weights that determine the outputs. The cache is valid only

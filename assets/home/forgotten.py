@@ -18,7 +18,10 @@ from nextscale.jobs.recipe import Recipe, SampleId
 LIST = "forgotten.json"
 
 _FORMAT = 1
-"""The file's format version. It is not written while it is 1, because release 0.1.1 rejects unknown keys."""
+"""The format version of `forgotten.json`, the list of documents that are excluded from training.
+
+The version is not written to the file while it is 1, because release 0.1.1 rejects unknown keys.
+"""
 
 
 class Forgotten(BaseModel):

@@ -229,7 +229,10 @@ class Locator:
         return older[0] if is_continued else today
 
     def _earlier_drop_outputs(self, asset: JobAsset, count: int) -> tuple[Place | None, list[str]]:
-        """Return the last of an asset's first `count` per-drop outputs, and hashes that cover them all."""
+        """Return the location of an asset's output for the last of its first `count` drops, or None for 0.
+
+        Also return a list of content hashes that covers the outputs of all `count` drops.
+        """
         drops = self._drops[asset.family]
         if asset.key not in self._chains:
             self._chains[asset.key] = [(None, [])]
@@ -247,14 +250,20 @@ class Locator:
         return chain[count]
 
     def _extend(self, place: Place, content: str) -> None:
-        """Append a drop's output to its asset's chain, with hashes that cover all drops so far."""
+        """Append a drop's output to the in-memory list of its asset's outputs, which is in drop order.
+
+        The entry also has content hashes that cover the outputs of all drops so far.
+        """
         chain = self._chains[place.asset.key]
         _, hashes = chain[-1]
         older = hashes if len(hashes) < MOST_HASHES else [digest(hashes)]
         chain.append((place, [*older, content]))
 
     def _read_cached_links(self, asset: JobAsset) -> list[ChainLink]:
-        """Return the cached entries for an asset's drops, up to the first drop whose listing has changed."""
+        """Read the fingerprints and content hashes of an asset's per-drop outputs from the home's cache.
+
+        The list ends before the first drop whose source files have changed.
+        """
         if not self._recall or not self._uses_cache(asset):
             return []
         listed = zip(
@@ -267,7 +276,10 @@ class Locator:
         return links
 
     def remember(self) -> None:
-        """Save the locations of earlier drops' outputs in the home's cache, for locators with `recall`."""
+        """Save the per-drop output locations computed so far in the home's cache.
+
+        Later locators that are created with `recall=True` read them instead of computing them again.
+        """
         for key, chain in self._chains.items():
             if self._uses_cache(asset := self._assets[key]) and len(chain) - 1 > self._recalled.get(key, 0):
                 links = [

@@ -68,7 +68,9 @@ def ascend(home: Home, ids: Collection[int]) -> list[str]:
 
 
 def descend(home: Home, records: Iterable[str], without: Collection[int] = ()) -> list[Fate]:
-    """Trace source records forward, and return their outcome and their derived samples' at each stage.
+    """Follow source records through curation, and return their catalogue rows from every stage.
+
+    The rows of the samples that were derived from these records are included.
 
     Args:
         home: the finished outputs.

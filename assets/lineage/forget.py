@@ -79,10 +79,10 @@ def _is_image(fate: Fate) -> bool:
 
 
 def _select_requested_images(home: Home, fates: Iterable[Fate], ids: Collection[int]) -> set[int]:
-    """Return the ids of the images that the user means, among all that were ever at the records' locations.
+    """Return the ids of the images to forget, given that a file path may have held several over time.
 
-    For each location, the images in `ids` are chosen, from current outputs if possible. If none is in `ids`,
-    all images at that location are chosen.
+    For each record's location, the images in `ids` are chosen, from current outputs if possible. If none is
+    in `ids`, all images that were ever at that location are chosen.
     """
     by_record = defaultdict[frozenset[str], list[Fate]](list)
     for fate in fates:

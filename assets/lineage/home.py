@@ -73,7 +73,7 @@ class Home:
 
 
 def finished(places: Sequence[Place], recipe: Recipe) -> Home:
-    """Build the lineage view of the finished outputs among a recipe's output locations."""
+    """Collect the finished outputs among `places`, and the recipe's sources, for lineage queries."""
     published = [place for place in places if place.manifest is not None and not is_stand_in(place)]
     return Home(published, recipe.sources.given())
 

@@ -13,7 +13,10 @@ from nextscale.assets.lineage.home import Home, input_folders
 
 
 def home_with_stale_outputs(stored: Sequence[StoredOutput], project: Project) -> Home:
-    """Build the lineage view of the finished outputs of all recipes, and of trainings with a checkpoint."""
+    """Collect the outputs of current and earlier recipes for lineage queries to search.
+
+    This includes all finished outputs, and unfinished trainings that have a checkpoint.
+    """
     return Home(
         [one.place for one in stored if one.place.manifest or one.place.asset.group == "training"],
         project.recipe.sources.given(),

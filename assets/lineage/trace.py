@@ -59,7 +59,10 @@ class Packed:
     asset: str
     folder: str
     source: str
-    """The name of the tokenized row that this outcome is for. Identical documents have several such rows."""
+    """The record name of the document that was packed or left out.
+
+    It tells identical documents apart, which share a sample id but have one tokenized row each.
+    """
     status: str
     reason: str | None
     packs: tuple[PackPlace, ...]
@@ -149,7 +152,9 @@ def trace_records(
 ) -> RecordTrace:
     """Trace source records forward through curation, tokenization and packing to the checkpoints.
 
-    `records` and `without` have the same meaning as in `descend`.
+    Args:
+        records: the locations of the source records.
+        without: the ids of samples to ignore, which were at the same locations at another time.
     """
     fates = descend(home, records, without)
     documents = [f for f in fates if f.place.asset.tokens and f.row["status"] == "kept"]

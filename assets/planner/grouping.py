@@ -52,7 +52,10 @@ def stage_of(asset: JobAsset) -> str | None:
 
 
 def _count_job_switches(assets: Sequence[JobAsset]) -> dict[str, int]:
-    """Return, for each asset, the largest number of switches between kinds of Dagster job on a path to it."""
+    """Return, by asset key, how often the Dagster job changes along a dependency path to the asset.
+
+    Jobs are compared by their base name, such as `curate_t2i`. The path with the most changes counts.
+    """
     kinds = {asset.key: _kind(asset) for asset in assets}
     parts: dict[str, int] = {}
     for asset in assets:

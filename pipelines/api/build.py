@@ -46,12 +46,18 @@ from nextscale.pipelines.workspace.variants import Run, runs_of
 
 @dataclass
 class _SharedData:
-    """The state that the runs of one command share, so that all variants and seeds get the same data."""
+    """The source listings and output folders that the runs of one command have used so far.
+
+    Later runs reuse them, so that all variants and seeds get the same data.
+    """
 
     listings: dict[str, Mapping[str, str]] = field(default_factory=dict)
     """The source listings that earlier runs used, which `share_listings` pins for later runs."""
     folders: set[str] = field(default_factory=set)
-    """The output folders that earlier runs built or reused. They become `Project.settled`."""
+    """The output folders that this command's earlier runs built or reused.
+
+    Later runs get them as `Project.settled`, and so reuse them even if they are incomplete.
+    """
 
 
 @dataclass(frozen=True, repr=False)

@@ -21,9 +21,13 @@ from nextscale.pipelines.workspace.home import Workspace
 def definitions(
     read: Callable[[], Workspace], key_prefix: str | Sequence[str] | None, pools: Mapping[str, str] | None
 ) -> dg.Definitions:
-    """Build the Dagster definitions for `nextscale.Project.definitions`, which documents the arguments.
+    """Build a recipe's Dagster assets, jobs, sensors and schedules for `nextscale.Project.definitions`.
 
-    `read` returns the workspace with the recipe's current contents, and is called at each reload.
+    Args:
+        read: a function that returns the workspace with the recipe's current contents. It is called at each
+            reload.
+        key_prefix: a prefix for all asset keys and other names in Dagster.
+        pools: new names for the concurrency pools `cores` and `gpu`.
 
     Raises:
         UserError: the prefix is not a valid name, or there is no such pool.
@@ -43,8 +47,9 @@ def definitions(
 
 @contextmanager
 def _step(workspace: Workspace) -> Iterator[None]:
-    """Protect the host process around a Dagster step as `Project.run` does, and store the recipe.
+    """Store the recipe in the home before a Dagster step, and restore the process's state after it.
 
+    The state, such as signal handlers and environment variables, is restored as in `Project.run`.
     `nextscale.load` needs the recipe in the home to find the trained model.
     """
     with protect_host_process():

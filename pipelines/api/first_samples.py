@@ -29,9 +29,10 @@ def first_samples(workspace: Workspace, chosen: Sequence[JobAsset], left: Collec
 
 
 def split_samples_first(chosen: list[JobAsset], key: str) -> list[str]:
-    """Split the chosen assets into selections to build in order.
+    """Split the chosen assets into `--select` strings, ordered so that sample images are built early.
 
-    First come the samples `key` with their inputs, then the other evaluations with theirs, then the rest.
+    The first has the asset `key`, which generates the samples, and its inputs. The second has the other
+    evaluations and their inputs. The last has all remaining assets.
     """
     evaluations = ",".join(f"+{asset.key}" for asset in chosen if asset.group == "evaluation")
     seen: set[str] = set()

@@ -271,9 +271,10 @@ def _to_json_value(value: Any) -> Any:
 
 
 def _keep_semantic_if_selected(workspace: Workspace, select: str | None) -> Workspace:
-    """Add `tokenizer/semantic` back to a fitted recipe's asset graph if the selection names it.
+    """Return the workspace with the semantic encoder's asset enabled, if `select` names that asset.
 
-    A fit does not need that asset, so it is otherwise left out of the graph.
+    A recipe that was fitted to the user's images does not need `tokenizer/semantic`, so it is otherwise left
+    out of the asset graph.
     """
     if not (workspace.fit and "tokenizer/semantic" in (select or "")):
         return workspace

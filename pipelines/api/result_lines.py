@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from nextscale.assets.stage_result import StageResult
 
 _NOT_RECORDS = ("training", "tokenizer", "diffusion", "packs", "cards", "evaluation", "used")
-"""The key prefixes of the assets whose counts are not records passing through a curation stage."""
+"""The key prefixes of the assets, such as trainings and packs, that are not summarised by record counts."""
 
 _EDIT_AUDIT = "edit/subsets"
 """The key of the only curation stage that judges groups of records, and so has no record counts."""
@@ -61,7 +61,10 @@ def _format_mean(value: float) -> str:
 
 
 def _describe_contents(result: StageResult) -> str:
-    """Describe an output that is not a set of records. Return an empty string if the counts say it best."""
+    """Summarise a training, packing or similar output, as in "90 of 99 documents in 4 packs".
+
+    Return an empty string if the output is best described by its counts of kept and rejected records.
+    """
     kind, counts = result.asset.partition("/")[0], result.counts
     if kind not in _NOT_RECORDS and result.asset != _EDIT_AUDIT:
         return ""

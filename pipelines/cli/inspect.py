@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 _RECIPE = Path(__file__).parents[1] / "recipes" / "folder.yaml"
 
 _NEEDED = {"thinking": {"curation": {"share": 0}}}
-"""The extra sections, by family, that the recipe `folder` needs before it curates that family."""
+"""The extra settings, by family, that `nextscale inspect` adds to the recipe that it proposes.
+
+The recipe `folder` needs them before it curates that family.
+"""
 
 
 def inspect(

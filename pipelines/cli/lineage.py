@@ -66,7 +66,10 @@ def _fate(fate: Fate) -> dict[str, Any]:
 
 
 def _scores(fate: Fate) -> dict[str, Any]:
-    """Return a stage's measurements of a record: the scalar columns that not every catalogue has."""
+    """Return a stage's measurements of a record, by column name.
+
+    They are the scalar values in the record's catalogue row, except the columns that all catalogues have.
+    """
     plain = (str, int, float, bool)
     return {name: value for name, value in fate.row.items() if name not in _BASE and isinstance(value, plain)}
 
@@ -80,7 +83,10 @@ def to_trees(trace: Trace, forgotten: Mapping[str, Sequence[str]]) -> Iterator[T
 
 
 def _record_tree(record: str, trace: RecordTrace, forgotten: Mapping[str, Sequence[str]]) -> Tree:
-    """Build the lineage tree of a source record, with a branch for each item that a family made from it."""
+    """Build the terminal tree that shows a source record's lineage.
+
+    There is a branch for each family and record name derived from it, with one line per curation stage.
+    """
     tree = Tree(f"[bold]{escape(record)}[/]")
     documents = {id(document.fate.row): document for document in trace.documents}
     chains: dict[tuple[str, str], list[Fate]] = {}

@@ -8,7 +8,10 @@ from nextscale.pipelines.workspace.home import Workspace
 
 
 def keep_earlier_defaults(recipe: Recipe, home: str, stored: Workspace | None) -> Recipe:
-    """Return the recipe with the home's text tokenizer, metrics and data cards, where it leaves them unset.
+    """Return the recipe with older defaults that the home already uses, so an upgrade starts no new work.
+
+    This covers the text tokenizer, and whether metrics and data cards are built. Values that the recipe sets
+    explicitly are kept.
 
     Args:
         recipe: the recipe as it was read, with the user's overrides.

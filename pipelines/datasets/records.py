@@ -37,7 +37,10 @@ _AUTHOR = (
     "attribution",
 )
 _ORIGIN = ("pageurl", "foreignlandingurl", "urlsource", "sourceurl", "origin", "url", "imageurl")
-"""The metadata keys that may hold an image's source URL, in order of preference and reduced to letters."""
+"""The metadata keys that may hold an image's source URL, in order of preference.
+
+The keys are written with letters only, so `page_url` appears as `pageurl`.
+"""
 
 
 @dataclass(frozen=True)
@@ -70,7 +73,10 @@ class Records:
     report: Reporter = field(default_factory=SilentReporter)
     left_out: Counter[str] = field(default_factory=Counter)
     licences: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """The number of exported images for each pair of source part (empty unless a mix) and licence."""
+    """The number of exported images, by the pair (source part, licence).
+
+    The part names one of the sources in a mix of sources. It is empty if the source is not a mix.
+    """
     converted: int = 0
 
     def read(self, one_format: bool = False) -> Iterator[ExportedImage]:

@@ -21,7 +21,10 @@ from nextscale.pipelines.pages.site import Here, link
 routes = APIRouter()
 
 _Counts = Iterable[tuple[str, str, int]]
-"""Triples of group, member and record count. A group without members has one triple with an empty member."""
+"""Record counts as (category, subcategory, count) triples, such as a topic and one of its subtopics.
+
+A category without subcategories has one triple, whose subcategory is "".
+"""
 
 
 @dataclass(frozen=True)
@@ -29,9 +32,12 @@ class _Part:
     title: str
     unit: str
     counts: Callable[[dict[str, Any]], _Counts]
-    """The function that extracts the group and member counts from one output's manifest metadata."""
+    """The function that reads (category, subcategory, record count) triples from a manifest's metadata."""
     facets: tuple[str, str]
-    """The catalogue columns for groups and for members, or "" where the Data page cannot filter by them."""
+    """The catalogue columns of the chart's categories and subcategories, such as `topic` and `subtopic`.
+
+    A name is "" if the Data page cannot filter by that column.
+    """
 
 
 def _topics(figures: dict[str, Any]) -> _Counts:
@@ -55,7 +61,10 @@ _PARTS = {
 
 
 def _groups(home: Snapshot, key: str) -> dict[str, Counter[str]]:
-    """Sum a stage's counts by group and member over all drops, with the largest group first."""
+    """Sum a stage's record counts over all drops, by category (such as topic) and subcategory.
+
+    The largest category comes first.
+    """
     groups: dict[str, Counter[str]] = defaultdict(Counter)
     for made in home.stages[key].outputs.values() if key in home.stages else ():
         for group, member, count in _PARTS[key].counts(made.manifest.metadata):

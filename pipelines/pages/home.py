@@ -125,7 +125,11 @@ class Stage:
         return self.outputs[partition or None]
 
     def chosen(self, drop: str) -> tuple[Made, ...]:
-        """Return the output of `drop`, or if that is empty, the first drops' outputs up to `MOST_RECORDS`."""
+        """Return the outputs that a page should read: the output of `drop`, or those of the first drops.
+
+        If `drop` is "", outputs are taken in order until they would exceed `MOST_RECORDS` records. The first
+        output is always included.
+        """
         if drop:
             return (self.output(drop),)
         found: list[Made] = []
@@ -179,7 +183,10 @@ class Snapshot:
 
     @cached_property
     def inventories(self) -> dict[Family, tuple[str, list[Summary]]]:
-        """The file inventory of each family that has its own source: its URI, and a summary for each part."""
+        """Summaries of the source files that were used or skipped, for each family with its own source.
+
+        Each value has the inventory's URI, and one summary for each part of the source.
+        """
         return inventories(self.project.recipe, self.project.home)
 
     @cached_property

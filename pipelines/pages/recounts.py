@@ -32,10 +32,13 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.pages.home import Made, Snapshot
 
 PATIENCE_SECONDS = 5
-"""The number of seconds without a poll after which a recount is abandoned in favour of a newer one."""
+"""The number of seconds without a poll from its page after which a threshold preview may be abandoned.
+
+A preview (recount) is a trial run under new thresholds. It is abandoned only in favour of a newer one.
+"""
 
 KEPT = 200
-"""The maximum number of recount results that are cached."""
+"""The maximum number of cached results of recounts, which are trial runs under new thresholds."""
 
 
 @dataclass
@@ -66,7 +69,10 @@ class Recounts:
         """The monotonic time at which any unfinished recount was last polled."""
 
     def ask(self, home: Snapshot, recipe: Recipe, outputs: Sequence[Made]) -> Recount:
-        """Return the recount of a stage's outputs under a recipe, and start it if it is new. Do not wait."""
+        """Return the trial run that counts the records that a stage would keep under a recipe's thresholds.
+
+        The trial run is started in the background if it is new. This method does not wait for its result.
+        """
         name = digest([home.version, recipe.model_dump(mode="json"), [made.folder for made in outputs]])
         with self._lock:
             if name not in self._known:
@@ -80,7 +86,7 @@ class Recounts:
             return recount
 
     def close(self) -> None:
-        """Abandon all recounts, and wait for the worker thread to end."""
+        """Abandon all queued and running threshold previews, and wait for the worker thread to end."""
         self._last_asked = float("inf")
         self._thread.shutdown()
 
@@ -106,7 +112,7 @@ class Recounts:
             recount.error = str(error) or type(error).__name__
 
     def _execute(self, recount: Recount, jobs: Sequence[tuple[str, JobSpec[Any]]], folder: Path) -> bool:
-        """Run a recount's jobs in a subprocess. Return False if the recount was abandoned."""
+        """Run the jobs of a threshold preview in a subprocess. Return False if it was abandoned."""
         plan = folder / "plan.json"
         plan.write_text(json.dumps([(job, spec.model_dump(mode="json")) for job, spec in jobs]))
         command = [sys.executable, "-P", "-m", "nextscale.jobs.what_if.recount", str(plan)]
@@ -123,9 +129,10 @@ class Recounts:
 
 
 def _plan(home: Snapshot, recipe: Recipe, outputs: Sequence[Made]) -> Recount:
-    """Plan a recount of the stage that wrote `outputs`, and of the later stages that can be previewed.
+    """Choose the stages to rerun for a preview of the record counts under new thresholds.
 
-    A later stage qualifies if it only keeps or rejects records, and its other inputs exist.
+    These are the stage that wrote `outputs`, and some later stages. A later stage qualifies if it only keeps
+    or rejects records, and its other inputs exist.
     """
     first, *later = select(job_assets(recipe), f"{outputs[0].asset.key}+")
     renewed = {asset.key for asset in later} | {
@@ -146,9 +153,10 @@ def _plan(home: Snapshot, recipe: Recipe, outputs: Sequence[Made]) -> Recount:
 def _jobs(
     home: Snapshot, recipe: Recipe, assets: Sequence[JobAsset], outputs: Sequence[Made], folder: str
 ) -> list[tuple[str, JobSpec[Any]]]:
-    """Build the job name and `JobSpec` for each asset and drop of a recount, writing into `folder`.
+    """Build the job name and `JobSpec` for each asset and drop of a trial run under new thresholds.
 
-    Each job reads the outputs of the jobs before it, and its other inputs from the home.
+    The jobs write into `folder`. Each job reads the outputs of the jobs before it, and its other inputs from
+    the home.
     """
     locator, jobs = Locator(home.project, home.drops), []
     folders = {

@@ -42,7 +42,10 @@ STOPS = 80
 """The approximate number of positions on a threshold's slider. The field beside it accepts any value."""
 
 EXAMPLES, EXAMPLE_DROPS = 12, 3
-"""The maximum number of newly rejected or newly kept records shown, and of drops that they come from."""
+"""The maximum number of example records in a threshold preview, and of drops that they are taken from.
+
+The examples are records that the new thresholds would newly reject or newly keep.
+"""
 
 Floats = npt.NDArray[np.float64]
 Mask = npt.NDArray[np.bool_]

@@ -51,7 +51,7 @@ class SeedValues:
         return None if self.is_shared else stdev(self.values.values())
 
     def minus(self, other: SeedValues) -> SeedValues | None:
-        """Subtract another sample's values seed by seed. Return None if the two have no seed in common."""
+        """Return this metric's values minus `other`'s, seed by seed, or None if they share no seed."""
         found = {seed: one - other.values[seed] for seed, one in self.values.items() if seed in other.values}
         return SeedValues(found, len(found) < 2 or (self.is_shared and other.is_shared)) if found else None
 

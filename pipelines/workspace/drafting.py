@@ -110,7 +110,10 @@ def _with_stored_starts(recipe: Recipe, workspace: Workspace) -> Recipe:
 
 
 def begin(home: str | None, recipe: str | None, overrides: list[str] | None = None) -> Workspace:
-    """Read a recipe and store it as the home's current recipe. Arguments and errors are as for `draft`."""
+    """Read a recipe, apply the overrides, store it as the home's current recipe, and return the workspace.
+
+    Arguments and errors are as for `draft`.
+    """
     workspace = draft(home, recipe, overrides)
     workspace.keep_recipe()
     return workspace

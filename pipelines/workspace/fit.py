@@ -40,7 +40,9 @@ def draft_with_fit(
     asked: str | None = None,
     downloads: bool = False,
 ) -> Workspace:
-    """Load a recipe as `draft` does, and apply the home's fit to it. A new home gets a new fit.
+    """Load a recipe with its fit: the overrides that adapt it to the user's images and machine.
+
+    The home's stored fit is used, and a new home gets a new fit. As with `draft`, the recipe is not stored.
 
     Args:
         asked: the value of `--fit`. If it is given, a new fit replaces the stored one.
@@ -114,10 +116,11 @@ def _draft_finetuning(
 
 
 def _align_held_out(overrides: Iterable[str], resumed: Recipe | None) -> dict[str, float]:
-    """Return the `held_out` of the fitted stages, where the file's default would conflict with the user's.
+    """Return extra `held_out` overrides that keep the stages' validation fractions consistent.
 
-    A fit's `held_out` yields to the user's, but no stage may hold out more than the one before it. The stage
-    `alignment`, which a fit reduces to one step, is raised as far as the next stage needs.
+    No stage may hold out more than the stage before it. The user's `held_out` replaces the automatically
+    chosen values, and could then conflict with the default in the recipe's file. The stage `alignment`, which
+    a fit reduces to one step, gets a fraction as high as the next stage needs.
     """
     first, second = FITTED_HELD_OUT
     wanted = {}
@@ -164,7 +167,10 @@ def _list_model_overrides(stored: Recipe) -> list[str]:
 
 
 def _find_disabled_parts(overrides: Iterable[str]) -> dict[str, str]:
-    """Return the parts of a fit that the overrides disable, each with the key that disables it."""
+    """Return the groups of automatically chosen settings (a fit's parts) that the user's overrides disable.
+
+    Each group's name maps to the override key that disables it.
+    """
     settings = (
         (name, dict(_flatten(name, _parse_override_value(text)))) for name, text in map(_split, overrides)
     )
@@ -190,7 +196,10 @@ def _flatten(key: str, value: Any) -> Iterator[tuple[str, Any]]:
 
 
 def _undo_fit(settings: Mapping[str, Any], stored: Recipe, written: Recipe) -> list[str]:
-    """Return overrides that reset a fit's keys to the file's values, unless the user has changed them."""
+    """Return overrides that reset automatically chosen settings to the values in the recipe's file.
+
+    Settings that the user has changed since are left alone.
+    """
     unchanged = (key for key, value in settings.items() if _read_value(stored, key) == value)
     return _as_overrides({key: _read_value(written, key) for key in unchanged})
 

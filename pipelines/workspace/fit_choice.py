@@ -43,11 +43,11 @@ YIELDS_TO = {
         for key in ("t2i.embedding", "subject.encoder", "subject.min_similarity", "subject.max_similarity")
     ),
 }
-"""The recipe keys that disable each part of a fit when the user overrides them.
+"""The recipe keys that disable each group of automatically chosen settings if the user overrides them.
 
-The user's value is assumed to be meant for the recipe as written, so that part of the fit is left out. If the
-`level` part is left out, all parts are. A key that ends in `=` matches only an override that replaces that
-whole section.
+Such a group is a part of a fit. The user's value is assumed to be meant for the recipe as written, so that
+part is left out. If the `level` part is left out, all parts are. A key that ends in `=` matches only an
+override that replaces that whole section.
 """
 
 SIZES = (32, 64, 128, 256)
@@ -66,9 +66,10 @@ _ENCODER = "facebook/dinov2-small"
 
 
 def find_empty_fit(recipe: Recipe, asked: str) -> Fit | None:
-    """Return an empty fit if the recipe should run as written, or None if a fit must be chosen.
+    """Return a `Fit` without overrides if the recipe should run as written, or else None.
 
-    The recipe runs as written with `--fit off`, and with `--fit auto` on a cluster.
+    None means that settings must be chosen for the user's images and machine. The recipe runs as written with
+    `--fit off`, and with `--fit auto` on a cluster.
 
     Raises:
         UserError: `asked` is not a valid value of `--fit`.

@@ -59,7 +59,11 @@ def for_sources(overrides: Sequence[str], stored: Recipe | None) -> dict[str, An
 
 
 def padded(recipe: Recipe, stored: Recipe | None) -> dict[str, Any]:
-    """Return the setting that pads images with a plain background, unless the home already crops them."""
+    """Return the override that makes fine-tuning pad, not crop, images that have a plain background.
+
+    The result is empty if the home has already run `finetune` with cropping, or if the recipe has no such
+    stage.
+    """
     if FINETUNE not in recipe.stages:
         return {}
     name = recipe.stages[FINETUNE].level

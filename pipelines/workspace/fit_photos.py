@@ -32,7 +32,10 @@ _LESSONS = {
     "scenes, faces or words that the captions rarely use",
     float("inf"): "enough for many kinds of thing, given a GPU, a larger model and more steps: docs/gpus.md",
 }
-"""A description of what a dataset can teach, by the number of images that the dataset stays below."""
+"""Messages that tell the user what a model can learn from a dataset of a given size.
+
+Each key is an exclusive upper bound on the number of images.
+"""
 
 _FOR_A_GPU: dict[str, Any] = {
     "model.sizes": {"hidden": 512, "layers": 8, "heads": 8, "kv_heads": 8, "intermediate": 1408},
@@ -45,7 +48,7 @@ _FOR_A_GPU: dict[str, Any] = {
 
 
 def choose(recipe: Recipe, asked: str) -> Fit:
-    """Return the fit of `photos` for this machine and its images.
+    """Choose the image size and training settings of the recipe `photos` for this machine and its images.
 
     Args:
         recipe: the recipe with the user's overrides, which name the images and the device.
@@ -75,9 +78,10 @@ def choose(recipe: Recipe, asked: str) -> Fit:
 
 
 def _build_quality_parts(pixels: int, max_images: int | None = None) -> dict[str, dict[str, Any]]:
-    """Return the parts of a fit that switch on passes and cropping to the subject.
+    """Return overrides that predict each scale in several passes, and crop photos to their main subject.
 
-    These settings are not in the recipe's file, because homes that began without them would train again.
+    The overrides are in two named groups. They are not in the recipe's file, because homes that began without
+    them would train again.
     """
     subject = MainSubject(min_side=pixels * 7 // 8, max_images=max_images)
     return {

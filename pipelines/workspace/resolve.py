@@ -63,9 +63,10 @@ def find_model(
 def find_stored(
     name: str | None, home: str | None, stage: str | None, step: str | None = None, finished: bool = True
 ) -> StoredModel:
-    """Open a home and select one of its stored models with `choose_model`.
+    """Open a home, and return its trained model with this name, or by default its last trained model.
 
-    The home is `home` if given, else the home in the model's path, else the default home.
+    The home is `home` if given, else the home in the model's path, else the default home. `choose_model`
+    describes `stage`, `step` and `finished`.
     """
     # This import is slow: it loads every section of a recipe.
     from nextscale.pipelines.workspace.home import resume

@@ -18,7 +18,7 @@ TRAINING = "training/"
 INDICES = "tokenizer/joint"
 """The key of the tokenizer asset whose code indices the transformer is trained on."""
 PICTURES = "tokenizer/decoder"
-"""The key of the tokenizer asset that has the same codes as `INDICES` and a better decoder."""
+"""The key of the tokenizer asset with the better image decoder, for the codes that the transformer uses."""
 
 
 def find_trained(home: str | None, model: str | None, stage: str | None, step: str | None) -> Trained:

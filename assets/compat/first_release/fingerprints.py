@@ -66,19 +66,19 @@ class OldHome:
 
     @cached_property
     def recipe(self) -> Recipe:
-        """The old recipe as a current `Recipe`, with the paths of its weights resolved."""
+        """The recipe that release 0.1.0 stored, parsed as a `Recipe`, with its weight paths resolved."""
         return map_places(self.stored_recipe, str, self.locate)
 
     @cached_property
     def stored_recipe(self) -> Recipe:
-        """The old recipe as a current `Recipe`, with its paths exactly as they were stored."""
+        """The recipe that release 0.1.0 stored, parsed as a `Recipe`, with its paths left unchanged."""
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # The file uses deprecated keys, but the user should not edit it.
             return Recipe.model_validate(self.values | {"format": 1})
 
     @cached_property
     def assets(self) -> dict[str, JobAsset]:
-        """The assets that the current code declares for the old recipe, by key."""
+        """The assets that the current code declares for the recipe that release 0.1.0 stored, by key."""
         return {asset.key: asset for asset in job_assets(self.recipe)}
 
     @cached_property
@@ -103,7 +103,7 @@ class OldHome:
 
     @cached_property
     def outputs(self) -> dict[Key, OldOutput]:
-        """The old recipe's listings and all outputs built from them, by asset key and partition."""
+        """The source listings and outputs of the recipe that release 0.1.0 stored, by key and partition."""
         found = dict(self.listings)
         for asset in self.assets.values():
             for partition in partition_keys(asset.partitioning, asset.levels, self.drops[asset.family]):

@@ -83,7 +83,10 @@ def find_origin(project: Project, folder: str) -> Origin | None:
 
 
 def content_hash_at(project: Project, folder: str) -> str:
-    """Return an output's content hash, given its path relative to the home, or that path if it is gone."""
+    """Return the content hash of the output in `folder`, which is a path relative to the home.
+
+    If the output has no manifest any more, `folder` itself is returned.
+    """
     manifest = project.find_manifest(storage.join(project.home, folder))
     return manifest.hash if manifest else folder
 

@@ -41,7 +41,10 @@ def recipe_bytes(recipe: Recipe) -> bytes:
 
 
 def _unset_gpu_keys(node: Any) -> dict[str, Any]:
-    """Return the unset `_FITTED` keys of a section at any depth, in the format of pydantic's `exclude`."""
+    """Return the unset keys of a recipe section that are chosen automatically to fit the GPUs.
+
+    The keys are found at any depth, and returned in the format of pydantic's `exclude`.
+    """
     parts = dict(node) if isinstance(node, Section | dict) else {}
     unset = _FITTED & parts.keys() - node.model_fields_set if isinstance(node, Section) else ()
     return {key: found for key, part in parts.items() if (found := key in unset or _unset_gpu_keys(part))}

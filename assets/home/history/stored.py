@@ -31,7 +31,10 @@ _ALSO_READ = {
     "edit/mixed": ("edit/audited", "edit/synthetic"),
     "packing": ("tokens/*",),
 }
-"""The additional inputs that an asset or asset group can have under other recipes, or had in release 0.1.0.
+"""The extra inputs that an output of another recipe, or of release 0.1.0, may have been built from.
+
+The keys are asset keys or groups. The values are used to find the inputs of outputs without recorded
+provenance.
 """
 
 _OUTPUT = re.compile(rf"(.+?/[0-9a-f]{{16}})/(?:{MANIFEST}|checkpoints/step-.+)")

@@ -32,7 +32,7 @@ class View(Protocol):
         """Set the text that describes the command's work while no job is running."""
 
     def watch(self, asset: str, partition: str | None) -> Reporter:
-        """Return the reporter for a job that is starting."""
+        """Start displaying a job, and return the reporter to which the job sends its progress."""
 
     def unwatch(self, asset: str, partition: str | None) -> None:
         """Stop showing a job, without a line about its result."""

@@ -60,11 +60,11 @@ class LineView:
         return job
 
     def unwatch(self, asset: str, partition: str | None) -> None:
-        """Print no more lines about the job."""
+        """Stop printing progress lines for the job of this asset and partition."""
         self._jobs.pop(title(asset, partition), None)
 
     def finish(self, result: StageResult) -> None:
-        """Print the asset's result."""
+        """Stop tracking a finished output's job, and print a one-line summary of the output."""
         self.unwatch(result.asset, result.partition)
         self.position.finish(result.asset, result.partition)
         self.say(done_line(result))
@@ -105,7 +105,7 @@ class _JobLines(JobProgress):
         self._view.say(f"{self._name}: {message}")
 
     def describe_waiting(self) -> str:
-        """Return the line for a job that has not reported for a while."""
+        """Return a line with the elapsed time and last progress of a job that has been silent for a while."""
         progress = self.snapshot()
         parts = (f"running for {format_duration(progress.seconds)}", progress.describe())
         return f"{self._name}: {', '.join(filter(None, parts))}"
