@@ -50,7 +50,11 @@ class Asker(ABC):
 
     family: ClassVar[Family]
     schema: ClassVar[pa.Schema]
-    """The catalogue's schema: the base columns, `unit`, `parent` (the image's id) and the family's own."""
+    """The schema of the catalogue that this worker writes.
+
+    It has the columns of every catalogue, `unit`, `parent` (the curated image's id), and any columns that are
+    specific to the family.
+    """
     _redact: Redaction | None = None
 
     def __init__(self, output: Output, captioned: str, vlm: VlmSettings, cache: str | None) -> None:
@@ -59,7 +63,10 @@ class Asker(ABC):
 
     @abstractmethod
     def plan(self, parent: Document, image: bytes) -> Plan | None:
-        """Return the plan for making a document from a curated image, or None to skip the image."""
+        """Decide what to ask the VLM about a curated image, and which catalogue columns are already known.
+
+        Return both as a `Plan`, or return None to make no document from this image.
+        """
 
     @abstractmethod
     def texts(self, parent: Document, answer: Any, /) -> Row:

@@ -15,7 +15,11 @@ def caption_of(document: Document) -> str:
 
 
 def picture_segment(sample_id: int, number: int, picture: Mapping[str, Any], loss: bool) -> ImageSegment:
-    """Build a document's image segment number `number` from its `format`, `width`, `height`, `sha256`."""
+    """Build the segment through which a training document refers to one of its image files.
+
+    `picture` gives the image's `format`, `width`, `height` and `sha256`. The file's name in the tar is made
+    of `sample_id`, `number` and the format. `loss` says whether the model is trained to generate the image.
+    """
     return ImageSegment(
         member=f"{format_id(sample_id)}.{number}.{picture['format']}",
         width=picture["width"],

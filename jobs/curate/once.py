@@ -41,7 +41,10 @@ def once(spec: JobSpec[Any], work: Work) -> Work:
 
 
 def _run_shard_cached(unit: Unit[Shard], work: Work, output: Output, source: Source, folder: str) -> Receipt:
-    """Reuse the shard's result if `folder` has a pointer to it. Otherwise do the work and store a pointer."""
+    """Return the cached result for a shard with the same content, or run `work` and cache its result.
+
+    The cache in `folder` holds small pointer files, each of which names the earlier output that has a result.
+    """
     shard = unit.payload
     files = contents(source, shard)
     if files is None:

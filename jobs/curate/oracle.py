@@ -32,10 +32,13 @@ class Oracle(Protocol):
         """Return each statement of the ground truth as text, paired with whether the image confirms it."""
 
     def subject(self, reference: str, target: str) -> tuple[Any, str, bool] | None:
-        """Return the target image's subject, the subject's name, and whether both images should show it.
+        """Look up in the ground truth whether two synthetic images are meant to show the same subject.
 
-        The arguments are the ground truths of the two images, as JSON. The result is None if they define no
-        subject.
+        The arguments are the ground truths of the two images, as JSON.
+
+        Returns:
+            The target image's subject, a phrase that names it, and whether both images should show it. The
+            result is None if the ground truths define no subject.
         """
 
     def sees(self, image: Image.Image, subject: Any) -> bool:
@@ -48,16 +51,25 @@ class Oracle(Protocol):
         """Build an indirect instruction that describes an image, and the reasoning that resolves it."""
 
     def story(self, truth: Truth, times: Sequence[float]) -> list[str]:
-        """Describe a video's state at the first of `times`, in seconds, and its change by each later time."""
+        """Return one text for each of `times`, in seconds, from a synthetic video's ground truth.
+
+        The first text describes the scene. Each later text says what has changed since the previous time.
+        """
 
     def scene(self, source: str, side: int, image: bytes) -> Any | None:
-        """Return the scene of the record named `source`, or None if `image` is not its exact bytes."""
+        """Recover the description from which the synthetic record named `source` was rendered.
+
+        Return None unless rendering it at `side` pixels gives exactly the bytes in `image`.
+        """
 
     def can_edit(self, scene: Any, task: EditTask, rng: random.Random) -> bool:
         """Return whether an edit of the given task can be applied to the scene."""
 
     def edit(self, scene: Any, task: EditTask, rng: random.Random, side: int) -> tuple[bytes, str, str]:
-        """Edit a scene that `can_edit` accepted. Return the image, the instruction and the JSON truth."""
+        """Apply a random edit of type `task` to a synthetic scene for which `can_edit` returned True.
+
+        Return the edited image, the instruction, and the edit's ground truth as JSON.
+        """
 
 
 @cache

@@ -139,7 +139,10 @@ def match(
 
 
 def list_unread(part: ShardRows, read: Iterable[str]) -> list[str]:
-    """Return the names of a unit's records that are not in `read`, because `match` skipped them."""
+    """Return the sorted names of a unit's records that are missing from `read`.
+
+    These records were skipped on re-reading, because their files had changed or vanished.
+    """
     return sorted(part.sources.difference(read))
 
 

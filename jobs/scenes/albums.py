@@ -19,7 +19,10 @@ from nextscale.jobs.scenes.truth import Clause, Truth, truth_of
 from nextscale.jobs.scenes.world import COLORS, KINDS, SIZES, Scene, Scenes, random_for, sample_scene
 
 MAX_PICTURES = 13
-"""The maximum number of images in an album. Each image needs up to three looks that no other image uses."""
+"""The maximum number of images in a synthetic album (a group of images that share a subject).
+
+Each image needs up to three combinations of shape and colour that no other image of the album uses.
+"""
 
 _OTHERS = 3
 """The number of looks (kind and colour) reserved for each image's shapes other than the subject."""
@@ -71,7 +74,10 @@ def sample_album(seed: int, number: int, pictures: int) -> Album:
 
 
 def album_scene(seed: int, index: int, pictures: int, scenes: Scenes = sample_scene) -> tuple[Scene, Album]:
-    """Return scene `index` and its album's plan, where `pictures` consecutive scenes form an album."""
+    """Generate the scene for image `index` of the synthetic albums, and return it with its album's plan.
+
+    Every `pictures` consecutive images form an album, in which most images show the same shape.
+    """
     number, position = divmod(index, pictures)
     album = sample_album(seed, number, pictures)
     looks = list(album.others[_OTHERS * position : _OTHERS * (position + 1)])

@@ -17,7 +17,10 @@ RELATION_WORDS: dict[Relation, tuple[str, ...]] = {
     "above": ("above",),
     "below": ("below",),
 }
-"""The wordings of each spatial relation. The last wording fits in every sentence."""
+"""The phrases with which captions express each spatial relation.
+
+Each relation's last phrase is grammatical in any sentence, so riddles use that one.
+"""
 
 FRAMES = ("a photo of {}", "a photo of {}", "{}", "a picture of {}", "an image of {}", "a drawing of {}")
 """The templates that wrap a caption. The first is listed twice, to double its frequency."""

@@ -67,10 +67,11 @@ def _questions(scene: Scene, rng: random.Random) -> list[str]:
 
 
 def _listing(scene: Scene, rng: random.Random) -> list[str]:
-    """Return a question and an answer that lists the position of each unique shape, in random order.
+    """Return the two turns of a dialogue that asks where each shape is, and lists the shapes' positions.
 
-    The list is empty if no shape has a unique look. Each position directly follows its shape's name, so the
-    model must locate the shape from the name, as it must for an edit instruction.
+    Only shapes with a unique kind and colour are listed, in random order. Without any, the result is empty.
+    Each position directly follows its shape's name, so the model must locate the shape from the name, as it
+    must for an edit instruction.
     """
     targets = single_targets(scene, rng)
     shapes = ((one.words, scene.shapes[min(one.members)]) for one in rng.sample(targets, len(targets)))

@@ -22,9 +22,10 @@ from nextscale.jobs.scenes.world import Scene, Scenes, random_for, sample_scene
 from nextscale.jobs.sources.settings import EditTask
 
 ALWAYS_WRONG = ("nothing", "scene")
-"""The mistakes that are possible for any edit: `nothing` changed, or the result shows another `scene`.
+"""The two kinds of deliberate mistake that can be put into any synthetic edit.
 
-An edit can add its own `mistakes`: the wrong `shape` changed, or it got the wrong `color`.
+With "nothing", the image is unchanged. With "scene", the result shows an unrelated scene. An edit can add its
+own `mistakes`: "shape" changes the wrong shape, and "color" uses the wrong colour.
 """
 
 USUAL: dict[EditTask, float] = {"add": 4, "remove": 4, "replace": 4, "recolour": 2, "background": 2}

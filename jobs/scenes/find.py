@@ -48,7 +48,7 @@ _MIN_LIKENESS = 0.95
 """The correlation with the best template below which a region's kind is unknown."""
 _PATCH = 40
 _ROOT_AREA = 16.0
-"""The square root of the area, in pixels, to which every shape is scaled in its patch."""
+"""The square root of the area, in pixels, to which a detected shape is scaled before template matching."""
 _SOFTNESS = (0.0, 0.006, 0.012, 0.02, 0.028)
 """The templates' blur radii as fractions of the image's side, from sharp images to poor reconstructions."""
 _CANVAS = 512
@@ -165,7 +165,12 @@ def _cover(away_3N: Array, towards_3: Array, mask_HW: Mask) -> Array:
 
 @functools.cache
 def _outlines() -> tuple[list[str], Array, Array]:
-    """Build the shape templates: their kinds, patches [O, P] and ratios of side to root area [O]."""
+    """Render the templates for classifying shapes, one for each kind, size and amount of blur.
+
+    Returns:
+        For the O templates: their kinds, their normalised masks of P pixels [O, P], and the ratio of each
+            shape's side to the square root of its area [O].
+    """
     kinds: list[str] = []
     patches: list[Array] = []
     sides: list[float] = []

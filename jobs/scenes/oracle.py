@@ -38,10 +38,13 @@ class SceneOracle:
         return [(one.text, one.passed) for one in verify(image, Truth.model_validate(truth)).clauses]
 
     def subject(self, reference: str, target: str) -> tuple[Clause, str, bool] | None:
-        """Return the target album's subject, a phrase for it, and whether both images show it.
+        """Look up in the ground truth whether two images of synthetic albums show the same subject.
 
-        The arguments are the two images' truths as JSON. The result is None unless both images are from
-        albums.
+        The arguments are the two images' ground truths as JSON.
+
+        Returns:
+            The subject of the target's album, a phrase that names it, and whether both images show it. The
+            result is None unless both images are from albums.
         """
         try:
             first, second = map(AlbumTruth.model_validate_json, (reference, target))

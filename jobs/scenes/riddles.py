@@ -30,7 +30,7 @@ THINGS = {
     "purple": ("lavender is", "aubergines are"),
     "pink": ("bubblegum is", "flamingos are"),
 }
-"""Everyday things that have each colour, each followed by the matching verb."""
+"""The sentence openings with which riddles hint at each colour, such as `grass is` for green."""
 
 _INSTRUCTIONS = ("Draw {}.", "Show me {}.", "I would like a picture of {}.", "Paint {}.")
 
@@ -65,7 +65,11 @@ def riddle(truth: Truth, seed: int, index: int) -> tuple[str, str]:
 
 
 def _join_phrases(phrases: Sequence[str], truth: Truth) -> str:
-    """Join one phrase per clause into a description, with the two shapes' relation if the truth has one."""
+    """Join the phrases for a scene's shapes into one description.
+
+    `phrases` has one entry for each clause of `truth.include`. If the ground truth has a spatial relation
+    between two shapes, the description states it.
+    """
     position = truth.include[-1].position
     if position is None:
         return listed(list(phrases))

@@ -41,7 +41,10 @@ The other edits form one subset per type of task: `clean-local`, `clean-global` 
 """
 
 _NEXT_SEED = 1_000_003
-"""The step between the seeds that are tried for one record, large enough to avoid other sources' seeds."""
+"""The step by which the seed is increased when a generated record shows something that is held out.
+
+It is large so that the new seed is not the seed of another source.
+"""
 
 _CARELESS_SHARE = 0.2
 _SHARE_OF_WRONG = 0.8
@@ -135,7 +138,10 @@ def dialogues(
 
 
 def wrong_shares(wrong: float) -> tuple[float, float]:
-    """Split an overall fraction of wrong edits into the fractions in `careless` and in the other subsets."""
+    """Return the rates of deliberately wrong edits in the noisy subset `careless` and in the other subsets.
+
+    The two rates are chosen so that the fraction `wrong` of all edits is wrong.
+    """
     careless = min(1.0, wrong * _SHARE_OF_WRONG / _CARELESS_SHARE)
     return careless, (wrong - _CARELESS_SHARE * careless) / (1 - _CARELESS_SHARE)
 

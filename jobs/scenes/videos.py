@@ -55,13 +55,20 @@ _PAN, _ZOOM, _ROLL, _SHAKE = (0.15, 0.35), (1.2, 1.6), (0.15, 0.5), 0.008
 Pan and shake are fractions of the image's side, zoom is a factor, and roll is in radians.
 """
 _MIN_STEP, _MIN_SPEED = 0.25, 0.05
-"""A moving shape's minimum distance, and its minimum speed per second, as fractions of the image's side."""
+"""The minimum distance that a moving shape travels in a video, and its minimum speed per second.
+
+Both are fractions of the image's side.
+"""
 _GAP = 0.02
 _NOISE, _FLICKER = 12.0, 0.25
 """The standard deviation of sensor noise on a 0..255 scale, and the fraction of brightness lost to flicker.
 """
 _TEXTURE, _WORLD, _SMOOTH = 36, 3, 4
-"""The contrast of background textures, their side in image sides, and the supersampling factor for shapes."""
+"""Three constants for rendering synthetic videos.
+
+`_TEXTURE` is the amplitude (0..255) of the background's texture. `_WORLD` is the background's side as a
+multiple of the frame's side. `_SMOOTH` is the supersampling factor that antialiases the shapes.
+"""
 
 
 @dataclass(frozen=True)

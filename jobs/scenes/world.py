@@ -41,10 +41,13 @@ CENTRES = (0.25, 0.5, 0.75)
 _MIDDLE = (4,)
 _SIDE_BY_SIDE, _STACKED = (3, 5), (1, 7)
 _ARRANGED = {1: _MIDDLE, 2: _SIDE_BY_SIDE, 3: (1, 6, 8), 4: (0, 2, 6, 8)}
-"""The grid cells of an arranged scene, by its number of shapes. Cells are numbered row by row."""
+"""The cells of the 3x3 grid that shapes occupy in a scene's default layout, by the number of shapes.
+
+Cells are numbered row by row.
+"""
 _ARRANGED_SHARE = 0.7
 _STACKED_SHARE = 0.4
-"""The fraction of arranged pairs of different shapes that are stacked vertically."""
+"""The probability that two different shapes in a default layout are stacked rather than side by side."""
 _CENTRE_JITTER = 0.015
 _SIZE_JITTER = 0.02
 _MARGIN, _GAP = 0.03, 0.05

@@ -16,7 +16,10 @@ from nextscale.jobs.vlm.question import Question, Reply
 from nextscale.jobs.vlm.settings import Asked
 
 _MALFORMED_MARGIN = 6
-"""The number of malformed answers above the allowed fraction at which a worker stops. Fewer may be chance."""
+"""The number of malformed VLM answers, beyond the allowed fraction, at which a worker stops with an error.
+
+A smaller excess may be chance.
+"""
 
 _MAX_REFUSALS = 16
 """The number of refusals at which a worker stops, if the model has not answered any question yet."""
@@ -89,13 +92,21 @@ class AnswerMonitor:
         self._tokens = 0
         self._last: dict[str, Any] = {}
         self._topics: defaultdict[str, set[str]] = defaultdict(set)
-        """The topics (see `hash_topic`) that got the latest answer in a row, for each prompt."""
+        """The hashes of the distinct inputs in the current streak of identical answers, by prompt name.
+
+        An input is a question's images or, for a score, its placeholder values (see `hash_topic`).
+        """
         self._judges: set[str] = set()
-        """The prompts whose verdicts have varied. They may then repeat, as a good judge's do on clean data.
+        """The names of the scoring prompts to which the model has given at least two different answers.
+
+        They are exempt from the check for identical answers, since a good judge repeats itself on clean data.
         """
         self._scores: set[int] = set()
         self._scored: set[str] = set()
-        """The topics (see `hash_topic`) that were scored while all scores were still the same."""
+        """The hashes of the distinct inputs that the model scored before it first gave a different score.
+
+        Too many of them mean that it gives everything the same score. `hash_topic` computes the hashes.
+        """
 
     def count(self, reply: Reply[Any]) -> None:
         """Count a reply, and stop the job if too many replies are unusable.
@@ -143,7 +154,7 @@ class AnswerMonitor:
         This is needed with constrained decoding, which gets a score even from a model that cannot judge.
 
         Raises:
-            UserError: all scores so far are equal, for more than `max_identical` topics.
+            UserError: all scores so far are equal, for more than `max_identical` distinct inputs.
         """
         if (score := getattr(reply.answer, "score", None)) is None or not self._settings.max_identical:
             return

@@ -64,7 +64,7 @@ _LOG = logging.getLogger(__name__)
 
 
 class _TooLongError(Exception):
-    """The reply is larger than MAX_REPLY."""
+    """The error raised when a server's HTTP reply is larger than `MAX_REPLY` bytes."""
 
 
 @dataclass(frozen=True)

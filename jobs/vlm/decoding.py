@@ -116,7 +116,10 @@ class Writer:
         self.text = "\n".join(f"{label(name)} {value}" for name, value in values.items())
 
     def _choose(self, start: str, values: Sequence[Any]) -> Generator[int, None, Any]:
-        """Yield the tokens of the label `start` and of a greedily chosen allowed value, then return it."""
+        """Make the model pick one of `values` by constrained greedy decoding, and return the chosen value.
+
+        The generator yields the tokens of the field's label, `start`, and then the tokens of the value.
+        """
         words = [(("no", "yes")[value] if isinstance(value, bool) else str(value), value) for value in values]
         left = {
             tuple(self._encode(f"{start} {spelt}")): value

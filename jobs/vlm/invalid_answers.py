@@ -21,7 +21,10 @@ EMPTY = "empty"
 MISFIT = "not of the form that was asked for"
 
 NO_TEXT = ("Is there readable text in the picture?", "No.")
-"""The question and answer that the OCR prompt prescribes for an image without text. They are not echoes."""
+"""The question and answer that the OCR prompt tells the model to give for an image without text.
+
+They are exempt from the check for answers that merely copy the prompt.
+"""
 
 _REFUSAL = re.compile(
     r"(?:unfortunately, |as an ai\b[^.]{0,40}, )?"

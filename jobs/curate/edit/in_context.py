@@ -119,9 +119,10 @@ def _index_unit(unit: Unit[str], folder: str, output: Output) -> Receipt:
 
 
 def _plan(edits: Sequence[Row], settings: InContext, seed: int) -> Iterator[tuple[Row, list[Row]]]:
-    """Yield each edit's catalogue row with the edits of its document: the examples, then the query.
+    """Choose the query edits of few-shot documents, and find example edits for each query.
 
-    The list of edits is empty if the edit is rejected as a query.
+    Yields a catalogue row for every edit, paired with the edits of its document: the examples, then the
+    query. That list is empty if the edit is rejected as a query.
     """
     groups: dict[tuple[str, str], list[Row]] = defaultdict(list)
     by_task = settings.match == "task"
@@ -147,7 +148,10 @@ def _plan(edits: Sequence[Row], settings: InContext, seed: int) -> Iterator[tupl
 
 
 def _skip_related(edits: Iterator[Row], query: Row) -> Iterator[Row]:
-    """Yield the edits that share no image with the query or each other, as that would leak the result."""
+    """Yield only the edits that share no source image with `query` or with an edit yielded earlier.
+
+    A few-shot example that shared an image would leak the result.
+    """
     seen = set(query["origins"])
     for edit in edits:
         if seen.isdisjoint(edit["origins"]):

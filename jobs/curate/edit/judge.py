@@ -163,9 +163,11 @@ def _task_question(key: str, instruction: str) -> Question[EditTask]:
 def _ask(
     vlm: Vlm, settings: VlmSettings, questions: Iterator[Question[A]], kept: Transcript
 ) -> list[Reply[A]]:
-    """Ask the questions and return the replies, recording them in the transcript only if a model answers.
+    """Ask a VLM backend the questions, and return its replies.
 
-    Tasks and verdicts share a transcript, and only real model requests may count towards its usage.
+    The replies are logged in the transcript `kept`, unless the backend answers from the source's data without
+    a model. Task classification and judging share that transcript, and only real model requests may count
+    towards its usage.
     """
     return (
         list(vlm.ask(questions)) if isinstance(settings, SourceText) else kept.ask(vlm, settings, questions)

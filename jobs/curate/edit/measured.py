@@ -55,7 +55,11 @@ def measured_verdict(row: dict[str, Any], record: EditRecord) -> EditVerdict:
 
 
 def judged_by(truth: str | None) -> str:
-    """Return the method that judges an edit without a model: `truth` if that is usable, else `measured`."""
+    """Return the name of the method by which an edit is judged when no model is used.
+
+    The name is "truth" if the JSON argument has a ground truth for the images before and after the edit.
+    Otherwise it is "measured": the edit is judged by how many pixels changed.
+    """
     return MEASURED if _parse_before_and_after(truth) is None else TRUTH
 
 

@@ -145,8 +145,10 @@ class EditCuration(Section):
     distribution that is "significantly more balanced" than public data, but gives no numbers.
     """
     met: float = Field(default=0.5, ge=0, le=1)
-    """The fraction of the target, by weight of the tasks present, whose quotas must be filled completely. The
-    remaining tasks may have fewer edits than their weight requires, and keep all their edits. With 1, every
+    """How strictly the mix of edits must follow the task weights in `target`, from 0 to 1.
+
+    The mix is made as large as possible while the tasks that fill their quotas still have this fraction of
+    the total weight of the tasks present. The other tasks fall short, and keep all their edits. With 1, every
     task gets its share, and the scarcest task limits the size of the mix. With 0, all edits are kept.
     """
     synthetic: SyntheticEdits | None = None

@@ -65,10 +65,11 @@ def decide(
 
 
 def _find_shared_captions(scores: pa.Table, reasons: list[str | None]) -> dict[int, int]:
-    """Find images that share a caption file, such as `a.png` and `a.jpg`, and map each to the first's row.
+    """Map the row of each image that shares its caption file with an earlier image to that image's row.
 
-    Only images that pass the filters count. The later image may be a copy, a mask or an unrelated image. The
-    source marks such images by giving them the same `detail`.
+    For example, `a.png` and `a.jpg` share a caption file. The later image may be a copy, a mask or an
+    unrelated image. The source marks such images by giving them the same `detail`. Only images that pass the
+    filters count.
     """
     marks = scores["detail"].to_pylist()
     rows = [row for row, mark in enumerate(marks) if mark is not None and reasons[row] is None]

@@ -79,11 +79,11 @@ def near_duplicates(looks: Looks, max_distance: int, max_colour_difference: floa
 
 
 class HashIndex:
-    """An approximate Hamming-distance index of N perceptual hashes, for looking up many queries at once.
+    """An approximate Hamming-distance index of N 64-bit perceptual hashes, for many queries at once.
 
-    It finds the hashes that agree with a query in all bits of one of the four bands. These include all hashes
-    that differ in fewer than four bits, and most hashes that differ in a few more. A lookup takes a hundredth
-    of the time of a full search.
+    Each hash is split into four 16-bit bands, and the index finds the hashes that equal a query in at least
+    one band. These include all hashes that differ in fewer than four bits, and most hashes that differ in a
+    few more. A lookup takes a hundredth of the time of a full search.
     """
 
     def __init__(self, hashes_N: Hashes) -> None:

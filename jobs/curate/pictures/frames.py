@@ -19,29 +19,31 @@ import numpy as np
 import numpy.typing as npt
 
 TOLERANCE = 16
-"""The largest channel difference (0..255) at which a pixel still counts as having the band's colour.
+"""The largest channel difference (0..255) at which a pixel matches the colour of a letterbox or caption bar.
 
 The tolerance is needed because JPEG blurs writing into the background.
 """
 
 LEAST_STEP = 32
-"""The minimum change of a pixel's value (0..255) across the edge of a band."""
+"""The minimum change of a pixel's value (0..255) between a letterbox or caption bar and the content."""
 
 LEAST_SIDE = 12
 THINNEST = 3
-"""The minimum thickness of a band, in pixels. Scaling smears thinner bands."""
+"""The minimum thickness of a letterbox or caption bar, in pixels. Scaling smears thinner bars."""
 
 WRITING, EDGE = 0.05, 0.9
-"""The minimum fraction of pixels with the band's colour in every row of a band, and in its edge.
+"""The minimum fractions of a row that must have the bar's colour, in a letterbox or caption bar.
 
-The edge is either of the band's last two rows before the content.
+`WRITING` applies to every row, and is low to allow for text. `EDGE` must be reached by one of the bar's last
+two rows before the content.
 """
 
 CHANGE = 0.65
-"""The minimum fraction of the edge's length along which the pixels change."""
+"""The minimum fraction of a row that must change colour where a letterbox or caption bar meets the content.
+"""
 
 INSIDE, CONTENT = 0.35, 0.4
-"""The maximum fraction of pixels with the band's colour just inside the edge, and further inside.
+"""The maximum fractions of the content next to a letterbox or caption bar that may have the bar's colour.
 
 `INSIDE` applies to the first rows of the content, and `CONTENT` to the following quarter of the image.
 """
@@ -50,7 +52,8 @@ BORDER_TOLERANCE = 8
 """The largest channel difference (0..255) between a border's pixels and the colour of its corner."""
 
 _RIPPLES = 0.1
-"""The fraction of a row next to an edge that JPEG artefacts may change."""
+"""The fraction of a border's row or column that may differ from the border's colour, due to JPEG artefacts.
+"""
 
 _OUTLINE = 0.2
 """The maximum fraction of background-coloured pixels along the sides of a framed rectangle."""
@@ -121,7 +124,11 @@ def _background_mask(pixels_hwc: Pixels, colour: Floats) -> Mask:
 def _content_box(
     plain_hw: Mask, top: int, bottom: int, left: int, right: int, least: float = _RIPPLES
 ) -> Box:
-    """Shrink a box to the rows and columns in which more than the fraction `least` of pixels is not plain."""
+    """Shrink a box to the bounding box of the content inside it, and return row and column slices.
+
+    `plain_hw` marks the background pixels. A row or column has content if more than the fraction `least` of
+    its pixels is not background.
+    """
     within_hw = plain_hw[top:bottom, left:right]
     rows, columns = (np.flatnonzero(within_hw.mean(axis=axis) < 1 - least) for axis in (1, 0))
     if not (len(rows) and len(columns)):
@@ -148,7 +155,7 @@ def _is_framed(plain_hw: Mask, box: Box) -> bool:
 
 
 def _bands(pixels_hwc: Pixels) -> tuple[int, int]:
-    """Return the thickness of the bands at the top and at the bottom, in rows."""
+    """Return the thickness, in rows, of any letterbox or caption bar at the top and at the bottom."""
     if len(pixels_hwc) < LEAST_SIDE:
         return 0, 0
     # Scaling smears an edge over two rows, so the rows on either side of them are compared.
@@ -158,7 +165,7 @@ def _bands(pixels_hwc: Pixels) -> tuple[int, int]:
 
 
 def _thickness(pixels_hwc: Pixels, change_h: Floats) -> int:
-    """Return the thickness, in rows, of the thickest band at the top of the image, or 0 if there is none.
+    """Return the thickness, in rows, of the thickest single-colour bar at the top of the image, or 0.
 
     `change_h` is the fraction of each row that differs from the third row below it.
     """

@@ -112,7 +112,11 @@ class Looks:
         return None
 
     def _other_detail(self, one_L: Bytes, rows: Ints) -> Floats:
-        """Return the fraction of each candidate's detail that no small change of image `one_L` reproduces."""
+        """Measure how much each image in `rows` differs in fine detail from the luminance grid `one_L`.
+
+        `one_L` is first fitted to the image by a small shift, scaling, or change of brightness, contrast or
+        sharpness. The result is the remaining squared error, as a fraction of the image's own detail.
+        """
         cells_MP = _inner_cells(self.luminance_NL[rows])
         changed_PK = _change_basis(one_L)
         left = np.einsum("mp,mp->m", cells_MP, cells_MP) - ((cells_MP @ changed_PK) ** 2).sum(1)
@@ -145,7 +149,11 @@ def colour_difference(one_C: Bytes, others_MC: Bytes) -> Floats:
 
 
 def _change_basis(one_L: Bytes) -> Floats:
-    """Return an orthonormal basis [P, K] of the images that small changes of the given image can produce."""
+    """Return an orthonormal basis [P, K] for slightly altered versions of a luminance grid.
+
+    The basis spans small shifts, scalings, and changes of brightness, contrast and sharpness. P is the number
+    of the grid's cells away from its sides.
+    """
     middle, left, right, above, below = (
         _inner_cells(one_L[None], down, across)[0]
         for down, across in ((0, 0), (0, -1), (0, 1), (-1, 0), (1, 0))
@@ -166,9 +174,10 @@ def _details(luminance_NL: Bytes) -> Floats:
 
 
 def _inner_cells(luminance_NL: Bytes, down: int = 0, across: int = 0) -> Floats:
-    """Return the luminance cells [N, P] away from the sides, optionally shifted by `down` and `across`.
+    """Return N images' 32x32 luminance grids without their outer cells, flattened to [N, P].
 
-    The cells at the sides are left out because a crop may remove them.
+    The outer cells are left out because a crop may remove them. `down` and `across` shift the window by that
+    many cells.
     """
     cells = luminance_NL.reshape(-1, LUMINANCE_SIDE, LUMINANCE_SIDE)
     rows, columns = (slice(_EDGE + by, _EDGE + by + _SIDE) for by in (down, across))

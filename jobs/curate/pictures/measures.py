@@ -85,7 +85,10 @@ HIDDEN = ("colours", "luminance", "thumbnail")
 
 
 def measure(picture: Image.Image) -> dict[str, Any]:
-    """Compute an RGB image's statistics, signature and thumbnail: `SCORES_SCHEMA` from `entropy` onwards."""
+    """Compute an RGB image's quality statistics, duplicate-detection signature and thumbnail.
+
+    The keys of the result are the columns of `SCORES_SCHEMA` from `entropy` onwards.
+    """
     factor = max(picture.size) // SCORE_SIDE  # Blocks of pixels are averaged first.
     pixels_hwc = _fit(np.asarray(picture.reduce(factor) if factor > 1 else picture), SCORE_SIDE)
     grey_hw = cv2.cvtColor(pixels_hwc, cv2.COLOR_RGB2GRAY)
@@ -151,7 +154,7 @@ def measured_score(_picture: Image.Image | None, measures: Mapping[str, float], 
 
 
 def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[Record]:
-    """Build the `Measures` that read and measure the images of a source.
+    """Bundle the reader, the measuring function and the schema with which a stage measures a source's images.
 
     A file that one of the `earlier` outputs already contains is not measured again.
     """

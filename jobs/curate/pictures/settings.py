@@ -10,7 +10,7 @@ from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.sources.settings import Source
 
 AUTO: Final = "auto"
-"""The value that replaces a cosine similarity threshold to select the default for the encoder in use."""
+"""The word that a recipe gives instead of a cosine similarity threshold, to get the encoder's default."""
 
 
 class Filters(Section):

@@ -17,7 +17,11 @@ from nextscale.jobs.curate.pictures.settings import AUTO
 S = TypeVar("S", bound=Section)
 
 ENCODER: Final = "encoder"
-"""The manifest metadata key that names the encoder. Its value is `OWN`, `OTHER` or an encoder's `variant`."""
+"""The manifest metadata key that records which image encoder computed the embeddings.
+
+Its value is "own" for the project's own encoder, a pretrained encoder's `variant` (such as
+`dinov2/384x12/14/518`), or "other".
+"""
 
 OWN: Final = "own"
 OTHER: Final = "other"

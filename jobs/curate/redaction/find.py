@@ -37,7 +37,10 @@ _HAS_AT = regex.compile(f"{_AT}|{_IN_URL}", regex.IGNORECASE)
 _DASH = r"\-‐-―−－"
 _GAP = rf"(?:\p{{Zs}}?[{_DASH}/]\p{{Zs}}?|[.\p{{Zs}}]|\p{{Zs}}?[(（]|[)）][{_DASH}\p{{Zs}}]?)"
 _RUN = regex.compile(rf"(?:\(?[+＋]\p{{Zs}}?\(?|[(（])?\d++(?:{_GAP}\d++)*+")
-"""The pattern for a run: groups of digits separated by the punctuation of phone numbers."""
+"""The pattern for a possible phone number: groups of digits separated by spaces, dashes or brackets.
+
+Dots and slashes also separate groups. This module calls a match a *run*.
+"""
 _GROUP = regex.compile(r"\d+")
 _AMERICAN = regex.compile(
     rf"(?<![\d.{_DASH}])(?:1[.{_DASH}\p{{Zs}}])?(?:\(\d{{3}}\)\p{{Zs}}?\d{{3}}[.{_DASH}\p{{Zs}}]"
@@ -65,9 +68,10 @@ _MIN_DIGITS, _MAX_DIGITS = 7, 17
 """The minimum and maximum number of digits in a phone number. E.164 allows 15, and prefixes add more."""
 _MIN_NATIONAL_DIGITS = 9
 _LONGEST_NATIONAL = 64
-"""The maximum length in characters of a run that is searched for national numbers.
+"""The maximum length of a string of digit groups that is searched for phone numbers without a calling code.
 
-It is enough for a few numbers in a row. A longer run is probably a table of numbers.
+The length is in characters, and is enough for a few numbers in a row. A longer string is probably a table of
+numbers.
 """
 
 
@@ -104,7 +108,10 @@ def find_phones(text: str, regions: Sequence[str]) -> Iterator[Span]:
 
 
 def _possible_ends(run: str) -> list[int]:
-    """Return the offsets at which a phone number at the start of a run could end, longest first."""
+    """Return the offsets at which a phone number could end in a string of digit groups, largest first.
+
+    The number is assumed to begin at the start of the string.
+    """
     ends, digits = [], 0
     for group in _GROUP.finditer(run):
         digits += len(group[0])
@@ -116,7 +123,7 @@ def _possible_ends(run: str) -> list[int]:
 
 
 def _match_international(run: str) -> int:
-    """Return the length of the international phone number at the start of a run, or 0 if there is none."""
+    """Return the length of the international phone number that begins a string of digit groups, or 0."""
     if not run.lstrip("(").startswith(("+", "＋", "00")) or _DECIMAL.fullmatch(run):
         return 0
     possible = 0
@@ -133,7 +140,7 @@ def _match_international(run: str) -> int:
 
 
 def _match_any_number(run: str) -> int:
-    """Return the length of the run's leading digits that could be a phone number, or 0.
+    """Return the length of a possible phone number at the start of a string of digit groups, or 0.
 
     Any digits of the right length count, unless they form a date or a decimal number.
     """
@@ -144,7 +151,10 @@ def _match_any_number(run: str) -> int:
 
 
 def _find_national(run: str, regions: Sequence[str]) -> Iterator[Span]:
-    """Yield the spans of numbers that are valid in one of the regions and grouped as is usual there."""
+    """Yield the spans of the phone numbers without a calling code in a string of digit groups.
+
+    A number must be valid in one of the countries in `regions`, and grouped as is usual there.
+    """
     groups = _GROUP.findall(run) if len(run) <= _LONGEST_NATIONAL else []
     digits = "".join(groups)
     # `regex` may know digits of a later Unicode version than `int` does.

@@ -32,7 +32,10 @@ class Builtin(Section):
     """The score's version. Increase it when the computed values change and stored values must not be reused.
     """
     corrected: ClassVar[str] = ""
-    """A note on how the score has changed since 0.2.0, whose values stay in use until they are rebuilt."""
+    """A note that tells users how this built-in score's computation has changed since release 0.2.0.
+
+    Scores that 0.2.0 stored stay in use until they are rebuilt. The note is empty if nothing changed.
+    """
     of: ClassVar[Input] = "image"
     limits: ClassVar[dict[str, float]] = {}
     """The score's default `min` and `max`, which apply unless the recipe sets them."""
@@ -105,7 +108,10 @@ class Licences(Builtin):
     default: Licence = UNKNOWN
     """The licence assumed for records that state no licence and are not covered by `declared`."""
     declared: dict[str, Licence] = Field(default={})
-    """The licences of records that state none, by part of a mix, folder or file. The longest match wins."""
+    """The licence to assume for records that state none, keyed by a prefix of the records' names.
+
+    A key names a part of a `mix` source, a folder or a file. The longest matching key wins.
+    """
     allow: list[Licence] | None = Field(default=None, min_length=1)
     """The licences to keep. A name without a version covers all its versions. Null: all licences are kept."""
 

@@ -62,9 +62,10 @@ _MAX_LABELS = 100
 
 _SUFFIX = ".values.parquet"
 _METADATA_CHECKSUM = "metadata_checksum"
-"""The column with a checksum of a record's metadata, stored in the units' tables for scores of metadata.
+"""The name of the column that holds a checksum of a record's metadata, for plug-ins that score metadata.
 
-It is needed because the sample id does not depend on the metadata.
+It is stored in the units' tables, so that an old score is not reused after the metadata has changed. The
+sample id would not show that, because it does not depend on the metadata.
 """
 
 _NOT_NEEDED = ("signature", "truth")
@@ -82,7 +83,10 @@ def run(spec: JobSpec[PerRecordSettings], report: Reporter) -> Manifest:
 
 
 def _score(spec: JobSpec[PerRecordSettings], report: Reporter, folder: str, worker: type[Caller]) -> Manifest:
-    """Run a scoring worker on the records that `folder` kept, and publish the values and a histogram."""
+    """Call a scoring or captioning plug-in on the records that the input stage in `folder` kept.
+
+    The values are published as a catalogue. A score also gets a histogram.
+    """
     output = Output(spec.output)
     kept = kept_rows(read_catalogue(folder))
     rows = kept.select([name for name in kept.column_names if name not in _NOT_NEEDED]).to_pylist()

@@ -158,10 +158,10 @@ class ConfirmWorker:
     def __init__(
         self, output: Output, settings: ConfirmSettings, cache: str | None, alike_from: float = math.inf
     ) -> None:
-        """Connect to the VLM, and prepare the subject keywords.
+        """Connect to the VLM, and prepare the keywords that find a shared subject in captions without a VLM.
 
-        `alike_from` is the cosine at or above which a pair that lacks a caption counts as showing the same
-        kind of subject.
+        `alike_from` is the cosine similarity at or above which a pair that lacks a caption counts as showing
+        the same kind of subject.
         """
         self._output, self._settings, self._alike_from = output, settings, alike_from
         self._vlm = open_vlm(settings.vlm, cache)
@@ -211,7 +211,11 @@ class ConfirmWorker:
     def _ask(
         self, pair: Row, part: PairBatch, images: dict[str, bytes]
     ) -> tuple[Question[SubjectVerdict], Own | None]:
-        """Build the VLM question about a pair. If there is no VLM, also return a verdict from the source."""
+        """Build the VLM question that asks whether the two images of a pair share a subject.
+
+        The second result is None if a model will answer. Otherwise it is a verdict derived from the images'
+        ground truth, captions or folder names.
+        """
         told = []
         for source in (pair[side] for side in SIDES):
             row = part.pictures[source]

@@ -40,7 +40,10 @@ class Told:
 
 @dataclass(frozen=True)
 class Own:
-    """A verdict on a pair that was derived from the source's data, with a reason if no subject is shared."""
+    """A verdict on whether two images share a subject, made without a VLM from the source's own data.
+
+    That data is a ground truth, captions or folder names. `reason` and `detail` explain a rejection.
+    """
 
     verdict: SubjectVerdict
     same: bool = False

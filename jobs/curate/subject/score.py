@@ -31,7 +31,7 @@ def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
 
 
 def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[Record]:
-    """Build the `Measures` for grouped images: the image measures, plus the column `group`.
+    """Bundle the functions that read and measure images, and record each image's group, such as its album.
 
     An image without a group is rejected. An image in several groups has the same sample id in each.
     """

@@ -122,7 +122,11 @@ def find_copies(
 
 
 def _first_copies(looks: Looks, rows: np.ndarray, theirs: Looks, limits: Duplicates) -> dict[int, int]:
-    """Map each of the given rows of `looks` that has a copy in `theirs` to the index of its first copy."""
+    """Find near duplicates of this drop's images among other images, by comparing visual signatures.
+
+    `rows` selects the images of `looks` to search for. The result maps each row that has a duplicate to the
+    index of its first duplicate in `theirs`.
+    """
     rows = rows[np.argsort(looks.hashes_N[rows], kind="stable")]
     hashes, firsts = np.unique(looks.hashes_N[rows], return_index=True)
     with_hash, found = np.split(rows, firsts[1:]), dict[int, int]()

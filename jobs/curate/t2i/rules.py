@@ -1,4 +1,7 @@
-"""The rule that an image must pass in t2i/selected, in addition to `jobs.curate.pictures.rules`."""
+"""Define the minimum aesthetic score as a filter rule for the stage t2i/selected.
+
+It applies in addition to the image rules in `jobs.curate.pictures.rules`.
+"""
 
 from __future__ import annotations
 

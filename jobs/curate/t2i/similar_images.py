@@ -35,11 +35,18 @@ class Embedded:
     vectors_ND: Halves
     codes_NC: Bytes
     centre_D: Halves
-    """The approximate mean embedding of the first non-empty drop. It is empty until a drop has an image."""
+    """The mean embedding that is subtracted before locality-sensitive hashing, the same for all drops.
+
+    It is estimated from the first non-empty drop, and is an empty array until a drop has an image.
+    """
 
     @classmethod
     def after(cls, earlier: Sequence[str], vectors_ND: Halves) -> Embedded:
-        """Compute the hash codes of a drop's embeddings, reusing the centre of the `earlier` drops if any."""
+        """Compute the locality-sensitive hashes of a drop's embeddings, and return them with the embeddings.
+
+        The mean that is subtracted before hashing is taken from the `earlier` drops if they have one, so that
+        the hashes of all drops are comparable.
+        """
         centre_D: Halves = np.empty(0, np.float16)
         if earlier:
             centre_D = read_table(storage.join(earlier[-1], _CENTRE))["value"].to_numpy().astype(np.float16)

@@ -157,7 +157,7 @@ def quotas(available: Mapping[str, int], weights: Mapping[str, float]) -> dict[s
 
 
 def _part(subset: str) -> str:
-    """Return the part of a mix that a subset belongs to, which is the first component of its name."""
+    """Return the first component of a subset's name, which names its part of a `mix` source."""
     return subset.split("/")[0]
 
 

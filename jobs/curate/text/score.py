@@ -96,7 +96,7 @@ def run(spec: JobSpec[TextScoreSettings], report: Reporter) -> Manifest:
 
 
 def measures(settings: TextScoreSettings) -> Measures[TextRecord]:
-    """Build the `Measures` that read and measure the texts of a source."""
+    """Bundle the reader, the measuring function and the schema with which a stage measures texts."""
     return Measures(
         TextRecord,
         lambda shard: read_texts(settings.source, shard, settings.max_bytes),

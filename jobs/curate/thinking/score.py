@@ -42,9 +42,10 @@ def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
 
 
 def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[Record]:
-    """Build the `Measures` for triplets: the image measures, plus the instruction and the reasoning.
+    """Bundle the functions that read and measure chain-of-thought records (instruction, reasoning, image).
 
-    A missing text becomes an empty string, but an instruction that cannot be read rejects the record.
+    A record's row has the usual image measures and the two texts. A missing text becomes an empty string, but
+    an instruction that cannot be read rejects the record.
     """
     of_pictures = pictures.measures(settings, earlier)
 

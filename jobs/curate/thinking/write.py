@@ -66,7 +66,10 @@ class Writer(Asker):
         self._settings, self._seed, self._redact = settings, seed, settings.redact
 
     def plan(self, parent: Document, image: bytes) -> Plan | None:
-        """Return the plan with an image's VLM question, or None if a hash of its id does not select it."""
+        """Plan the VLM request for an image's instruction and reasoning, or return None to skip the image.
+
+        A hash of the image's id selects the fraction `share` of all images.
+        """
         id_, truth = parent.sample_id, parent.metadata.get("truth")
         if fraction(self._seed, FAMILY, id_) >= self._settings.share:
             return None

@@ -44,7 +44,10 @@ class UnderstandingCuration(Section):
     """
 
     rewritten: float = Field(default=0.5, ge=0, le=1)
-    """The fraction of images that get a caption rewritten by the VLM. Without a VLM, it stays unchanged."""
+    """The fraction of images that become captioning data with a caption that the VLM rewrites.
+
+    Without a VLM, the original caption is used.
+    """
     knowledge: float = Field(default=0.1, ge=0, le=1)
     """The fraction of images that get a knowledge question about their content."""
     inverted: float = Field(default=0.1, ge=0, le=1)

@@ -18,9 +18,9 @@ import numpy.typing as npt
 from nextscale.jobs.media.videos import Box, Frame, Video
 
 _FRAMES = 6
-"""The number of evenly spaced frames that are examined in a stretch of video."""
+"""The number of evenly spaced frames that are examined to find the black bars in a stretch of video."""
 _SEEK_FROM = 30.0
-"""The length in seconds from which a stretch is sampled by seeking.
+"""The duration in seconds from which sample frames are read from a stretch of video by seeking.
 
 A shorter stretch is decoded in one pass, because each seek decodes from the last key frame.
 """
@@ -28,11 +28,15 @@ A shorter stretch is decoded in one pass, because each seek decodes from the las
 _BLACK = 24
 """The highest channel value (0..255) at which a pixel counts as black, allowing for compression noise."""
 _EDGE = 0.5
-"""The minimum fraction of non-black pixels in the line where the content begins."""
+"""The minimum fraction of non-black pixels in the first row or column of content after a black bar."""
 _CLEAR, _WRITING = 0.05, 0.15
-"""The maximum fraction of non-black pixels in a bar's line next to the content, and in the whole bar."""
+"""The maximum fractions of non-black pixels in a video's black bar.
+
+`_CLEAR` applies to the bar's row or column next to the content. `_WRITING` applies to the whole bar, and
+allows for subtitles and logos.
+"""
 _BLUR = 3
-"""The number of lines over which scaling and compression smear an edge."""
+"""The number of rows or columns over which scaling and compression smear the edge of a black bar."""
 _THINNEST, _THICKEST = 0.01, 0.4
 """The minimum and maximum thickness of a bar, as fractions of the frame.
 
@@ -89,12 +93,19 @@ def _find_content_lines(lines_nl: npt.NDArray[np.uint8], usual_start: int, usual
 
 
 def _count_smeared_lines(mean_n: npt.NDArray[np.float64]) -> int:
-    """Count the content's first lines that are still closer to the bar than to the content in brightness."""
+    """Count the blurred rows or columns just inside a black bar, which should be cropped off with it.
+
+    `mean_n` is the brightness of each line, from the bar's edge inwards. The count stops at the first line
+    that is at least half as bright as the nearby content.
+    """
     return int(np.argmax(mean_n[: _BLUR + 1] >= mean_n[: _BLUR + 1].max() / 2))
 
 
 def _find_bar_thickness(lit_n: npt.NDArray[np.float64]) -> int:
-    """Return the thickness of the straight-edged black bar at the start of the lines, or 0 if none."""
+    """Return the thickness of the straight-edged black bar at one side of a frame, or 0 if there is none.
+
+    `lit_n` is the fraction of non-black pixels in each row or column, from that side inwards.
+    """
     for end in np.flatnonzero((lit_n[_BLUR:] >= _EDGE) & (lit_n[:-_BLUR] <= _CLEAR))[::-1] + _BLUR:
         # Subtitles have edges too, so the innermost edge is tried first.
         if lit_n[end - 1] < _EDGE and _is_bar(lit_n, int(end)):
@@ -103,7 +114,11 @@ def _find_bar_thickness(lit_n: npt.NDArray[np.float64]) -> int:
 
 
 def _is_bar(lit_n: npt.NDArray[np.float64], thickness: int) -> bool:
-    """Return whether the first `thickness` lines are black, apart from writing away from the content."""
+    """Return whether the outer `thickness` rows or columns at one side of a frame form a black bar.
+
+    `lit_n` is the fraction of non-black pixels in each line, from that side inwards. The bar may contain some
+    writing, but not next to the content.
+    """
     if not max(_BLUR, _THINNEST * len(lit_n)) <= thickness <= _THICKEST * len(lit_n):
         return False
     clear_n = lit_n[: thickness - _BLUR + 1]

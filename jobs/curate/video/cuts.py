@@ -28,15 +28,17 @@ _ANY_FPS = 25.0
 """A placeholder frame rate. PySceneDetect requires one, but ignores it for frames with time stamps."""
 
 _WINDOW = 0.4
-"""The window in seconds within which a dissolve must change the image, and the length of the longest flash.
+"""The length in seconds of the sliding window that detects dissolves (cross-fades) between shots.
+
+It is also the longest time between two cuts at which they can count as a mere flash.
 """
 _MIN_FRAMES = 6
 """The minimum number of frames in the window for dissolve detection."""
 _MIN_CHANGE = 7.0
-"""The minimum mean pixel difference (0..255), beyond light and camera motion, between different shots.
+"""The minimum mean pixel difference (0..255) between the two ends of a cross-fade (dissolve).
 
-Measured within one window, it is 9 or more in dissolves of up to 1.5 seconds, and at most 5 in motion that is
-as steady as a dissolve.
+Changes of light and camera motion are discounted. Measured within one sliding window, the difference is 9 or
+more in dissolves of up to 1.5 seconds, and at most 5 in motion that is as steady as a dissolve.
 """
 _MAX_BEND = 0.2
 """The maximum distance of a dissolve's middle frame from the mean of its ends, relative to their difference.

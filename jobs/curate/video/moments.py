@@ -13,14 +13,15 @@ from nextscale.jobs.curate.video.rules import MOTION_RULES
 from nextscale.jobs.curate.video.settings import PaperMotion, ResidualMotion
 
 Row = Mapping[str, Any]
-"""The fields of a motion `Interval`, as a catalogue stores them."""
+"""The motion measures of one two-second interval of a clip: the fields of an `Interval`, as a mapping."""
 
 
 def clip_measures(intervals: Sequence[Row]) -> dict[str, Any]:
-    """Return a clip's motion measures, taken from its liveliest interval, so one lively moment keeps a clip.
+    """Summarise a clip's motion by the measures of its time interval with the most motion.
 
-    `change`, `speed`, `camera` and `camera_kind` come from the interval with the largest change. `magnitude`
-    and `direction_variance`, which the paper's rule uses, come from the interval with the most flow.
+    One such interval is therefore enough to keep a clip. `change`, `speed`, `camera` and `camera_kind` come
+    from the interval with the largest change. `magnitude` and `direction_variance`, which the paper's rule
+    uses, come from the interval with the most flow.
 
     Raises:
         ValueError: there is no interval.

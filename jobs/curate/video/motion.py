@@ -44,7 +44,8 @@ CELL: Final = 8
 """The side length, in pixels, of the square cells over which motion is averaged."""
 
 _EQUAL_TOLERANCE = 2.0
-"""The largest cell difference (0..255) at which two frames count as equal, so that no flow is computed."""
+"""The largest difference (0..255) in any 8x8-pixel cell at which two frames count as equal and need no flow.
+"""
 _TEXTURE = 1.0
 """The minimum gradient (grey levels per pixel) at which a cell has enough texture for reliable flow."""
 _LIGHT = 0.05
@@ -60,16 +61,19 @@ _ROUND_TRIP_PIXELS, _ROUND_TRIP_FRACTION = 1.0, 0.05
 _FIT_TOLERANCE = 0.6
 """The distance in pixels within which the flow counts as equal to the camera's motion."""
 _MIN_GROUND = 0.15
-"""The minimum fraction of the frame that a camera motion must explain.
+"""The minimum fraction of the frame whose optical flow must fit a homography to count as camera motion.
 
-Less than this is taken to be an object that moves on a plain background.
+A smaller area is taken to be an object that moves on a plain background.
 """
 _MAX_CAMERA_ERROR_RATIO = 0.9
-"""The fraction to which camera motion must reduce the frames' difference, or else the camera is static."""
-_NEARER, _FARTHER = 1.5, 0.5
-"""The parallax allowance: how much faster and slower than the camera's motion a cell may move with it.
+"""The largest ratio of two frames' difference after and before compensating for the fitted camera motion.
 
-Both values are fractions of the camera's speed.
+If the compensation helps less than this, the camera counts as static.
+"""
+_NEARER, _FARTHER = 1.5, 0.5
+"""How much faster (`_NEARER`) or slower (`_FARTHER`) than the background an area may move due to parallax.
+
+Both values are fractions of the camera's speed. Within them, the area does not count as a moving object.
 """
 _STATIC = 0.005
 """The speed, in frame diagonals per second, below which the camera counts as static."""
@@ -197,7 +201,11 @@ def _undo_jump(picture: npt.NDArray[Any], jump_2: Array) -> npt.NDArray[Any]:
 def _compare(
     before_HW3: Pixels, after_HW3: Pixels, jump_2: Array, forth_HW2: Array, back_HW2: Array
 ) -> tuple[Array, Array, Mask]:
-    """Return each cell's flow, the camera's part of that flow, and a mask of independently moving cells."""
+    """Separate the camera's motion from the motion of objects between two frames, per 8x8-pixel cell.
+
+    Returns each cell's optical flow, the camera's part of that flow, and a mask of the cells that move
+    independently of the camera.
+    """
     before_HW, after_HW = _grey(before_HW3), _grey(after_HW3)
     height, width = before_HW.shape
     places_HW2 = np.stack(np.meshgrid(np.arange(width), np.arange(height)), axis=2).astype(np.float32)

@@ -63,13 +63,19 @@ def read_again(
 
 
 def rows_of(clips: pa.Table, columns: Sequence[str]) -> list[Row]:
-    """Return the given columns of a clip catalogue as rows for `read_again`, with the crop box if present."""
+    """Convert the given columns of a clip catalogue to a list of dicts, adding the crop box if there is one.
+
+    `read_again` takes these rows to re-read the clips from the source.
+    """
     rows: list[Row] = clips.select([*columns, *{CROP}.intersection(clips.column_names)]).to_pylist()
     return rows
 
 
 def content_of(clip: VideoRecord) -> tuple[int, str]:
-    """Return the size and the checksum of a clip's video. In an object store, its version is the checksum."""
+    """Return the size in bytes and the checksum of a clip's video file.
+
+    For a file in an object store, the object's version stands in for the checksum.
+    """
     if isinstance(clip.video, bytes):
         return len(clip.video), hashlib.sha256(clip.video).hexdigest()
     assert clip.video is not None, f"{clip.source} has no video"

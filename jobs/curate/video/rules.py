@@ -11,16 +11,25 @@ from nextscale.jobs.curate.pictures.rules import shorter_side
 from nextscale.jobs.curate.rules import Rule
 
 LARGE_DISPLACEMENT = 0.2
-"""The flow magnitude, in diagonals per second, from which the paper's rule ignores the flow's directions."""
+"""The optical flow, in frame diagonals per second, from which a clip is never rejected as camera motion.
+
+It applies to the paper's motion filter, which otherwise requires the flow's directions to vary.
+"""
 
 
 def change_before_static_camera(clips: pa.Table) -> pa.ChunkedArray:
-    """Return each clip's `change` if its camera is static, else 1, which leaves it to the next rule."""
+    """Return the fraction of the frame that changes in each clip with a static camera, and 1 for other clips.
+
+    The value 1 lets a clip with a moving camera pass the rule `static`, so that `camera_motion` judges it.
+    """
     return pc.if_else(pc.equal(clips["camera_kind"], "static"), clips["change"], 1.0)
 
 
 def direction_variance(clips: pa.Table) -> pa.ChunkedArray:
-    """Return each clip's `direction_variance`, or 1 if its flow is large enough to pass regardless."""
+    """Return the variance of each clip's optical flow directions, or 1 if the flow is very large.
+
+    The value 1 exempts a clip from being rejected as mere camera motion.
+    """
     return pc.if_else(
         pc.greater_equal(clips["magnitude"], LARGE_DISPLACEMENT), 1.0, clips["direction_variance"]
     )

@@ -85,7 +85,7 @@ def run(spec: JobSpec[VideoScoreSettings], report: Reporter) -> Manifest:
 
 
 def measures(settings: VideoScoreSettings) -> Measures[VideoRecord]:
-    """Build the `Measures` that read a source's videos, split them into clips and measure the clips."""
+    """Bundle the functions with which a stage reads videos, splits them into clips and measures the clips."""
     read = partial(read_videos, settings.source, max_bytes=settings.max_bytes)
     fetch = fetching(settings.max_bytes)
     clips = partial(clips_of, limits=settings.source_scores, fetch=fetch, crop_bars=settings.crop_bars)

@@ -38,7 +38,10 @@ class SceneEdit:
     paint: Painter = draw
     """The function that renders the edited scene at a given size in pixels."""
     mistakes: Mapping[str, Scene] = field(default_factory=dict)
-    """Deliberately wrong results by mistake: the wrong `shape` was edited, or the wrong `color` used."""
+    """Deliberately wrong results of this edit, keyed by the kind of mistake.
+
+    The key "shape" means that the wrong shape was edited, and "color" that the wrong colour was used.
+    """
 
     def picture_before(self, size: int) -> Image.Image:
         """Render the scene before the edit, at `size` pixels per side."""

@@ -10,12 +10,18 @@ from nextscale.jobs.scenes.captions import phrase
 from nextscale.jobs.scenes.world import Scene
 
 _EXTREMES = {"leftmost": (-1, 0), "rightmost": (1, 0), "highest": (0, -1), "lowest": (0, 1)}
-"""The direction that each superlative refers to, with x to the right and y downwards."""
+"""The (x, y) direction for each word that picks a shape by position, such as `leftmost`. y points down."""
 _CLEARLY = 0.1
-"""The minimum lead over the other shapes for a superlative to apply, as a fraction of the image's side."""
+"""The distance by which a shape must lie beyond identical shapes to be called, for example, `leftmost`.
+
+It is a fraction of the image's side.
+"""
 _ALL = {1: "the", 2: "both", 3: "all three", 4: "all four"}
 _KIND_SHARE = 0.85
-"""The probability that a shape is named by its kind and not as `shape`, if both are unambiguous."""
+"""The probability that an instruction says, for example, `the red star` rather than `the red shape`.
+
+It applies if both phrases are unambiguous.
+"""
 
 
 @dataclass(frozen=True)
@@ -35,14 +41,14 @@ class Target:
 
 
 def group_targets(scene: Scene, rng: random.Random) -> list[Target]:
-    """Return a named target for each group of shapes with the same kind and colour."""
+    """Group a scene's shapes by kind and colour, and return each group with a phrase that refers to it."""
     looks = dict.fromkeys((shape.kind, shape.color) for shape in scene.shapes)
     groups = [frozenset(n for n, s in enumerate(scene.shapes) if (s.kind, s.color) == look) for look in looks]
     return [Target(members, _name(scene, members, rng)) for members in groups]
 
 
 def single_targets(scene: Scene, rng: random.Random) -> list[Target]:
-    """Return a named target for each shape whose kind and colour no other shape in the scene shares."""
+    """Return each shape whose kind and colour are unique in the scene, with a phrase that refers to it."""
     return [target for target in group_targets(scene, rng) if len(target.members) == 1]
 
 

@@ -86,7 +86,10 @@ def remove(scene: Scene, rng: random.Random) -> SceneEdit | None:
 
 
 def replace(scene: Scene, rng: random.Random) -> SceneEdit | None:
-    """Build an edit that replaces a shape or group with another kind, or return None if none is unused."""
+    """Build an edit that replaces a shape, or a group of identical shapes, with another kind of shape.
+
+    Return None if the scene already has every other kind in the chosen colour.
+    """
     target, other = _choose(scene, rng, placed=True)
     shape = scene.shapes[min(target.members)]
     color = shape.color if rng.random() < _SAME_COLOR else rng.choice(list(COLORS))

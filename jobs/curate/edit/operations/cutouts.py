@@ -65,7 +65,11 @@ class Cast:
     rng: random.Random
 
     def beside(self) -> Thing | None:
-        """Return the second object to place beside a named main object in half of the calls, else None."""
+        """Decide at random whether a second object appears next to the edited object, and return it or None.
+
+        The probability is one half. The result is always None if the edited object has no name, or if there
+        is no second object.
+        """
         return self.other if self.thing.named and self.rng.random() < _BESIDE_SHARE else None
 
 

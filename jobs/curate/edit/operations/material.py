@@ -39,7 +39,10 @@ class Material:
     is_whole: bool
     """Whether the image is fully opaque, so that it can serve as a background."""
     scene: Any = None
-    """The oracle's opaque description of a synthetic scene, or None for any other image."""
+    """The description from which a synthetic shapes image was rendered, or None for any other image.
+
+    Curation does not inspect it, and only passes it to the oracle that edits such images exactly.
+    """
 
     def picture(self, max_pixels: int) -> Image.Image:
         """Decode the image as RGB, with white behind any transparency. Raises DecodeError."""

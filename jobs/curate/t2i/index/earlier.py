@@ -45,9 +45,10 @@ class EarlierDrops:
         self.local = caches / digest(cache)[:16] if storage.is_remote(cache) else Path(self._cache)
 
     def runs(self, kind: str, column: str, arrays: Callable[[pa.ChunkedArray, Words], Arrays]) -> list[Run]:
-        """Return the index runs that cover all earlier drops, and build any runs that are missing.
+        """Return the segments ("runs") of the duplicate index for all earlier drops, building missing ones.
 
-        `kind` names the index. `arrays` builds one drop's arrays from its `column` and its rows' places.
+        `kind` names the index. `arrays` builds one drop's index arrays from the values of its `column` and
+        from its images' ids, which are `drop number << 32 | row`.
         """
 
         def of_drop(number: int) -> Arrays:
@@ -67,9 +68,10 @@ class EarlierDrops:
         return runs
 
     def rows(self, places: Words, kind: np.dtype[Any]) -> Rows:
-        """Read the stored data of the images at the given places, which must be in ascending order.
+        """Read the stored signatures or embeddings of the given images of earlier drops.
 
-        Each field of the structured dtype `kind` is a column of `data/looks.parquet`.
+        `places` has the images' ids, `drop number << 32 | row`, in ascending order. Each field of the
+        structured dtype `kind` names a column of `data/looks.parquet` to read.
         """
         drops, firsts = np.unique(places >> 32, return_index=True)
         folders = {self._rows_of(folder, kind): folder for folder in (self.folders[drop] for drop in drops)}
@@ -100,12 +102,15 @@ def open_earlier(folders: Sequence[str], cache: str | None, report: Reporter) ->
 
 
 def names_in(runs: Sequence[Run]) -> list[str]:
-    """Return the names of the drops that the runs cover, in the order of the drops' numbers."""
+    """Return the names of the drops that the given index segments cover, oldest first."""
     return b"".join(run[_NAMES].tobytes() for run in runs).replace(b"\0", b"").decode().split("\n")[:-1]
 
 
 def _groups(folder: str, kind: np.dtype[Any]) -> Iterator[Rows]:
-    """Yield the columns of a drop's `data/looks.parquet` that `kind` names, 1,024 rows at a time."""
+    """Read a drop's image signatures (`data/looks.parquet`) as structured arrays of 1,024 rows at a time.
+
+    The fields of the dtype `kind` name the columns to read.
+    """
     names = list(kind.names or ())
     with storage.open_input(storage.join(folder, LOOKS)) as stream:
         for batch in pq.ParquetFile(stream).iter_batches(1024, columns=names, use_threads=False):

@@ -28,22 +28,25 @@ from nextscale.jobs.curate.t2i.index.runs import Run, Words, with_values
 Bytes = npt.NDArray[np.uint8]
 
 _TABLES, _OWN_DIGITS, _KEY_DIGITS = 48, 6, 12
-"""The number of tables, the digits that belong to each table, and the digits in a table's sort key.
+"""The number of LSH tables, of hash values ("digits") computed per table, and of digits in a sort key.
 
-A key starts with the table's own digits. The next table's digits follow, and matter only in dense clusters.
+A table's sort key starts with its own digits. The next table's digits follow, and matter only in dense
+clusters.
 """
 
 _DIRECTIONS, _DIGIT_BITS = 16, 5
 _DIGITS = _TABLES * _OWN_DIGITS
 _SKETCH_WORDS, _SHORT_WORDS = 32, 8
-"""The number of 64-bit words in a sketch, and in the short prefix that is used to rank neighbours.
+"""The lengths, in 64-bit words, of an embedding's sketch (signs of random projections) and of its prefix.
 
-Only the nearest neighbours are compared by their full sketches.
+Neighbours are ranked by the short prefix, and only the nearest are compared by their full sketches.
 """
 CODE_BYTES = _DIGITS + 8 * _SKETCH_WORDS
 
 _NEIGHBOURS = 5
-"""The number of neighbours examined on each side in the largest run. Smaller runs get proportionally fewer.
+"""The number of entries that are examined on each side of a query's position in a sorted LSH table.
+
+This number applies to the index's largest segment. Smaller segments get proportionally fewer.
 """
 _CANDIDATES = 4
 """The maximum number of candidate matches that are kept for each query."""
@@ -67,7 +70,11 @@ def centre_of(vectors_ND: Halves) -> Halves:
 
 
 def codes_of(vectors_ND: Halves, centre_D: Halves) -> Bytes:
-    """Hash each embedding to a code made of its digits and its sign sketch, and return the codes [N, C]."""
+    """Compute each embedding's locality-sensitive hash, and return the hashes as bytes [N, C].
+
+    A hash has two parts. The *digits* are cross-polytope hashes of the embedding minus `centre_D`, and form
+    the index's sort keys. The *sketch* has the signs of random projections, and estimates similarity.
+    """
     directions = _directions(vectors_ND.shape[1])
     centre = _integers(centre_D) @ directions
     codes_NC = np.empty((len(vectors_ND), CODE_BYTES), np.uint8)
@@ -84,7 +91,11 @@ def codes_of(vectors_ND: Halves, centre_D: Halves) -> Bytes:
 
 
 def arrays(codes_NC: Bytes, places_N: Words) -> dict[str, Words]:
-    """Build the arrays that the index stores for one drop: its sketches and its sorted hash tables."""
+    """Build one drop's arrays for the embedding index, from its images' locality-sensitive hashes and ids.
+
+    The arrays are the sign sketches, which estimate similarity, and sorted tables from hash keys to image
+    ids.
+    """
     sketches_NS = _sketches(codes_NC)
     found = {"sketches": sketches_NS.ravel(), "short": sketches_NS[:, :_SHORT_WORDS].ravel()}
     for table, keys_N in enumerate(_keys(codes_NC)):
@@ -93,10 +104,13 @@ def arrays(codes_NC: Bytes, places_N: Words) -> dict[str, Words]:
 
 
 def candidates(runs: Sequence[Run], codes_QC: Bytes, min_similarity: float) -> tuple[Ints, Words]:
-    """Search the runs for images that may be similar to the queries.
+    """Search the index segments in `runs` for images whose embeddings may be similar to the queries.
+
+    `codes_QC` has the queries' locality-sensitive hashes.
 
     Returns:
-        The candidate pairs, as an array of query indices and an array of the images' places.
+        The candidate pairs, as an array of query indices and an array of image ids (`drop number << 32 |
+        row`).
     """
     sketches_QS = _sketches(codes_QC)
     short_QS = sketches_QS[:, :_SHORT_WORDS].copy()
@@ -122,7 +136,11 @@ def candidates(runs: Sequence[Run], codes_QC: Bytes, min_similarity: float) -> t
 def _search_run(
     run: Run, queries: Sequence[tuple[Ints, Words]], short_QS: Words, reach: int, min_similarity: float
 ) -> Iterator[Ints]:
-    """Yield each table's close neighbours of the queries as [3, P]: query, short sketch distance, place."""
+    """Search one index segment for images near the queries, and yield an array [3, P] per LSH table.
+
+    Each of the P columns is a candidate: the query's index, the Hamming distance between the two short sign
+    sketches, and the image's id. `reach` entries are examined on each side of a query's key.
+    """
     short_NS = run["short"].reshape(-1, _SHORT_WORDS)
     for table, (order_Q, keys_Q) in enumerate(queries):
         near = np.searchsorted(run[f"{table}.keys"], keys_Q) + np.arange(-reach, reach)[:, None]
@@ -133,7 +151,7 @@ def _search_run(
 
 
 def _rows(run: Run, places: Ints) -> Ints:
-    """Convert the places of images to their row numbers within a run."""
+    """Convert image ids (`drop number << 32 | row`) to row numbers in the arrays of one index segment."""
     counts = run["counts"].astype(np.int64)
     return np.asarray(
         (np.cumsum(counts) - counts).take((places >> 32) - run.drops.start) + (places & 0xFFFFFFFF)
@@ -146,7 +164,10 @@ def _distances(theirs: Words, own: Words) -> npt.NDArray[np.int16]:
 
 
 def _keep_nearest(pairs: Sequence[Ints]) -> Ints:
-    """Keep the `_CANDIDATES` nearest distinct pairs of each query. Ties go to the oldest image."""
+    """Merge arrays of candidate matches, and keep the `_CANDIDATES` nearest distinct images per query.
+
+    Each array is [3, P], with the rows query index, distance and image id. Ties go to the oldest image.
+    """
     all_3P = np.concatenate(pairs, axis=1)
     all_3P = all_3P[:, np.lexsort((all_3P[2], all_3P[0] << 16 | all_3P[1]))]
     all_3P = all_3P[:, np.diff(all_3P, axis=1, prepend=-1).any(0)]
@@ -155,16 +176,17 @@ def _keep_nearest(pairs: Sequence[Ints]) -> Ints:
 
 
 def _max_sketch_distance(words: int, min_similarity: float) -> int:
-    """Return the largest Hamming distance to allow between sketches of embeddings with this similarity.
+    """Convert a cosine similarity threshold to a Hamming distance limit for random-projection sign bits.
 
-    The limit is three standard deviations above the expected distance.
+    Each embedding has `words` 64-bit words of such bits. The limit is three standard deviations above the
+    expected distance at that similarity.
     """
     bits, share = 64 * words, math.acos(min_similarity) / math.pi
     return math.ceil(bits * share + 3 * math.sqrt(bits * share * (1 - share)))
 
 
 def _keys(codes_NC: Bytes) -> Iterator[Words]:
-    """Yield, for each hash table, every embedding's sort key, packed from `_KEY_DIGITS` digits."""
+    """Yield, for each LSH table, the embeddings' 64-bit sort keys, each packed from 12 small hash values."""
     digits = np.ascontiguousarray(codes_NC[:, :_DIGITS].T)
     for first in range(0, _DIGITS, _OWN_DIGITS):
         keys_N = np.zeros(len(codes_NC), np.uint64)

@@ -22,10 +22,13 @@ from nextscale.jobs.curate.pictures.duplicates import BAND_BITS, BANDS
 from nextscale.jobs.curate.t2i.index.runs import Ints, Run, Words, spread, with_values, without_repeats
 
 _SCANNED = 64
-"""The maximum size of a table range that is compared in full. Larger ranges are split further."""
+"""The maximum number of adjacent hashes in a sorted table that are compared with a query one by one.
+
+A larger range is first split by its next bit.
+"""
 
 _QUERIES, _RANGES = 1 << 13, 1 << 14
-"""The number of queries that are followed, and the number of ranges that are compared, at a time."""
+"""The batch sizes of the hash search: the number of queries, and of table ranges, processed at a time."""
 
 _IMAGES = "images"
 
@@ -41,17 +44,19 @@ class HashSearch:
         self.name = f"hash-{len(self._orders)}"
 
     def arrays(self, hashes_N: Words, places_N: Words) -> dict[str, Words]:
-        """Build the arrays that the index stores for one drop: sorted hash tables and images' places."""
+        """Build one drop's index arrays: sorted tables of its hashes, and a table from hash to image id."""
         tables = {f"{name}.keys": keys_N for name, keys_N in self._keys(hashes_N)}
         return tables | with_values(_IMAGES, hashes_N, places_N)
 
     def near(self, runs: Sequence[Run], hashes_Q: Words) -> tuple[Words, Words]:
-        """Search the runs for hashes within the maximum distance of the queries.
+        """Search the index segments in `runs` for perceptual hashes within the maximum distance of a query.
 
-        A pair of hashes that differs in every band may be found too, but this is not guaranteed.
+        A pair of hashes that differs in each of its four 16-bit bands may be found too, but this is not
+        guaranteed.
 
         Returns:
-            The query hashes that have a match, and the places of all matching images. Both arrays are sorted.
+            The query hashes that have a match, and the ids (`drop number << 32 | row`) of all matching
+            images. Both arrays are sorted.
         """
         queries = dict(self._keys(hashes_Q))
         own, places = [np.empty(0, np.uint64)], [np.empty(0, np.uint64)]

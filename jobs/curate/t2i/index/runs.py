@@ -39,13 +39,16 @@ Ints = npt.NDArray[np.int64]
 Arrays = Mapping[str, Words]
 
 _SIZES = "sizes.json"
-"""The name of the file that lists the sizes of a run's arrays. A run is finished if the sizes match."""
+"""The name of the file that lists the size of each array in an index segment ("run").
+
+A segment counts as finished if its files have these sizes.
+"""
 
 _STEP = 1 << 19
-"""The number of keys from each run that a merge holds in memory at a time."""
+"""The number of keys from each input that are held in memory at a time when sorted tables are merged."""
 
 _BLOCK = 64
-"""The number of keys in a block of a table. The first key of each block is stored as a fence."""
+"""The number of keys per block of a sorted table. Each block's first key also goes into a sparse index."""
 
 _MARKS_PER_KEY = 16
 _MOST_MARKS = 32
@@ -63,7 +66,7 @@ def _map_array(folder: Path, sizes: dict[str, int], name: str) -> Words:
 
 
 class Run(LazyMapping[Words]):
-    """One run of the index: the arrays for a range of consecutive drops, memory-mapped while in use."""
+    """One segment of the duplicate index: the arrays of consecutive drops, memory-mapped while in use."""
 
     def __init__(self, folder: Path, drops: range, sizes: dict[str, int]) -> None:
         super().__init__(sizes, partial(_map_array, folder, sizes))
@@ -82,7 +85,8 @@ class Run(LazyMapping[Words]):
         """Return a sorted part of a table that includes every key sharing its first 32 bits with a query.
 
         A binary search in a large mapped table takes several page faults, each far slower than a small read.
-        Therefore only the blocks that the fences point to are read, unless there are too many such blocks.
+        Therefore the blocks to read are looked up in a sparse index of their first keys (the *fences*). If
+        too many blocks are needed, the whole table is returned.
         """
         fences, rest, name = self[f"{table}.fences"], np.uint64(0xFFFFFFFF), f"{table}.keys"
         starts_R = np.maximum(np.searchsorted(fences, keys_Q & ~rest) - 1, 0)
@@ -97,23 +101,23 @@ class Run(LazyMapping[Words]):
 
 
 class Runs:
-    """The folder of an index's runs, which are built and merged on demand.
+    """The on-disk segments ("runs") of an index that is a log-structured merge tree over drops.
 
-    Only one process may use the folder at a time.
+    Segments are built and merged on demand. Only one process may use their folder at a time.
     """
 
     def __init__(self, folder: Path, name: Callable[[range], str], arrays: Callable[[int], Arrays]) -> None:
-        """Set up the index in `folder`.
+        """Set up a segmented index in `folder`, without building anything yet.
 
-        `name` returns a run's folder name, which identifies the content of a range of drops. `arrays` returns
-        the arrays of one drop, with sorted keys.
+        `name` returns the folder name for the segment of a range of drops, and must identify their content.
+        `arrays` returns the arrays of one drop, with sorted keys.
         """
         self._folder, self._name, self._arrays = folder, name, arrays
 
     def of_first(self, count: int) -> list[Run]:
-        """Return the runs that cover the first `count` drops, oldest first, and build any that are missing.
+        """Return the index segments that cover the first `count` drops, oldest first, building missing ones.
 
-        Smaller runs are deleted once they have been merged into a larger run.
+        Smaller segments are deleted once they have been merged into a larger segment.
         """
         sizes = [1 << bit for bit in reversed(range(count.bit_length())) if count >> bit & 1]
         return [self._run(range(*ends)) for ends in pairwise(np.cumsum([0, *sizes]).tolist())]
@@ -133,7 +137,11 @@ class Runs:
         return Run(folder, drops, sizes)
 
     def _parts(self, drops: range) -> list[Arrays]:
-        """Return the parts to merge into a run: the runs that existed before its last drop, and that drop."""
+        """Return the inputs to merge into the index segment for a range of drops.
+
+        They are the smaller segments that cover all but the last drop, followed by the last drop's own
+        arrays.
+        """
         if len(drops) == 1:
             return [self._arrays(drops[0])]
         older, newer = drops[: len(drops) // 2], drops[len(drops) // 2 :]
@@ -141,7 +149,7 @@ class Runs:
 
 
 def _read_sizes(folder: Path) -> dict[str, int] | None:
-    """Return the size in bytes of each array of a run, or None if the run is missing or incomplete."""
+    """Return the size in bytes of each array of an index segment, or None if it is missing or incomplete."""
     with suppress(FileNotFoundError, ValueError):
         sizes: dict[str, int] = json.loads((folder / _SIZES).read_bytes())
         if all((folder / name).stat().st_size == size for name, size in sizes.items()):
@@ -167,7 +175,7 @@ def with_values(table: str, keys_N: Words, values_N: Words) -> dict[str, Words]:
 
 
 def _merge(parts: Sequence[Arrays], folder: Path) -> dict[str, int]:
-    """Merge the parts' arrays into the files of a new run, and return the size of each file in bytes."""
+    """Merge several sets of index arrays into files in `folder`, and return each file's size in bytes."""
     folder.mkdir(parents=True)
     with ExitStack() as stack:
         files = {}
@@ -182,7 +190,10 @@ def _merge(parts: Sequence[Arrays], folder: Path) -> dict[str, int]:
 
 
 def _merge_arrays(parts: Sequence[Arrays]) -> Iterator[tuple[str, Words]]:
-    """Merge the parts' arrays incrementally, and yield each array's name with its next chunk, in order."""
+    """Merge several sets of index arrays incrementally, and yield (array name, next chunk) pairs in order.
+
+    Sorted tables stay sorted, and other arrays are concatenated.
+    """
     for name in parts[-1]:
         table, _, kind = name.rpartition(".")
         if kind == "keys" and f"{table}.values" in parts[-1]:
@@ -200,7 +211,11 @@ def _merge_pairs(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Wor
 
 
 def _merge_keys(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Words]]:
-    """Merge a table without values, and yield chunks of its keys and fences, then its Bloom filter."""
+    """Merge one table's sorted keys from several parts without repeats, and yield (array name, chunk) pairs.
+
+    The table has no values. Besides the keys, the arrays are a sparse index with each block's first key
+    (`fences`) and, last, a Bloom filter (`marks`).
+    """
     keys = [part[f"{table}.keys"] for part in parts]
     bits = min(max(sum(map(len, keys)) * _MARKS_PER_KEY, 64).bit_length(), _MOST_MARKS)
     marks, written = np.zeros(1 << (bits - 6), np.uint64), 0

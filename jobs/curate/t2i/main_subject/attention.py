@@ -20,16 +20,23 @@ from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.pretrained import load_published
 
 SHORT_SIDE = 12
-"""The number of patches along a photo's shorter side. With DINOv2's patches, that is 168 pixels."""
+"""The number of DINOv2 patches along a photo's shorter side after resizing, which makes 168 pixels."""
 
 _MAX_ASPECT = 3
-"""The largest aspect ratio that is searched whole. In a longer photo, only the middle is searched."""
+"""The largest aspect ratio at which a whole photo is searched for its subject.
+
+In a longer photo, only the middle is searched.
+"""
 
 _SQUARE_SIDES = (12, 10, 8, 7)
-"""The sides of the squares that are tried, in patches."""
+"""The side lengths, in DINOv2 patches, of the square crops that are tried around a photo's subject."""
 
 _SIZE_PREFERENCE = 0.3
-"""A square's contrast is multiplied by its relative side to this power, so a smaller one must be clearer."""
+"""The exponent that makes the search for a photo's subject prefer larger square crops.
+
+A square's score is the attention in its middle minus the attention at its edge. The score is multiplied by
+the square's side, relative to the photo's shorter side, to this power.
+"""
 
 _MEAN, _DEVIATION = np.array([[0.485, 0.456, 0.406], [0.229, 0.224, 0.225]], np.float32)
 """ImageNet's channel statistics, with which DINOv2 was trained."""
@@ -73,7 +80,9 @@ def find_square(attention_HW: Tensor, min_side: float) -> Square:
 
 
 class SubjectFinder:
-    """Runs a published DINOv2 on one photo at a time, because photos differ in their numbers of patches.
+    """A wrapper around a pretrained DINOv2 that finds a photo's main subject and embeds the photo.
+
+    It processes one photo at a time, because photos differ in their numbers of patches.
 
     Raises:
         ValueError: the model does not exist, is incomplete, or is not a DINOv2.

@@ -5,15 +5,18 @@ from __future__ import annotations
 import pyarrow as pa
 
 CROP = ("crop_left", "crop_top", "crop_side")
-"""A square in the pixels of the upright photo. From `t2i/typical` on, null means no crop."""
+"""The names of the columns that define a photo's square crop, in pixels of the upright photo.
+
+From `t2i/typical` on, null values mean that the photo is not cropped.
+"""
 
 PROMINENCE, TYPICALITY, EMBEDDING = "subject_prominence", "subject_typicality", "embedding"
 
 MEASURES = (*CROP, PROMINENCE)
-"""The columns that are also in the catalogue."""
+"""The columns that `t2i/located` copies to its catalogue: the crop, and how clearly a subject fills it."""
 
 SUFFIX = ".subjects.parquet"
-"""The ending of a unit's table."""
+"""The file name suffix of the per-unit tables that hold each photo's subject crop and embedding."""
 
 SCHEMA = pa.schema(
     [

@@ -1,7 +1,8 @@
-"""t2i/located: the square around the main subject of each decodable photo, and the photo's embedding.
+"""The stage t2i/located: find a square crop around each photo's main subject, and embed the photo.
 
-No threshold applies here, so changing a filter or the number of photos to keep measures nothing again. Each
-photo is measured alone and on one thread, so a kill changes no result.
+Every decodable photo is measured. No threshold applies here, so changing a filter or the number of photos to
+keep measures nothing again. Each photo is measured alone and on one thread, so an interrupted run gives the
+same results.
 """
 
 from __future__ import annotations
@@ -30,14 +31,16 @@ from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.shards import read_shards
 
 BLAMED = ("curation.t2i.main_subject.encoder", "Use a DINOv2, such as facebook/dinov2-small")
-"""The setting that an error of the model is reported for, and its fix."""
+"""The recipe key and the advice to show in the error message if the DINOv2 model cannot be loaded."""
 
 _COPIED_COLUMNS = ("sample_id", "source", "status", "reason", "detail", "shard", "width", "height")
 _UNIT_COLUMNS = ("sample_id", "source", "shard", "bytes", "sha256")
 
 
 def run(spec: JobSpec[LocateSettings], report: Reporter) -> Manifest:
-    """Measure every decodable photo of the drop. This rejects nothing.
+    """Find the main subject of every decodable photo of the drop, and publish the crops and embeddings.
+
+    This stage rejects nothing.
 
     Raises:
         UserError: the encoder cannot be loaded.
@@ -68,14 +71,17 @@ def run(spec: JobSpec[LocateSettings], report: Reporter) -> Manifest:
 
 
 class LocateWorker:
-    """A worker that loads the encoder when it first needs it, and measures unit after unit."""
+    """A worker that finds each photo's main subject and embedding with DINOv2, loaded on first use."""
 
     def __init__(self, spec: JobSpec[LocateSettings], earlier: Earlier[Row]) -> None:
         torch.set_num_threads(1)
         self._spec, self._earlier = spec, earlier
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
-        """Publish `data/<unit>.subjects.parquet`."""
+        """Find the subject crop and the embedding of each photo in a unit, and publish them as a table.
+
+        The table is `data/<unit>.subjects.parquet`.
+        """
         rows = [
             (self._earlier.get(row["sample_id"]) or self._measure(data))
             | {"sample_id": row["sample_id"], "source": row["source"]}

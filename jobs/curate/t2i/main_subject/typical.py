@@ -48,20 +48,26 @@ from nextscale.jobs.curate.t2i.show import SHEET_PICTURES, show_decided
 ATYPICAL = "atypical"
 
 MIN_PROMINENCE = 0.25
-"""A photo with a lower prominence has no clear subject, and is not cropped."""
+"""The minimum prominence, a score of how clearly one subject stands out, at which a photo is cropped."""
 
 PROMINENCE_WEIGHT = 0.5
-"""Photos are ranked by their typicality plus this multiple of their prominence."""
+"""The weight of a clear subject (prominence) when the photos of a class are ranked for keeping.
+
+A photo's score is its similarity to others of its class (typicality) plus this multiple of its prominence.
+"""
 
 _NEIGHBOURS = 30
-"""The largest number of neighbours by which a photo's typicality is measured."""
+"""The maximum number of nearest neighbours whose mean similarity says how typical a photo is of its class."""
 
 _ROWS_AT_ONCE = 1024
 """The number of photos whose similarities are in memory at once."""
 
 
 def run(spec: JobSpec[TypicalSettings], report: Reporter) -> Manifest:
-    """Add the crops and the typicality to the catalogue, apply the quotas, and publish contact sheets."""
+    """Choose each photo's crop, and keep the photos that are most typical of their folder, up to a quota.
+
+    The crops and the typicality scores are added to the catalogue, which is published with contact sheets.
+    """
     folder = only_input(spec, "t2i/selected" if "t2i/selected" in spec.inputs else "t2i/filtered")
     located, catalogue = only_input(spec, "t2i/located"), kept_rows(read_catalogue(folder))
     files = [file for file in read_manifest(located).files if file.path.endswith(SUFFIX)]
@@ -79,12 +85,18 @@ def run(spec: JobSpec[TypicalSettings], report: Reporter) -> Manifest:
 
 
 def name_class(source: str) -> str:
-    """Return a photo's class: the folder that holds it, also within an archive. Loose photos share one."""
+    """Return the path of a photo's folder, which serves as its class. The folder may be inside an archive.
+
+    Photos outside any folder all get the class "".
+    """
     return source.rpartition("/")[0]
 
 
 def split_quota(sizes: Mapping[str, int], total: int) -> dict[str, int]:
-    """Split a total evenly among classes. A class with too few photos keeps all, and others get the rest."""
+    """Split a total number of photos evenly among classes of the given sizes, and return each class's quota.
+
+    A class with too few photos keeps them all, and the other classes share the rest.
+    """
     quotas = {}
     for number, (name, size) in enumerate(sorted(sizes.items(), key=lambda pair: (pair[1], pair[0]))):
         quotas[name] = min(size, total // (len(sizes) - number))
