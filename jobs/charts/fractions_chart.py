@@ -26,13 +26,19 @@ from nextscale.jobs.charts.style import (
 )
 
 Groups = Mapping[str, Mapping[str, int]]
-"""Counts by group and then by member. A group without members has its count under the empty name."""
+"""The counts for a two-level chart, keyed by group name and then by the name of a member of that group.
+
+A group without members has its count under the empty name.
+"""
 
 _COLOURS = (BLUE, ORANGE, GREEN, RED, "#7d5ba6", "#2a9bb0", "#a1764a", "#d070a0", "#8a9a2f", "#44506b", MUTED)
 _HOLE, _MIDDLE, _EDGE = 0.26, 0.74, 1.0
 """The radii of the ring chart's central hole, inner ring and outer ring."""
 _LEAST_LABELLED, _LEAST_INSIDE = 0.008, 0.02
-"""The smallest fractions that get a label outside the rings, and inside the inner ring."""
+"""The smallest fractions of a ring chart's total at which a member, and a group, get a label.
+
+A member's label is outside the rings, and a group's is inside the inner ring.
+"""
 _MAX_NAME, _MAX_INSIDE = 22, 10
 _LEGEND_LETTERS, _SWATCH_LETTERS = 96, 9
 """The width of the legend, and of one colour swatch with its margins, in characters."""

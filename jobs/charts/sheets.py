@@ -35,7 +35,7 @@ _SIDE_WIDTH = 150
 _LONG_GRID = 10
 _LEAST_CELL = 96
 _MOST_CELL = 512
-"""The largest cell of an encoded sheet, in pixels per side. `_LEAST_CELL` is the smallest."""
+"""The maximum side of one cell in a preview's grid of images, in pixels. `_LEAST_CELL` is the minimum."""
 _TEXT_WIDTH = 900
 _TEXT_MARGIN = 18
 _TEXT_LINE = 19

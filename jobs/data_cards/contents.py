@@ -117,7 +117,11 @@ def _read_packed(folder: str) -> Iterator[pa.Table]:
 
 
 def _take_unseen(folder: str, ids: npt.NDArray[np.uint64], seen: npt.NDArray[np.bool_]) -> list[Row]:
-    """Return a folder's catalogue rows for the packed documents not yet marked in `seen`, and mark them."""
+    """Return a folder's catalogue rows for the packed documents that have not been counted yet.
+
+    `ids` are the sorted ids of all packed documents. `seen` is a mask over `ids`, in which the returned
+    documents are marked in place.
+    """
     table = _read(storage.join(folder, CATALOGUE), "sample_id", "source", "parents", "reference", "target")
     own = table["sample_id"].to_numpy()
     places = np.searchsorted(ids, own).clip(max=len(ids) - 1)
@@ -128,9 +132,10 @@ def _take_unseen(folder: str, ids: npt.NDArray[np.uint64], seen: npt.NDArray[np.
 
 
 def _trace_origins(documents: Sequence[Row], folder: str) -> Iterator[tuple[str, str]]:
-    """Yield each document's target record name and the combined licence of all the records that it uses.
+    """Yield, for each document, the name of its source record and the combined licence of all its records.
 
-    The records are looked up in the catalogue in `folder`.
+    A document made from several records gives the name of the last, which is its target. The records are
+    looked up in the catalogue in `folder`.
     """
     if not documents:
         return

@@ -55,8 +55,7 @@ class CardSettings(Section):
     steps: list[Step]
     """The assets that the stage's records pass through, upstream assets first."""
     licensed_by: dict[str, str]
-    """The key of the asset that holds the records' licences, by the key of each asset that holds documents.
-    """
+    """A map from each asset of documents to the asset whose catalogue has their records' licences, by key."""
     named_licences: list[str] = Field(default=[])
     """The licences that the recipe declares or allows, which the card may therefore name."""
     redaction: str | None

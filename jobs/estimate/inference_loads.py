@@ -38,7 +38,10 @@ LAION's aesthetic score.
 """
 _EMBEDDED_AT_ONCE = 64
 _MEASURED_IMAGES, _MEASURED_TOKENS, _REPLAYED_TOKENS = 16, 2**14, 2**13
-"""The batch limits of the jobs `metrics` (in images and in tokens) and `replay` (in tokens)."""
+"""The batch size limits that memory estimates assume for image generation.
+
+In order: the images and the tokens per batch of the job `metrics`, and the tokens per batch of `replay`.
+"""
 _JUDGES_BYTES = 2 * GIB
 """The assumed GPU memory of the default scoring models of `metrics`."""
 

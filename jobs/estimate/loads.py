@@ -43,18 +43,26 @@ class Need:
 
 @dataclass(frozen=True)
 class Load:
-    """The memory model of one kind of a job's processes, with the settings that can reduce their memory."""
+    """A memory estimator for one kind of process in a job, with the settings that can reduce its memory."""
 
     need: Callable[[Any], Need]
-    """A function that returns the peak memory for `section`, or for a modified copy of it."""
+    """A function that returns the job's peak GPU and host memory for given settings.
+
+    Its argument is the recipe section in the field `section`, or a modified copy of it.
+    """
     section: BaseModel = field(default_factory=Section)
     where: str = ""
-    """The dotted key of `section` in the recipe."""
+    """The dotted recipe key of the section whose settings determine this job's memory use."""
     attribute: str = ""
-    """The name of the field that holds `section` in the job's settings. It is needed if there are `defaults`.
+    """The name of the field of the job's settings that holds the recipe section with the memory options.
+
+    It is needed if there are `defaults`, because the chosen values are written back to that field.
     """
     defaults: Sequence[Changes] = ({},)
-    """The automatic choices of settings, fastest first. All give the same result up to rounding."""
+    """The alternative sets of settings that may be chosen automatically to fit the GPU, fastest first.
+
+    All of them give the same result up to rounding.
+    """
     remedies: Sequence[Changes] = ()
     """Further changes that the user could make to save memory, least intrusive first."""
     role: str = ""

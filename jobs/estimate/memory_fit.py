@@ -62,7 +62,10 @@ class Fitter:
         return settings, fits
 
     def _choose(self, load: Load) -> Changes:
-        """Return the fastest of a load's default settings that fits on the GPU, or else the smallest."""
+        """Choose the fastest set of overrides in `load.defaults` with which the job fits in GPU memory.
+
+        If none fits, choose the set that needs the least memory. Keys that the recipe sets are left out.
+        """
         ways = [{k: v for k, v in way.items() if _is_unset(load.section, k)} for way in load.defaults]
         room = USABLE * self._hardware.card.gib
         found = next((way for way in ways if _need(load, way).gpu <= room), None)

@@ -60,7 +60,10 @@ class Pass:
     weights: int = 0
     build: Build | None = None
     untimed_flops: float = 0
-    """The part of `flops` that the network from `build` does not perform, and whose time is calculated."""
+    """The part of the pass's FLOPs that is not run when the pass is timed.
+
+    Its time is calculated from a CPU core's matrix multiplication speed, and added to the measured time.
+    """
     stored: int | None = None
     """The number of parameters that a training saves, or None if it saves all of them."""
 

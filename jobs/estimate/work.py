@@ -51,7 +51,10 @@ PICTURES: dict[str, int] = {
 }
 """The number of images in a typical document, for each family in which it is not 1."""
 READ: dict[str, int] = {spec.name: spec.input_images for spec in FAMILY_SPECS if spec.input_images}
-"""The number of input-only images in a document, by family. `model.context_mode` decides their positions."""
+"""The number of images per document that are only input to the model and have no loss, by family.
+
+`model.context_mode` decides how many token positions they take.
+"""
 DRAWING = 2 * 2.6 / 3
 """The time to generate an image, divided by the time to train on it.
 
@@ -468,7 +471,7 @@ class _Flow:
         ]
 
     def _pictures(self, family: str, level: str) -> int:
-        """Return the number of images in a family's document, assuming that videos have the most frames."""
+        """Return the typical number of images in a family's document, or the frame limit for videos."""
         if family == "in_context" and (edit := self._recipe.curation.edit) and edit.in_context:
             return 2 * (edit.in_context.examples + 1)
         frames = min(self._recipe.levels[level].max_frames, self._recipe.curation.video.max_frames)
@@ -478,7 +481,11 @@ class _Flow:
         return position_count(self._document(family, level), self._recipe.model.context_mode)
 
     def _epoch_tokens(self, stage: Stage) -> float:
-        """Return the tokens in one epoch of a stage, where the scarcest portion limits the others."""
+        """Estimate the number of training tokens in one epoch of a stage.
+
+        The mixture's proportions are kept, so the dataset that runs out first limits how much of the others
+        is used.
+        """
         available = {
             name: round(
                 merged(self._documents[str(one.family)]).count * self._length(str(one.family), str(one.level))

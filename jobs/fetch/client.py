@@ -132,7 +132,11 @@ class Client:
             raise RefusedError(_BLOCKED, f"{entry} is on the block list")
 
     def _is_final(self, outcome: Outcome) -> bool:
-        """Return whether an earlier round's outcome can be reused under the current block list."""
+        """Return whether the outcome of an earlier download still holds, so the URL needs no new request.
+
+        It does not hold if the download errored or was blocked, or if a kept image may have come from a
+        domain that is now blocked.
+        """
         if outcome.status == "kept" and self._blocked:
             return outcome.hosts is not None and not any(map(self._blocked.entry_for, outcome.hosts))
         return outcome.status != "errored" and outcome.reason != _BLOCKED

@@ -11,9 +11,10 @@ from contextlib import asynccontextmanager
 from nextscale.jobs.fetch.outcome import TroubleError
 
 MAX_WAIT = 120.0
-"""The longest pause that is waited for, in seconds.
+"""The longest pause requested by a host (`Retry-After`) that the downloader waits for, in seconds.
 
-If a host requests a longer pause, all of its URLs are left to a later round.
+If a host requests a longer pause, all of its URLs count as errored, and are retried in a later download
+round.
 """
 
 MAX_FAILURES = 100

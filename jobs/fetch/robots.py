@@ -46,7 +46,10 @@ class _Site:
     rules: _Rules | RefusedError | TroubleError | None = None
     until: float = 0.0
     attempt: int = 0
-    """The attempt number of the image download that last caused the robots.txt to be requested."""
+    """The attempt number of the image download that last caused the site's robots.txt to be requested.
+
+    After a temporary failure, only a higher attempt requests it again, however many URLs are waiting.
+    """
 
 
 class Robots:

@@ -16,7 +16,10 @@ from nextscale.jobs.sources.settings import PACE, Source, part_of
 from nextscale.jobs.sources.shards import Shard, contents
 
 _FORMAT = 1
-"""The format version of a pointer. It is not written while it is 1, as release 0.1.1 refuses unknown keys."""
+"""The format version of the cache entries that point to a shard's latest download.
+
+It is not written while it is 1, because release 0.1.1 refuses unknown keys.
+"""
 
 
 class Pointer(BaseModel):

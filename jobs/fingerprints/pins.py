@@ -65,10 +65,11 @@ def replace_unserved_pins(home: str, settings: BaseModel) -> list[str]:
 
 
 def find_usable_pin(home: str, hub_name: str) -> str | None:
-    """Return a hub model's pinned commit, or its replacement if the pin is unserved and unused.
+    """Return the commit of a hub model that the home's next run would use, or None if none is pinned.
 
-    The result is what `replace_unserved_pins` would store, but nothing is written to the home. It is None if
-    the model has no pin. The hub is contacted unless the pinned commit is cached.
+    This is the pinned commit, unless the hub no longer serves it and no output was built with it. The result
+    is then the replacement that `replace_unserved_pins` would store, but nothing is written to the home. The
+    hub is contacted unless the pinned commit is cached.
     """
     commit = find_pin(home, hub_name)
     if commit is None or (replacement := find_replacement_commit(hub_name, commit)) is None:

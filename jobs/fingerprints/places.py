@@ -24,7 +24,7 @@ from nextscale.jobs.sources.settings import Listed
 T = TypeVar("T")
 
 BUILTIN = "builtin/"
-"""The prefix that names a part of the first shipped model, as in `builtin/joint`."""
+"""The prefix of names such as `builtin/joint`, which refer to a component of the bundled model `builtin`."""
 
 _LOCAL = "local-dir:"
 """The prefix with which open_clip marks a local path."""
@@ -73,7 +73,7 @@ def as_compared(settings: BaseModel, exclude: dict[str, Any] | None = None) -> d
 
 
 def find_weights(name: str) -> Path:
-    """Return the local path for a name of weights, which may not exist.
+    """Convert a model name from a recipe to a local path. The path may not exist.
 
     A name such as `builtin/joint` resolves to a part of a model that comes with this package.
     """
@@ -81,7 +81,7 @@ def find_weights(name: str) -> Path:
 
 
 def is_own_path(name: str) -> bool:
-    """Return whether a name of weights is an existing local path, and not the name of a shipped model."""
+    """Return whether a model name from a recipe is an existing local path, and not a bundled model's name."""
     return not find_shipped(name) and Path(name).expanduser().exists()
 
 

@@ -24,7 +24,10 @@ Media = dict[str, bytes]
 """The original bytes of a document's media files, keyed by tar member name."""
 
 LARGEST_SQUARE = "largest_square"
-"""The name of the metric for the side, in pixels, of the largest square that fits in any captioned image."""
+"""The name of the metric that holds the maximum, over all captioned images, of the shorter side in pixels.
+
+This is the side of the largest square that can be cropped from any of the images.
+"""
 
 
 def tar_bytes(documents: Iterable[tuple[Document, Media]]) -> bytes:

@@ -161,7 +161,8 @@ class DocumentTokens:
 def to_row(document: DocumentTokens, tokens: int, pairs: int, origins: Sequence[int] = ()) -> dict[str, Any]:
     """Convert a tokenized document to a row of `DOCUMENT_SCHEMA`.
 
-    If no `origins` are given, the document is its own origin, so it shares content with no other document.
+    `origins` are sample ids that show which documents share content. They default to the document's own id,
+    so that it shares content with no other document.
     """
     texts = [s for s in document.segments if s.kind == "text"]
     views = map(document.view, range(document.views))

@@ -29,7 +29,10 @@ _TIFF_PIXELS = frozenset(
     (*range(254, 267), *range(273, 280), *range(284, 298), *range(317, 348), *range(512, 533))
 )
 _TIFF_PROFILE = 34675
-"""The TIFF tag of the ICC profile. `_TIFF_PIXELS` has the tags that a decoder needs, with the orientation."""
+"""The number of the TIFF tag that holds the ICC colour profile.
+
+It is not in `_TIFF_PIXELS`, which has only the orientation and the tags that a decoder needs.
+"""
 
 _CICP_PRIMARIES = {
     1: SRGB_PRIMARIES,
@@ -106,8 +109,8 @@ def _png(data: bytes) -> Parts:
 def _png_profile(metadata: dict[bytes, bytes]) -> bytes:
     """Return the ICC profile that a PNG's metadata chunks define, or no bytes if there is none to apply.
 
-    If several chunks define the colour space, they take precedence in the order of the code below (PNG
-    specification, third edition, section 4.3).
+    If several chunks define the colour space, the order of precedence is cICP, iCCP, sRGB, and then cHRM with
+    gAMA (PNG specification, third edition, section 4.3).
     """
     try:
         if b"cICP" in metadata:

@@ -254,9 +254,10 @@ class Video:
             self._note(f"{error.strerror}, after {max(0.0, time):.1f} seconds")
 
     def _packets(self) -> Iterator[av.Packet[av.VideoStream]]:
-        """Yield the packets of the video stream, and record how far the other streams reach.
+        """Yield the packets of the video stream, and record the latest time stamp of the other streams.
 
-        If the video stream declares no duration, the file's duration may be that of the audio.
+        That time stamp is needed if the video stream declares no duration, because the file's duration may
+        then be that of the audio.
         """
         # PyAV may raise IndexError at the end if a stream, such as a second audio track, began after the file
         # was opened.
@@ -336,7 +337,11 @@ class Video:
 
 
 def _scale_range(first: int, length: int, scale: float, whole: int) -> slice:
-    """Map a range of rows or columns to its slice in a frame that was resized by `scale` to `whole` lines."""
+    """Return the slice of a resized frame that shows a range of the original's rows or columns.
+
+    The range has `length` pixels from `first` on. `scale` is the resize factor, and `whole` is the resized
+    frame's height or width.
+    """
     start = min(math.ceil(first * scale), whole - 1)
     return slice(start, start + max(1, round(length * scale)))
 

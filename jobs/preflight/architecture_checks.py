@@ -30,12 +30,14 @@ Check = Callable[[], object]
 def fit_checks(
     recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool, was_trained: bool
 ) -> Iterator[Check]:
-    """Yield the compatibility checks that these jobs need, as functions that raise `UserError` on failure.
+    """Yield the checks that these jobs' models and filters are usable and compatible with the recipe.
+
+    Each check is a function that raises `UserError` on failure.
 
     Args:
         jobs: the settings of each job, by its asset's key.
         runs_here: whether the jobs are about to run on this machine, so that its memory matters.
-        was_trained: see `check_transformer`.
+        was_trained: whether an earlier release already trained the recipe's `model`; see `check_transformer`.
     """
     yield from _recipe_checks(recipe, jobs, was_trained)
     if runs_here and any(key.startswith(("tokenizer/", "tokens/", "evaluation/")) for key in jobs):

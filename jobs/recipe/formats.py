@@ -35,9 +35,15 @@ class _Changes:
     """The differences between one recipe format and the next."""
 
     defaults: Mapping[str, Any]
-    """The older format's defaults, by dotted path. A group marked with `?` is created if it is missing."""
+    """The older format's default values, by the dotted path of the recipe key.
+
+    A path component that ends in `?` names a section that is created if the recipe lacks it.
+    """
     rewrites: tuple[Callable[[Any], Any], ...] = ()
-    """Functions that convert what a default cannot express, such as values that the next format rejects."""
+    """The functions that rewrite a recipe's raw values for the next format where a default is not enough.
+
+    For example, they convert values that the next format would reject.
+    """
 
 
 def _convert_yaml_numbers(values: Any) -> Any:
@@ -140,7 +146,7 @@ _ALWAYS_STORED = (
     "model.context_mode",
     "evaluation.sampling.top_p",
 )
-"""The keys that identify a recipe that a home has stored with every key.
+"""The recipe keys whose joint presence shows that a recipe is the complete copy that a home has stored.
 
 Hand-written recipes rarely have them all.
 """

@@ -26,7 +26,10 @@ from nextscale.model.hub import PIN, is_hub_name
 
 _WHERE = "model.pretrained"
 _DEFAULT_OPTIONS = Model(preset="tiny").options()
-"""The defaults of the transformer options that a recipe cannot leave at null."""
+"""The default of each transformer option, for options that a pretrained model's configuration lacks.
+
+A recipe cannot leave these options at null.
+"""
 _SCENE_WORDS = frozenset(("circle", "square", "circles", "squares", "triangles"))
 """Words that show that a model was trained on prompts about the synthetic scenes.
 

@@ -17,7 +17,10 @@ MOST_BYTES = 256 << 20
 
 @dataclass(frozen=True)
 class Load:
-    """The images and bytes that an item holds in memory from its submission until its result is consumed."""
+    """The size of a prefetched item, as the number of images and of bytes that it holds in memory.
+
+    The item counts against the prefetching limits from its submission until its result is consumed.
+    """
 
     pictures: int
     bytes: int

@@ -35,10 +35,10 @@ from nextscale.infra.manifest import Output, read_table
 from nextscale.infra.reporter import Reporter
 
 DEATHS_OF_MANY = 2
-"""The number of worker deaths on a span of several records after which the span is split."""
+"""The number of worker crashes on a range of several records after which the range is split up."""
 
 PIECES = 16
-"""The number of smaller spans that a span is split into."""
+"""The number of pieces into which a range of records is split to find the record that crashes workers."""
 
 DEATHS_OF_ONE = 3
 """The number of worker deaths on a single record after which the record is given up."""
@@ -118,12 +118,15 @@ class Attempts:
         storage.publish_bytes(storage.join(self._place, self._session, name), about.encode())
 
     def deaths_in_a_row(self, what: str) -> int:
-        """Return how many of this session's latest workers in a row began step `what` and got no further."""
+        """Return how many workers in a row have just died in the unit's step `what`, such as model loading.
+
+        Only attempts in the current run of the driver are counted.
+        """
         return len(list(takewhile(lambda begun: begun == what, reversed(self._begun))))
 
     @property
     def died_before(self) -> bool:
-        """Whether this session has already logged an attempt at the unit.
+        """Whether any attempt at the unit has been logged in the current run of the driver.
 
         Before this worker's first `begin`, this means that an earlier worker died on the unit.
         """
@@ -132,7 +135,7 @@ class Attempts:
     def work(
         self, whole: Span, parts: Parts[T], do: Callable[[Span], T], give_up: Callable[[Span], T]
     ) -> list[T]:
-        """Process a unit's records in one call, or span by span if worker deaths have split the unit.
+        """Process a unit's records in one call, or in smaller ranges (spans) if workers keep dying on them.
 
         Args:
             whole: the span of all the unit's records.
@@ -175,9 +178,9 @@ class Attempts:
                 yield piece
 
     def _is_split(self, span: Span) -> bool:
-        """Return whether a span must be processed in smaller pieces because workers died on it.
+        """Return whether a range of records must be processed in smaller pieces because workers died on it.
 
-        A span stays split in later sessions, so that they can reuse the results of its pieces.
+        A range stays split in later runs of the driver, so that they can reuse the results of its pieces.
         """
         return self._deaths(span) >= DEATHS_OF_MANY or any(
             span.start <= part.start and part.end <= span.end and len(part) < len(span)
@@ -185,12 +188,15 @@ class Attempts:
         )
 
     def _deaths(self, span: Span) -> int:
-        """Return how often this session has begun a span. For an unfinished span, each time was a death."""
+        """Return how often work on a range of records has begun in the current run of the driver.
+
+        If the range is unfinished, this is the number of workers that died on it.
+        """
         return self._begun.count(str(span))
 
 
 class Parts(Generic[T]):
-    """A store for the results of one unit's finished spans, which keeps each result as a Parquet table."""
+    """A store for a unit's partial results, with one Parquet table for each finished range of records."""
 
     def __init__(
         self,
@@ -207,13 +213,13 @@ class Parts(Generic[T]):
         return storage.join(self._output.uri, self._path(span)) in self._found
 
     def read(self, span: Span) -> T | None:
-        """Return the stored result of a span, or None if the span is not finished."""
+        """Return the stored result for a range of records, or None if that range is not finished."""
         if span not in self:
             return None
         return self._from_table(read_table(storage.join(self._output.uri, self._path(span))))
 
     def publish(self, span: Span, made: T) -> None:
-        """Store the result of a span."""
+        """Store the result for a finished range of records, so that a retry can reuse it."""
         self._output.publish_table(self._path(span), self._to_table(made))
 
     def _path(self, span: Span) -> str:
@@ -236,7 +242,10 @@ def close_attempts(output: Output, report: Reporter) -> int:
 
 
 def units_tried_again(output: Output) -> list[str]:
-    """Return the names of the units in which a span or step was begun more than once, in any session."""
+    """Return the names of the units that were retried, in this run or an earlier one.
+
+    A unit was retried if work on the same range of records, or the same named step, began more than once.
+    """
     begun = Counter(
         (folder.split("/")[0], what)
         for folder, what in _iter_logged_attempts(storage.join(output.uri, _FOLDER))
@@ -245,9 +254,9 @@ def units_tried_again(output: Output) -> list[str]:
 
 
 def _iter_logged_attempts(place: str) -> Iterator[tuple[str, str]]:
-    """Yield the subfolder and the span or step name of each attempt that is logged under `place`.
+    """Yield the subfolder of each attempt logged under `place`, with the record range or step that it began.
 
-    The attempts of one session are yielded in the order in which they began.
+    The attempts of one run of the driver are yielded in the order in which they began.
     """
     for file in storage.list_files(place):
         folder, _, name = file.uri[len(place) + 1 :].rpartition("/")

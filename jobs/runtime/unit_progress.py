@@ -36,7 +36,10 @@ class _RunningUnit:
         self.ended = threading.Event()
 
     def publish_until_ended(self) -> None:
-        """Keep the unit's file up to date, and remove it when the unit has ended."""
+        """Write the running unit's progress file periodically, and remove the file when the unit has ended.
+
+        The file's length in bytes is the progress in thousandths.
+        """
         published = 0
         while not self.ended.wait(_choose_interval(self.uri)):
             if (length := min(_SCALE, round(_SCALE * self.fraction))) > published:

@@ -45,7 +45,10 @@ TRIES = 5
 """The maximum number of times that a unit is started if its workers keep dying. After that, the run fails."""
 
 TRIES_IF_COUNTED = 10_000
-"""The maximum number of starts for a unit that counts worker deaths itself, to isolate crashing records."""
+"""The maximum number of times that a unit is started if it handles worker crashes itself.
+
+The limit is very high, because such a unit needs many restarts to isolate the records that crash workers.
+"""
 
 IDLE_SECONDS = 300.0
 """The number of seconds that idle local workers wait for the next stage before they exit to free memory."""
@@ -378,7 +381,10 @@ class _StageActor:
         return _do(unit, output, work)
 
     def unload(self) -> None:
-        """Free the work object. Every stage also calls this first, to find out when the actor is ready."""
+        """Free the object that processes this actor's units, and so any model that the object has loaded.
+
+        Every stage also calls this first, to find out when the actor is ready.
+        """
         if self._work is not None:
             self._work = None
             gc.collect()

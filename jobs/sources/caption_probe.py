@@ -18,7 +18,10 @@ from nextscale.jobs.sources.shards import Shard, read_shards
 T = TypeVar("T")
 
 _SPREAD = 8
-"""The number of drops, and of shards per drop, to sample if the listing does not show captions."""
+"""The number of drops, and of shards per drop, that are sampled to find out if a source has any caption.
+
+Folder sources are not sampled, because their listings already show which images have captions.
+"""
 
 _RECORDS = 256
 """The number of records to check for captions in each sampled shard."""

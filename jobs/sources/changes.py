@@ -18,8 +18,9 @@ _Files = dict[str, object]
 class Changes:
     """The names of the files that were added to, removed from or changed in a source since its last listing.
 
-    A file counts as changed if its size differs, if a list says something different about it, or if its stamp
-    shows that it was replaced. Modification times are ignored, because they change with every copy.
+    A file counts as changed if its size differs, or if its caption or metadata in a table such as
+    `metadata.csv` differs. It also counts if its inode and ctime show that it was replaced. Modification
+    times are ignored, because they change with every copy.
     """
 
     added: frozenset[str]

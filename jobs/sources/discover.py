@@ -65,7 +65,7 @@ class _ListedSource:
     entries: list[InventoryEntry] = field(default_factory=list)
     summaries: list[Summary] = field(default_factory=list)
     uris: list[str] = field(default_factory=list)
-    """The URI of each part that has a summary, in the order of `summaries`."""
+    """The URI of each file-based part of the source, in the same order as the parts' `summaries`."""
 
 
 def raw_asset(family: str) -> str:
@@ -223,7 +223,11 @@ def _list(
     *,
     record: bool = False,
 ) -> _ListedSource:
-    """List the shards and files of all parts of a source. With `record`, store file stamps in the home."""
+    """List the shards and files of all parts of a source.
+
+    With `record`, also store each local file's inode and ctime in the home, so that later listings can detect
+    replaced files.
+    """
     found = _ListedSource()
     for part, one in _parts(source).items():
         if isinstance(one, Listed):
@@ -287,7 +291,10 @@ def _log_once(level: int, text: str) -> None:
 def _publish(
     home: str, family: Family, source: Source, drop: str, shards: list[Shard], stored: Container[str]
 ) -> str:
-    """Write one drop's listing unless its manifest is in `stored`, and return the listing's fingerprint."""
+    """Write one drop's listing of shards and files to the home, and return the listing's fingerprint.
+
+    Nothing is written if the listing's manifest is among `stored`, the URIs of the files that exist already.
+    """
     asset, name = raw_asset(family), _name(family, source, shards)
     output = Output(storage.join(home, asset, drop, name))
     if storage.join(output.uri, MANIFEST) not in stored:

@@ -125,7 +125,10 @@ def member(tar: FileInfo, name: str, offset: int, size: int) -> FileInfo:
 
 
 def with_pictures(entry: Entry, folder: str, names: Iterable[object], instruction: Any) -> Entry:
-    """Return an entry with its image paths and instruction set, or with `bad_path` if a path is invalid."""
+    """Return a copy of an edit's index entry with its instruction and its image paths below `folder`.
+
+    If one of `names` is not text or leads out of the source, the copy gets the reason `bad_path` instead.
+    """
     try:
         pictures = tuple(below(folder, name) for name in names)
     except ValueError as error:
@@ -136,11 +139,13 @@ def with_pictures(entry: Entry, folder: str, names: Iterable[object], instructio
 def cut(
     indexes: Iterable[tuple[tuple[FileInfo, ...], Iterable[Entry]]], files: Files, shard_records: int
 ) -> list[Shard]:
-    """Split index entries into shards. Each shard lists its index files, followed by its entries' images.
+    """Split the edits that index files list into shards.
+
+    Each shard holds its index files, followed by the images of its edits.
 
     Args:
-        indexes: pairs of index files that are read together, and their entries. Entries with the same `start`
-            stay in one shard.
+        indexes: pairs of index files that are read together, and their entries, one per edit. Entries with
+            the same `start` stay in one shard.
         files: all files of the source.
         shard_records: the approximate number of entries per shard.
     """

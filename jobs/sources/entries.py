@@ -28,7 +28,7 @@ class Facts(TypedDict, total=False):
     """The file's metadata from a table that provides no captions, as a JSON object."""
     reason: str
     detail: str
-    """The explanation of `reason`.
+    """The message that explains to the user why the file is unusable, of which `reason` is the short code.
 
     It enters the listing's fingerprint, so rewording it makes the drops that contain it stale.
     """
@@ -38,31 +38,38 @@ class Facts(TypedDict, total=False):
 
 @dataclass(frozen=True)
 class FileWithFacts(FileInfo):
-    """A listed file together with its `Facts`, which are stored as JSON.
+    """A file in a source's listing, with extra metadata such as its caption (`Facts`) stored as JSON.
 
-    An entry with a `reason` need not be an existing file: it may stand for a bad row of a list.
+    If the metadata has a rejection `reason`, the file need not exist: it may stand for a bad row of a table
+    such as `metadata.csv`.
     """
 
     facts: str
 
 
 def with_facts(file: FileInfo, **more: Unpack[Facts]) -> FileWithFacts:
-    """Return a listed file with additional facts, and with a new version that covers them.
+    """Return a copy of a listed file with more metadata, such as a caption, and with a new version.
 
-    An edited caption therefore changes the listing.
+    The version is a hash of the old version and the metadata, so an edited caption changes the listing.
     """
     facts = json.dumps(facts_of(file) | more, ensure_ascii=False, sort_keys=True, separators=(",", ":"))
     return FileWithFacts(file.uri, file.bytes, digest([file.version, facts])[:32], facts)
 
 
 def with_columns(file: FileInfo, columns: str) -> FileWithFacts:
-    """Return a listed file with the fact `columns` added, in a way that `without_columns` can undo."""
+    """Return a copy of a listed file with `columns`, the JSON of its row in a table without captions.
+
+    The old version is kept as a prefix of the new version, so that `without_columns` can undo the change.
+    """
     entry = with_facts(file, columns=columns)
     return replace(entry, version=f"{file.version}+{entry.version}")
 
 
 def without_columns(file: FileInfo) -> FileInfo:
-    """Return a listed file without the fact `columns`, exactly as releases before 0.3.0 listed it."""
+    """Return a listed file without the metadata that `with_columns` added from a table without captions.
+
+    The result is exactly what releases before 0.3.0 listed.
+    """
     facts, bare = facts_of(file), FileInfo(file.uri, file.bytes, file.version.rpartition("+")[0])
     if facts.pop("columns", None) is None:
         return file

@@ -101,10 +101,11 @@ def describe(
 def _describe_file(
     file: FileInfo, group: Group, max_bytes: int, caption_key: str | None, *, is_reread: bool
 ) -> Record:
-    """Build one file's record without its image, or a `source_changed` record if its files have changed.
+    """Build the record of an image or video file, with its caption and metadata but without its bytes.
 
-    The check is skipped if `is_reread`. A stage that reads a record again has stored its caption, and
-    compares the content itself.
+    The record gets the reason `source_changed` if the file, its caption file or its `.json` has changed since
+    the listing. That check is skipped if `is_reread`, because a stage that reads a record again has stored
+    its caption, and compares the content itself.
     """
     sidecar = group.sidecar_of(file)
     try:

@@ -78,7 +78,12 @@ class _Survey:
         self.named: set[str] = set()
 
     def add(self, file: FileInfo) -> list[str]:
-        """Scan a `.jsonl` file, and return what its version must cover besides the files below its folder."""
+        """Collect a `.jsonl` file's keys and image locations, and return strings to hash into its version.
+
+        The version already covers the files below the file's folder. The strings add the name, size and
+        version of each image that is listed by an absolute path, and a marker if the file is in Hugging
+        Face's cache.
+        """
         folder = _folder(file.uri)
         # Release 0.1.1 refused links to blobs, so the version must differ from the one in its homes.
         more = ["blobs"] if _blobs(folder) else []

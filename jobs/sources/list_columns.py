@@ -69,7 +69,10 @@ def likeliest_paths(columns: Sequence[str]) -> list[str]:
 
 
 def named_captions(rows: Rows, without: Iterable[str] = ()) -> list[str]:
-    """Return the text column whose name most suggests captions, several in a tie, or none."""
+    """Return the text columns whose names most suggest captions, leaving out the columns in `without`.
+
+    The list has several columns if they tie, and is empty if no name suggests captions.
+    """
     keys = {name: column_key(name) for name in _text_columns(rows, without)}
     return _first_of(
         [name for name, key in keys.items() if key in _CAPTIONS],

@@ -235,9 +235,10 @@ def _path_in(cell: Any) -> str | None:
 def _with_images(
     source: ParquetSource, shards: list[Shard], files: Sequence[FileInfo], listing: Listing
 ) -> None:
-    """Make each table's version cover the source's image files, if the rows refer to images by path.
+    """Hash the source's image files into each Parquet file's version, if the rows refer to images by path.
 
-    `shards` and `listing` are updated in place.
+    A changed image then changes the listing. `shards` is updated in place, and the images are marked as used
+    in `listing`.
     """
     images = [file for file in files if split(file.uri)[1] in PICTURES]
     first = shards[0].files[0]

@@ -47,9 +47,9 @@ _SCHEMA = pa.schema(
 _FORMAT_KEY = b"nextscale.format"
 _FORMAT = 2
 _SCHEMA_WITH_FACTS = _SCHEMA.append(pa.field("facts", pa.string())).with_metadata({_FORMAT_KEY: str(_FORMAT)})
-"""The schema of listings in which some file has facts (see `entries`).
+"""The Parquet schema of a drop's listing in which some file has extra metadata, such as a caption.
 
-Other listings stay in format 1, so that the outputs of later stages stay valid.
+Other listings stay in format 1, without the column `facts`, so that the outputs of later stages stay valid.
 """
 
 

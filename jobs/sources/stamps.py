@@ -31,9 +31,9 @@ from nextscale.jobs.sources.places import Root
 
 CHECKSUM_FILES = 2_000
 CHECKSUM_BYTES = 64 << 20
-"""The total size of the files whose checksums are recorded. `CHECKSUM_FILES` limits their number.
+"""The maximum total size of a source's files that are checksummed to tell copied from replaced files.
 
-The smallest files are chosen, so that listing stays quick.
+`CHECKSUM_FILES` limits their number. The smallest files are chosen, so that listing stays quick.
 """
 
 _VERSION = re.compile(r"(?P<modified>\d{1,20})(?::(?P<revision>\d+\.\d+))?(?:\+.*)?")
@@ -102,9 +102,10 @@ def parse_version(version: str) -> tuple[int | None, str | None]:
 def _compare_stamps(
     recorded: Mapping[_Key, _Stamp], found: Mapping[_Key, _Stamp], root: Root
 ) -> dict[_Key, _Stamp]:
-    """Return the current stamps, giving a new revision to each file that may have been replaced.
+    """Compare each file's inode and ctime (its stamp) with the recorded values, and return the new stamps.
 
-    Unchanged files keep their recorded checksum and revision.
+    A file that may have been replaced gets a new `revision`, the suffix of its version. Unchanged files keep
+    their recorded checksum and revision.
     """
     inodes = {(size, modified, stamp.inode) for (_, size, modified), stamp in recorded.items()}
 

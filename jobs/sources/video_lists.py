@@ -136,9 +136,10 @@ def _by_name(files: Sequence[FileInfo]) -> dict[str, FileInfo]:
 def _split_into_shards(
     kind: type[VideoListSource], file: FileInfo, size: int, known: frozenset[str]
 ) -> tuple[tuple[int, tuple[str, ...]], ...]:
-    """Return the start position of each shard of a list, with the `known` videos that its rows refer to.
+    """Split a table of videos into shards of `size` rows, and return each shard's start and video names.
 
-    The result is cached, because discovery repeats and lists can be large.
+    Only names in `known`, the videos that exist in the source, are returned. The result is cached, because
+    discovery repeats and tables can be large.
     """
     parts = []
     for part in in_parts(_rows(kind, file, 0), size, lambda row: row.start):

@@ -46,10 +46,13 @@ _META = re.compile(r"__[^/]*__($|/)")
 """The pattern of the names that WebDataset reserves for members that are not samples."""
 
 _DAMAGE = ("not_a_tar", "truncated_tar")
-"""The two reasons for a damaged tar: one for damage from the start, and one for damage later on."""
+"""The rejection reasons for a file that is not a tar at all, and for a tar that is damaged part-way."""
 
 _MAX_MEMBERS = 32
-"""The number of a key's members that are processed together. With dotted names, a key may have any number."""
+"""The approximate number of tar members with the same WebDataset key that are processed at once.
+
+This bounds memory use, because any number of files such as `a.1.jpg` and `a.2.jpg` can share the key `a`.
+"""
 
 _MAX_STRAY_BYTES = 256 << 20
 """The memory limit for captions that are not adjacent to their images. Captions beyond it are not found."""
@@ -142,9 +145,10 @@ def _ending(member: _Member) -> str:
 
 
 def _records(members: list[_Member], repeated: bool, source: WebDatasetSource) -> Iterator[Record]:
-    """Yield the records for one key's members.
+    """Yield the image records for the tar members that share one WebDataset key (sample name).
 
-    If the tar is damaged here, one record for the damage replaces all members with the damaged member's name.
+    If the last member is damaged, a single record for the damage replaces all members with that member's
+    name.
     """
     last = members[-1]
     if last.reason not in _DAMAGE:
@@ -237,7 +241,10 @@ def _caption(member: _Member | None, caption_key: str) -> tuple[str | None, str 
 
 
 def _metadata(picture: _Member, group: list[_Member], caption_key: str) -> str | None:
-    """Return the fields of an image's `.json` member, or else its key's, as JSON without the caption."""
+    """Return an image's metadata from its `.json` in the tar, as JSON without the field `caption_key`.
+
+    A `.json` with the image's own name is preferred to one that only shares its WebDataset key.
+    """
     sidecars = [member for member in group if member.ending == "json"]
     own = _caption_member(picture, sidecars, {one.ending for one in group} & PICTURES)
     values = parse_sidecar(own.data) if own else {}
@@ -274,9 +281,10 @@ def _members(
 
 
 def _describe(uri: str, header: tarfile.TarInfo, names: Counter[str]) -> _Member | None:
-    """Build a member with its key and location from a tar header, or return None for a non-sample.
+    """Describe a tar member by its WebDataset key, name, extension and location, without reading it.
 
-    A repeated name gets a number in its location.
+    Return None for folders, junk files and WebDataset's reserved names. If a name occurs again in the tar,
+    its location gets a suffix such as `@2`.
     """
     path = header.name.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
     names[path] += 1

@@ -100,7 +100,10 @@ def _mark_corrected(group: Group) -> None:
 
 
 def _account(group: Group, listing: Listing) -> None:
-    """Record in the listing why a group's unused files are ignored, unless they already have a reason."""
+    """Mark the unused files among a group of files with the same stem as ignored in the listing.
+
+    Each gets a reason, such as being a caption without an image, unless it already has one.
+    """
     for file in group.media:
         listing.ignored.pop(file.uri, None)
     for file in group.others if group.media else group.captions:

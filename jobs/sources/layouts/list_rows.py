@@ -122,7 +122,10 @@ def _parquet(stream: IO[bytes]) -> Iterator[Row | Broken]:
 
 
 def _is_large(table: pq.ParquetFile, field: pa.Field) -> bool:
-    """Return whether a binary Parquet column's values average over about 100 bytes, so are not hashes."""
+    """Return whether a binary Parquet column's values average over about 100 bytes in the first row group.
+
+    Such a column may hold images, whereas shorter values are likely to be hashes.
+    """
     if not table.num_row_groups:
         return False
     group = table.metadata.row_group(0)

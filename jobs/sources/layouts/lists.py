@@ -151,9 +151,9 @@ class Lists:
         return with_columns(file, found) if (found := self._columns.get(file.uri)) else file
 
     def described(self, file: FileInfo) -> FileInfo:
-        """Return a listed file with the caption and metadata that the lists give for it.
+        """Return a listed file with the caption and metadata from its rows in tables such as `metadata.csv`.
 
-        The file's own caption file takes precedence, unless the settings name columns.
+        The file's own caption file takes precedence, unless the source sets `image_key` or `caption_key`.
         """
         said = self._said.get(file.uri)
         if said is None:
@@ -169,7 +169,10 @@ class Lists:
         return with_facts(file, caption=captions[0], metadata=metadata)
 
     def _candidates(self, others: Sequence[FileInfo]) -> list[FileInfo]:
-        """Return the files that may be lists, with the most deeply nested metadata files first."""
+        """Return the files that may be tables of image paths and captions, in the order in which to try them.
+
+        Hugging Face metadata files come first, starting with the most deeply nested.
+        """
         files = [file for file in others if may_be_list(file) and not _COCO_OTHERS.fullmatch(file.uri)]
         kinds = {file.uri: (file.uri.rpartition("/")[0], split(file.uri)[1]) for file in files}
         counts = Counter(kinds.values())
@@ -231,7 +234,11 @@ class Lists:
         return _UnusedError(f"cannot be read as a list ({rows[0].reason})")
 
     def _find_configured_column(self, file: FileInfo, sample: Sequence[Row], key: str | None) -> list[str]:
-        """Return the column that the setting `key` names, as a list that is empty if the setting is unset."""
+        """Return `[column]` for the table column that matches the configured name `key`, or [] if it is None.
+
+        Raises:
+            _UnusedError: the table has no such column.
+        """
         if key is None:
             return []
         if column := find_column(guess.columns_of(sample), [key], file.uri):
@@ -239,7 +246,7 @@ class Lists:
         raise _UnusedError(f"no column {key!r}")
 
     def _finders(self, file: FileInfo, rows: list[Row | Broken], columns: list[str]) -> dict[str, Finder]:
-        """Build a path finder for each of the columns that refers to at least one existing file."""
+        """Return a resolver from paths to files for each table column that refers to an existing file."""
         spread = rows[:: 1 + len(rows) // _SAMPLE_ROWS]
         finders = {}
         for name in columns:
@@ -252,7 +259,11 @@ class Lists:
     def _require_relevant(
         self, file: FileInfo, rows: list[Row | Broken], column: str, finder: Finder | None, has_paths: bool
     ) -> None:
-        """Raise `_UnusedError` if a list is unrelated or redundant, unless the settings ask for it."""
+        """Raise `_UnusedError` if a table of captions should not be used for this folder.
+
+        That is the case if it refers to none of the folder's files, or mostly to files that have their own
+        caption files. The source's `image_key` overrides both rules, and `caption_key` overrides the second.
+        """
         if finder is None:
             if self._source.image_key or (has_paths and _is_metadata(file) and not self._has_caption_files):
                 return

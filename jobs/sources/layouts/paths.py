@@ -147,7 +147,10 @@ class Finder:
         raise PathError("missing_file", f"no file {path.removeprefix(f'{self._tree.root}/'):.200}")
 
     def _find_base(self, paths: Sequence[str]) -> str | None:
-        """Return the list's folder or the ancestor from which most paths resolve, or None if none do."""
+        """Return the base folder of a table's relative image paths, or None if no path leads to a file.
+
+        The candidates are the table's own folder and its ancestors. The one in which most paths exist wins.
+        """
         above = [start.removesuffix("/") for start, _ in _cuts(self._path)][-2::-1]
         if self._stays_below and not any("/" in path for path in paths):
             above = []
@@ -160,7 +163,10 @@ class Finder:
         return best if counts[best] else None
 
     def _find_start(self, paths: Sequence[str]) -> str | None:
-        """Return the prefix, such as `data/train/`, of paths that start in a folder above the source."""
+        """Return the prefix to strip from relative paths that start above the source's folder, or None.
+
+        For a source at `/x/data/train`, the path `data/train/a.jpg` gives `data/train/`.
+        """
         cuts = (cut for path in paths for cut in _cuts(path))
         return next((a for a, b in cuts if f"{self._tree.root}/".endswith(f"/{a}") and self._at("", b)), None)
 

@@ -46,7 +46,9 @@ class _Member(NamedTuple):
 
 
 def members(archive: FileInfo) -> list[FileInfo]:
-    """List all files in a zip archive, including junk files. Unreadable members get a `reason` fact.
+    """List all files in a zip archive, including the junk files that tools and operating systems leave.
+
+    A member that cannot be read is listed too, with a rejection `reason` in its metadata.
 
     Raises:
         DamagedZipError: the archive's directory cannot be read.

@@ -20,10 +20,16 @@ from nextscale.jobs.sources.survey.tree import Tree, hub_snapshot
 from nextscale.jobs.sources.survey.uses import Uses
 
 _CONTAINERS = {"parquet": FileType.PARQUET, "jsonl": FileType.JSON, "webdataset": FileType.TAR}
-"""The file type of each source kind that is named after a container format, which may hold any data."""
+"""The file type that each of the generic source kinds `parquet`, `jsonl` and `webdataset` reads.
+
+These formats can hold any data, so the files may turn out to suit another kind of source.
+"""
 
 _NOTES, _NOTE_BYTES = 3, 1 << 20
-"""The number and size limits below which unrecognised text and JSON files count as notes, not as data."""
+"""The maximum number, and the size limit in bytes, of unread text and JSON files that cause no warning.
+
+A few small files of unrecognised content are assumed to be notes, not data.
+"""
 
 
 def not_a_folder(setting: Setting, file: FileInfo) -> UserError:
@@ -103,9 +109,10 @@ def warning(setting: Setting, tree: Tree, uses: Uses, others: Sequence[Setting])
 
 
 def _other_contents(setting: Setting, files: Sequence[FileInfo]) -> Find | None:
-    """Inspect the first file in the source's format, and return its find if it suits another source kind.
+    """Check whether a Parquet, JSONL or tar source's first file holds data for another kind of source.
 
-    An example is a Parquet file that holds URLs instead of images.
+    Return a description of that data, or None if the source's kind is right. An example is a Parquet file
+    that holds URLs instead of images.
     """
     # Text sources are exempt, because short texts look like captions.
     if setting.kind not in _CONTAINERS or setting.family == "text":
@@ -121,7 +128,10 @@ def _other_contents(setting: Setting, files: Sequence[FileInfo]) -> Find | None:
 def _not_read_by(
     others: Sequence[Setting], setting: Setting, files: list[FileInfo]
 ) -> tuple[list[FileInfo], list[Find]]:
-    """Return the files that are neither notes nor read by another source, and the finds among them."""
+    """Select the unused files to warn about, which no source in `others` reads and which are not small notes.
+
+    Return these files, and the groups of recognised data among them.
+    """
     finds = recognise(setting.root.folder, files)
     taken = [find for find in finds if any(_reads(other, find) for other in others)]
     if any(find.contents.names_files for find in taken):

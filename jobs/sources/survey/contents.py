@@ -35,7 +35,10 @@ from nextscale.jobs.sources.values import holds_pictures, plain
 
 @dataclass(frozen=True)
 class Contents:
-    """A description of what files contain, with the source that reads them or a `fix` if none does."""
+    """A guess at the data in a set of files, with the family and kind of source that can read them.
+
+    `holds` names the data for messages. If no source can read the files, `fix` tells the user what to do.
+    """
 
     holds: str
     family: Family | None = None

@@ -29,7 +29,10 @@ Every other file is assumed to be like the last opened file before it.
 """
 
 _FEW = 3
-"""The number of images, or of text files, that are assumed to be README illustrations or notes, not data."""
+"""The largest number of images, or of text files, that is too small to be taken for a dataset.
+
+So few files are assumed to be README illustrations or notes.
+"""
 
 
 @dataclass(frozen=True)
@@ -45,7 +48,8 @@ class Find:
     It is a subfolder if the reader would fail on other files of the same type.
     """
     weight: int
-    """The total size in bytes of these files and of the files that they refer to, which ranks the finds."""
+    """The total size in bytes of these files and the files that they refer to. Larger data is proposed first.
+    """
 
     def __str__(self) -> str:
         is_plain = not self.contents.holds or self.contents.holds == f"{self.type}s"
@@ -106,7 +110,10 @@ def _by_type(files: Iterable[FileInfo]) -> dict[FileType, list[FileInfo]]:
 
 
 def _finds(root: str, type_: FileType, files: list[FileInfo]) -> Iterator[Find]:
-    """Open a sample of the files of one type, and yield a find for each kind of content."""
+    """Group files of one type by the kind of data that they hold, and yield each group as a `Find`.
+
+    Only a sample of the files is opened.
+    """
     step = math.ceil(len(files) / _OPENED)
     groups: dict[Contents, list[FileInfo]] = defaultdict(list)
     for start in range(0, len(files), step):
@@ -125,7 +132,10 @@ def _finds(root: str, type_: FileType, files: list[FileInfo]) -> Iterator[Find]:
 
 
 def _contents(file: FileInfo) -> Contents:
-    """Return what a file contains. A `UserError` becomes the description, so that it cannot end a run."""
+    """Inspect the start of a file, and return a description of its data and of the source that reads it.
+
+    If that raises a `UserError`, the problem is returned as the description, so that it cannot end a run.
+    """
     try:
         return contents_of(file)
     except UserError as error:

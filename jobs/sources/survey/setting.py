@@ -84,7 +84,11 @@ class Setting:
         return self.kind == find.contents.kind and type(self.source) in SOURCES[str(find.contents.family)]
 
     def suits(self, find: Find) -> bool:
-        """Return whether the recognised files are expected in a source of this kind."""
+        """Return whether a source of this kind normally contains the recognised files `find`.
+
+        Besides the files that it reads directly, that includes the images and videos that its tables refer
+        to.
+        """
         if find.contents == PATHS:
             return self.kind in ("folder", "jsonl")
         return self.is_kind_for(find) or (self.has_lists and find.type in MEDIA)

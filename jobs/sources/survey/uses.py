@@ -17,8 +17,9 @@ _NO_DATA = (FileType.DOCUMENT, FileType.OTHER)
 
 
 class Uses:
-    """The use (read, companion or ignored) of each file in a tree, according to the reader's listing.
+    """A classification of each file below a source's folder, according to the reader's listing.
 
+    A file is *read* if a shard holds it, a *companion* if it is used in another way, and otherwise *ignored*.
     Files are identified by location.
 
     Attributes:

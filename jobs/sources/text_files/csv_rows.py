@@ -72,7 +72,11 @@ def _reader(lines: Iterable[str], dialect: Dialect, **options: Any) -> Iterator[
 
 
 def _take_row_lines(taken: list[str], rest: Iterator[str | None], width: int) -> Iterator[str]:
-    """Yield the first line, then further lines within a row's size limits, appending each to `taken`."""
+    """Feed the CSV parser the lines of one row, which may span several lines because of quoted cells.
+
+    Yield `taken[0]`, then lines from `rest` until a limit on a row's size is reached. Each line from `rest`
+    is also appended to `taken`, so that the caller knows which lines were consumed.
+    """
     yield taken[0]
     size, closed = len(taken[0]), 0
     for line in islice(rest, MAX_ROW_LINES - 1):

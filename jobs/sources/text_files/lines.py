@@ -101,7 +101,10 @@ def packed_copies(files: Sequence[FileInfo]) -> dict[str, str]:
 
 
 def whole_lines(head: bytes) -> bytes:
-    """Drop the last line of a file's head if it may be cut off, possibly in the middle of a character."""
+    """Trim the first `HEAD_BYTES` of a file to whole lines. The bytes of a shorter file are not changed.
+
+    The last line could otherwise be cut off, possibly in the middle of a character.
+    """
     if len(head) < HEAD_BYTES:
         return head
     return head[: max(head.rfind(b"\n"), head.rfind(b"\r")) + 1]
