@@ -165,7 +165,11 @@ def _publish_picture(output: Output, case: Case, data: bytes, where: str) -> Fil
 
 
 def _check_version(cases: Sequence[Case], settings: PromptSettings) -> list[str]:
-    """Return how the cases differ from the official prompts, or raise if `official` requires those."""
+    """Compare a benchmark's prompts with the official ones, and return a note for any difference.
+
+    Raises:
+        UserError: there are no prompts, or they differ although `settings.official` is set.
+    """
     suite, where = load_suite(settings.kind), str(settings.repository)
     if not cases:
         raise UserError("there are no prompts", settings.dataset or where, "Check the path")

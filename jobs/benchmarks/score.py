@@ -164,9 +164,10 @@ def aggregate(suite: Suite, cases: Sequence[Case], pictures: Sequence[Answers]) 
 
 
 def _with_prior(values_R: Floats, weights_R: Floats, bounds: tuple[float, float]) -> Floats:
-    """Add a prior of half a prompt at each bound to a column's resamplings.
+    """Smooth a score's bootstrap resamplings with a prior of half a prompt at each end of its range.
 
-    The prior is added per column, because priors per group would add up and bias the mean.
+    This keeps the confidence interval from collapsing when all prompts agree. The prior is added once per
+    reported score, because priors per category would add up and bias the mean.
     """
     prior_R2 = np.random.default_rng(1).gamma(0.5, size=(1 + RESAMPLINGS, 2))
     prior_R2[0] = 0

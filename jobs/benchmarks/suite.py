@@ -44,7 +44,7 @@ class Question(Section):
     with_inputs: bool = True
     """Whether the scorer also sees the input images of an edit, besides the generated image."""
     facts: dict[str, Any] = Field(default={})
-    """Metadata about the question, which the suite uses to select a protocol and to aggregate the answers."""
+    """Metadata about the question, which selects a variant of the protocol and guides the aggregation."""
 
 
 class Case(Section):
@@ -64,16 +64,20 @@ class Suite:
     """The protocol of a benchmark: how to read its prompts, and how to parse and aggregate its answers."""
 
     read: Callable[[Path, str], Iterable[tuple[Case, Sequence[bytes]]]]
-    """A function that reads the cases, each with its input images, from the repository and the dataset."""
+    """A function that reads the benchmark's prompts and input images from its repository and dataset."""
     parse: Callable[[str], Values]
     """A function that parses a scorer's answer into numbers, or raises `UnusableError`."""
     tally: Callable[[Case, Sequence[Answers]], Iterable[tuple[str, float]]]
-    """A function that turns the answers about a case's images into (name, value) pairs, averaged by name.
+    """A function that turns the scorer's answers about one prompt's images into (name, value) pairs.
 
-    The values under the name of the case's group are the images' overall scores.
+    The values are later averaged by name. Those under the name of the prompt's category are the images'
+    overall scores.
     """
     columns: Callable[[Means, Sequence[str]], Means]
-    """A function that computes the reported scores, named as in the paper, from the means and the groups."""
+    """A function that computes a benchmark's reported scores, named as in the paper.
+
+    It takes the mean of each value that `tally` yields, by name, and the names of the prompt categories.
+    """
     bounds: tuple[float, float]
     """The lowest and the highest possible value of every score."""
     samples: int = 1
@@ -93,18 +97,18 @@ class Suite:
     keeps_shape: bool = True
     """Whether an image is generated in the aspect ratio of its last input image, rather than square."""
     protocols: Mapping[str, Suite] = field(default_factory=dict)
-    """Alternative suites by name, which handle the questions whose `protocol` fact has that name."""
+    """Variants of this benchmark protocol, by name. A question selects one with `facts["protocol"]`."""
 
     def of(self, question: Question) -> Suite:
-        """Return the suite that handles a question: the one its `protocol` fact names, or else this one.
+        """Return the protocol variant that a question names in `facts["protocol"]`, or else this protocol.
 
-        That suite's `shown`, `sent_as`, `keeps_shape` and `parse` apply to the question.
+        The result's `shown`, `sent_as`, `keeps_shape` and `parse` apply to the question.
         """
         return self.protocols.get(str(question.facts.get("protocol")), self)
 
 
 def with_facts(questions: Iterable[Question], **facts: Any) -> list[Question]:
-    """Return copies of the questions with the given entries added to their `facts`."""
+    """Return copies of the scorer's questions, with the keyword arguments added to their metadata."""
     return [one.model_copy(update={"facts": one.facts | facts}) for one in questions]
 
 
@@ -123,9 +127,9 @@ def mean_of(means: Means, names: Iterable[str]) -> npt.NDArray[np.float64]:
 
 
 def by_group(names: Mapping[str, str]) -> Callable[[Means, Sequence[str]], Means]:
-    """Build the usual `columns` function, which reports each group's score and the mean of the groups.
+    """Build a function that reports a benchmark's score per prompt category, and the mean of these scores.
 
-    `names` maps a group to its name in the paper.
+    It is the usual value of `Suite.columns`. `names` maps a category to its name in the paper.
     """
     return lambda means, groups: (
         {names.get(one, one): means[one] for one in groups} | {OVERALL: mean_of(means, groups)}

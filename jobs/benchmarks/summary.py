@@ -64,7 +64,10 @@ class Summary(Section):
     """The results of one benchmark for one training stage."""
 
     identity: dict[str, Any]
-    """Everything apart from the model that the scores depend on. Only stages with equal ones are compared."""
+    """Everything apart from the model that the benchmark's scores depend on.
+
+    The scores of two stages are compared only if this value is the same for both.
+    """
     table: int | None
     not_comparable: list[str]
     """The ways in which this measurement differs from the paper's, whose table has the number `table`."""
@@ -72,8 +75,7 @@ class Summary(Section):
     changes: dict[str, Score]
     """The change in each score since the last stage that was measured in the same way."""
     needed: dict[str, int] = Field(default={})
-    """The number of images that are needed to detect a difference in the overall score, by that difference.
-    """
+    """A mapping from a difference in the overall score to the number of images needed to detect it."""
     stage: str = ""
     tokens: int = 0
     """The total number of tokens that the recipe's trainings have processed, up to and including this stage.

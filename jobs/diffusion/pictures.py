@@ -64,7 +64,10 @@ class TrainingPictures:
         settings = self._settings = task.settings
         by_size = {enlarged(one, UPSCALE[settings.stage_name]): one for one in settings.level.schedules()}
         self.of_codes = by_size
-        """A mapping from each schedule of the decoder's output to the tokenizer's schedule for its codes."""
+        """A mapping from each enlarged schedule that the decoder outputs to the level's original schedule.
+
+        The tokenizer encodes an image at the original schedule.
+        """
         self._sizes, self._forgotten = list(by_size), set(settings.forgotten)
         found = find_documents(
             task.inputs["t2i/captioned"], lambda one: (caption_of(one), self._exclusion_reason(one))
@@ -86,7 +89,11 @@ class TrainingPictures:
         self.order = BatchOrder(to_buckets(refs, kept, self._sizes, settings.stage.batch_size), task.seed)
 
     def _exclusion_reason(self, document: Document) -> str | None:
-        """Return the reason to exclude a document (`forgotten`, `synthetic` or `real`), or None."""
+        """Return the reason not to train the diffusion decoder on a document, or None to train on it.
+
+        The reason is `forgotten` if the document was taken down. It is `synthetic` or `real` if the settings
+        exclude that kind of image.
+        """
         if format_id(document.sample_id) in self._forgotten:
             return "forgotten"
         source, data = document.metadata.get("source", ""), self._settings.data

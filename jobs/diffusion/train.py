@@ -109,7 +109,7 @@ def require_backbone(
 
 
 class _Trainer:
-    """The diffusion decoder's training state and steps in one worker process."""
+    """The `Trainer` of the diffusion decoder, which holds one worker's networks, optimizer and images."""
 
     def __init__(self, world: World, task: Task[DiffusionSettings]) -> None:
         self._world, self._task, self._stage = world, task, task.settings.stage

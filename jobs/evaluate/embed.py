@@ -63,15 +63,15 @@ class _Thumbnails:
 
 @dataclass
 class JudgeEmbeddings:
-    """The embeddings of all image sets, and the judges that failed to load.
+    """The embeddings of all image sets from each evaluation encoder, and the encoders that failed to load.
 
-    Each judge is identified by the name of the setting that selects it, such as `metrics.encoder`.
+    Each encoder is identified by the name of the setting that selects it, such as `metrics.encoder`.
     """
 
     embeddings: dict[str, dict[str, Tensor]] = field(default_factory=dict)
-    """The embeddings [N, D], by judge and then by image set."""
+    """The embeddings [N, D], keyed by the encoder that computed them and then by image set."""
     sizes: dict[str, int] = field(default_factory=dict)
-    """The input resolution of each judge, in pixels per side."""
+    """The input resolution of each evaluation encoder, in pixels per side."""
     failures: dict[str, UserError] = field(default_factory=dict)
     files: list[FileEntry] = field(default_factory=list)
 
@@ -125,7 +125,10 @@ def embed(
 
 
 def _units(judge: str, sets: Sets, prompts: int) -> list[tuple[str, int, int]]:
-    """Return the work units of a judge as (set, start, stop), covering only the items its metrics need."""
+    """Split the images and prompts that an encoder must embed into work units of (set name, start, stop).
+
+    Only the items that this encoder's metrics need are included.
+    """
     counts = {name: len(items) for name, items in sets.items()}
     if judge == TEXT_ENCODER:
         counts |= {SEARCHED: 0, SHUFFLED: 0, PROMPTS: prompts}

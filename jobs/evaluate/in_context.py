@@ -47,7 +47,11 @@ from nextscale.jobs.scenes.verify import verify
 from nextscale.model.scales import nearest
 
 OWN, OTHER, NONE, COPY = "own examples", "other examples", "no examples", "unchanged query"
-"""The experimental conditions. The last is a baseline without a model, which returns the query image."""
+"""The names of the four conditions under which an in-context edit is evaluated.
+
+The model sees the query's own example pairs, those of another edit, or none. The last condition is a baseline
+without a model, which returns the query image unchanged.
+"""
 
 _SCHEMA = pa.schema(
     [
@@ -103,7 +107,10 @@ def run(spec: JobSpec[InContextSettings], report: Reporter) -> Manifest:
 
 
 def _cases(folder: str, settings: InContextSettings, seed: int) -> list[_Case]:
-    """Select queries whose results no stage trained on, as an edit or as an example, with their controls."""
+    """Select the held-out in-context edits to evaluate, each with a control that shows a different edit.
+
+    No stage has trained on the result image of a selected query, either as an edit or as an example.
+    """
     columns = ["sample_id", "status", "task", "instruction", "unit", "origin"]
     table = kept_rows(read_table(storage.join(folder, CATALOGUE), columns)).sort_by("sample_id")
     origins = pa.ListArray.from_arrays(np.arange(len(table) + 1), table["origin"].combine_chunks())
@@ -136,7 +143,10 @@ def _control(query: Row, pool: Sequence[Row], seed: int) -> Row | None:
 
 
 def _answer(case: _Case, generator: Generator, spec: JobSpec[InContextSettings], output: Output) -> Receipt:
-    """Generate, score and store one query's result under each condition, and return the unit's receipt."""
+    """Generate, score and store one in-context edit with its own examples, with others, and with none.
+
+    The unchanged query image is scored too, as a baseline. Return the work unit's receipt.
+    """
     parts, metadata = parts_of(*case.own), case.own[0].metadata
     examples, query = parts[:-_QUERY_SEGMENTS], parts[-_QUERY_SEGMENTS:-1]
     *_, before, after = images(parts)

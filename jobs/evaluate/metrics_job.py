@@ -196,7 +196,7 @@ def _explain_missing(
 
 
 def _judges(settings: MetricsSettings, judged: JudgeEmbeddings) -> dict[str, str]:
-    """Describe each judge that was used by its name and input resolution.
+    """Return the name and input resolution of each encoder that the metrics used, as a short text.
 
     Absolute paths are cut to their last part, because the description ends up in the model card.
     """

@@ -57,10 +57,11 @@ SCORES_SCHEMA = pa.schema(
 )
 
 SHOWN = 24
-"""The maximum number of prompts on a tag's sheet of samples, and of images on the sheet of failures."""
+"""The maximum number of prompts on each prompt category's sheet, and of images on the sheet of failures."""
 
 FOLLOWED, FOLLOWED_SHOWN = 48, 8
-"""The maximum number of prompts that are also sampled from earlier checkpoints, and of those to show."""
+"""The maximum numbers of prompts to sample from earlier checkpoints too, and to show on the progress sheet.
+"""
 
 Rows = Sequence[dict[str, Any]]
 """Rows of the score table, one for each generated image."""
@@ -122,7 +123,7 @@ def build_cases(prompts: Prompts, seed: int, captioned: Sequence[str]) -> list[C
 
 
 def _captions(folders: Sequence[str]) -> list[str]:
-    """Return the most frequent captions in a spread of the drops.
+    """Return the most frequent captions in an evenly spaced selection of the drops, to use as prompts.
 
     Ties are broken at random rather than by position, because a source is often sorted by topic.
     """

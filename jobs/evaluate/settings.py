@@ -175,7 +175,7 @@ class MetricsSettings(Section):
 
     @property
     def judges(self) -> dict[str, tuple[str, int | None]]:
-        """The model name and input resolution of each configured judge, by the recipe key that selects it."""
+        """The model name and input resolution of each encoder for the metrics, keyed by its recipe key."""
         named = {
             ENCODER: (self.metrics.encoder, self.metrics.encoder_size),
             TEXT_ENCODER: (self.metrics.text_encoder, self.metrics.text_encoder_size),

@@ -43,19 +43,25 @@ class Piece:
     refused: list[Refusal] = field(default_factory=list)
 
     def refuse(self, refusal: Refusal) -> None:
-        """Record a document's refusal, unless it has one already. The first failed image gives the reason."""
+        """Record why a document gets no tokens, unless a reason is already recorded for that document.
+
+        The first failed image therefore gives the reason.
+        """
         if all(one.sample_id != refusal.sample_id for one in self.refused):
             self.refused.append(refusal)
 
     def to_table(self) -> pa.Table:
-        """Convert the piece to a table, with refusals in its metadata, to store a unit's partial progress."""
+        """Convert these token rows to an Arrow table, to store a work unit's partial progress.
+
+        The records of the documents that got no tokens go into the table's metadata.
+        """
         refused = json.dumps([refusal.to_json() for refusal in self.refused])
         table = pa.Table.from_pylist(self.rows, schema=TOKENS_SCHEMA)
         return table.replace_schema_metadata({_REFUSED: refused.encode()})
 
     @classmethod
     def from_table(cls, table: pa.Table) -> Piece:
-        """Rebuild a piece from a table that `to_table` returned."""
+        """Rebuild the token rows and the records of failed documents from a table made by `to_table`."""
         refused = json.loads(table.schema.metadata[_REFUSED])
         return cls(
             table.to_pylist(), [Refusal(**{**r, "sample_id": parse_id(r["sample_id"])}) for r in refused]
@@ -140,7 +146,11 @@ class Encoder:
         return join([piece])
 
     def _iter_images(self, prepared: Iterable[Prepared | Refusal], piece: Piece) -> Iterator[_DocumentImage]:
-        """Yield the documents' images. Refused and text-only documents are added to `piece` directly."""
+        """Yield each decoded image of the documents, so that the images can be encoded in batches.
+
+        Documents that failed to decode, and documents without images, are added directly to the result
+        `piece`.
+        """
         for one in prepared:
             if isinstance(one, Refusal):
                 piece.refused.append(one)

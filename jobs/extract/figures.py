@@ -57,7 +57,11 @@ def total_figures(receipts: Sequence[Receipt]) -> dict[str, Any]:
 
 
 def changed_by_scale(rows: Rows, schedules: Sequence[ScaleSchedule]) -> list[list[int]]:
-    """Return, for each scale of the predicted images, [inputs that differ from their targets, all inputs]."""
+    """Count, for each scale, the input codes that self-correction made differ from their target codes.
+
+    Return one pair [changed codes, all codes] per scale. Only images that the model learns to generate are
+    counted.
+    """
     by_name = {schedule.name: schedule for schedule in schedules}
     totals = np.zeros((max((len(s.grids) for s in schedules), default=0), 2), np.int64)
     for row in rows:

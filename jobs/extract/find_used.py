@@ -84,7 +84,10 @@ def _sample(key: str, folders: Sequence[str], settings: UsedSettings) -> tuple[l
 
 
 def _count_tokens(unit: Unit[Tar], settings: UsedSettings, seed: int) -> Receipt:
-    """Count the image tokens that a tar provides to each `<stage>/<portion>`. The tar's label is its drop."""
+    """Count the image tokens that one tar provides to each data subset in each stage's mixture.
+
+    The counts are returned in the receipt, keyed by `<stage>/<subset>`. The tar's label is its drop.
+    """
     tar, schedules = unit.payload, settings.level.schedules()
     documents = (shortened(one, settings.max_frames) for one, _ in iter_span(tar, Span(0, tar.entry.rows)))
     tokens, longest = Counter[str](), 0
@@ -137,10 +140,10 @@ def _without_scores(portion: Portion) -> Portion:
 
 
 def _shares(settings: UsedSettings, offered: Counter[str], longest: int) -> list[Share]:
-    """Return the fraction of documents to encode for each distinct set of portion conditions.
+    """Return the random fraction of documents to tokenise for each document filter that the stages use.
 
-    Portions with equal conditions get one common fraction, which is large enough for them to share no
-    document.
+    Data subsets with the same filter get one common fraction, which is large enough for each of them to have
+    its own documents.
     """
     parts: dict[str, float] = defaultdict(float)
     least: dict[str, int] = {}
@@ -163,5 +166,5 @@ def _own_portions(settings: UsedSettings, stage: StageUse) -> Iterator[tuple[str
 
 
 def _contains(whole: Share, part: Share) -> bool:
-    """Return whether `whole` already includes every document of `part`, which makes `part` redundant."""
+    """Return whether the random subset of documents `whole` includes all of `part`, making it redundant."""
     return not whole.of.has_conditions and whole.drops in (None, part.drops) and whole.share >= part.share

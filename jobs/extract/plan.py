@@ -48,7 +48,7 @@ class Plan:
         return self.settings.level.schedules() if self.settings.level else ()
 
     def documents(self, tar: Tar, span: Span) -> Iterator[tuple[Document, Media]]:
-        """Yield the documents in a span of a tar with their media, with videos cut to `max_frames` frames."""
+        """Yield a range of a tar's documents with their media, with videos cut to `max_frames` frames."""
         for document, media in iter_span(tar, span):
             yield shortened(document, self.settings.max_frames), media
 

@@ -35,12 +35,18 @@ class Refusal:
     """The number of attempts to encode the document, if its status is `errored`."""
 
     def to_json(self) -> dict[str, Any]:
-        """Return the refusal as a JSON object for receipts, with the id in hex so that it stays exact."""
+        """Return this record of a document without tokens as a JSON object for receipts.
+
+        The sample id is written in hex, so that it stays exact.
+        """
         return {**vars(self), "sample_id": format_id(self.sample_id)}
 
     @classmethod
     def of(cls, sample_id: int, error: Exception, attempts: int = 1) -> Refusal:
-        """Build a refusal from an exception: `rejected` for a decoding error, and `errored` for any other."""
+        """Build the record of why a document has no tokens, from the exception that the document caused.
+
+        The status is `rejected` for a decoding error, and `errored` for any other.
+        """
         if isinstance(error, DecodeError):
             return cls(sample_id, "rejected", error.reason, error.detail)
         detail = " ".join(f"{type(error).__name__}: {error}".split())[:200]
@@ -49,9 +55,10 @@ class Refusal:
 
 @dataclass(frozen=True)
 class Picture:
-    """A decoded image that is ready to encode, resized to its schedule or to the canvas of its views.
+    """A decoded image that is ready to tokenise, resized to its scale schedule.
 
-    Only a `predicted` image gets self-correction.
+    With augmented `views`, it has the larger size from which their crops are cut. Only a `predicted` image,
+    which the model learns to generate, gets self-correction.
     """
 
     schedule: ScaleSchedule

@@ -87,7 +87,10 @@ def _samples(
 
 
 def _is_predicted_image(segment: SegmentTokens | None) -> bool:
-    """Return whether a segment is a predicted image, after which `read_again` inserts a copy."""
+    """Return whether a segment is an image that the model learns to generate, rather than only reads.
+
+    `read_again` inserts a copy after such an image.
+    """
     return segment is not None and segment.kind == "image" and segment.loss
 
 

@@ -118,7 +118,10 @@ class Extractor:
 
 
 def _refuse_after_crashes(tar: Tar, span: Span) -> Piece:
-    """Return an `errored` refusal for a span's only document, which crashed the worker in every attempt."""
+    """Return a result that marks a document as `errored`, because it crashed the worker in every attempt.
+
+    `span` is the range of the tar that holds only this document.
+    """
     detail = f"the worker died in all {DEATHS_OF_ONE} attempts to encode it alone"
     return Piece(
         refused=[

@@ -40,7 +40,10 @@ def views_of(document: Document, views: Views | None) -> Views | None:
 
 
 def canvas(schedule: ScaleSchedule, views: Views | None) -> ScaleSchedule:
-    """Return the enlarged schedule at which an image is encoded, so that its crops have `schedule`'s size."""
+    """Return the enlarged schedule at which an image is encoded before augmentation crops are cut from it.
+
+    Each crop then has the size of `schedule`. Without `views`, `schedule` is returned unchanged.
+    """
     if views is None:
         return schedule
     rows, columns = (round(cells / views.crop) for cells in schedule.grids[-1])
@@ -48,7 +51,10 @@ def canvas(schedule: ScaleSchedule, views: Views | None) -> ScaleSchedule:
 
 
 def first_view(image: Image.Image, schedule: ScaleSchedule) -> Image.Image:
-    """Return the centre crop of an image that has the size of its `canvas`. This crop is the first view."""
+    """Crop the centre of an enlarged image (see `canvas`) to the schedule's size, aligned to whole cells.
+
+    This crop is the first of the image's augmented views.
+    """
     left, top = (
         (side - wanted) // schedule.cell // 2 * schedule.cell
         for side, wanted in zip(image.size, (schedule.width, schedule.height), strict=True)

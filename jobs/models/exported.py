@@ -43,7 +43,10 @@ It is not written to the file while it is 1, because release 0.1.1 rejects unkno
 """
 
 OWN_TEXT = "text"
-"""The subfolder of an export that holds the text tokenizer. Release 0.1.1 wrote it only for a local one."""
+"""The subfolder of an export that holds the text tokenizer.
+
+Release 0.1.1 wrote this folder only if the tokenizer came from a local folder.
+"""
 
 
 class Training(Section):

@@ -38,15 +38,18 @@ ALLOWED_KEYS = tuple(f"{section}.{key}" for section, keys in _KEYS_BY_SECTION.it
 
 
 class FinetuneSettings(Section):
-    """The contents of `finetune.json`: recipe values by dotted key."""
+    """The recipe values that an exported model recommends for fine-tuning it, from its `finetune.json`.
+
+    The values are keyed by dotted recipe key.
+    """
 
     format: int = FORMAT
     reason: str = ""
     """An explanation of the settings, for people who read the file."""
     always: dict[str, JsonValue] = Field(default={})
-    """The values for every fine-tuning."""
+    """The recommended recipe values, by dotted key, that apply to fine-tuning with or without a LoRA."""
     without_lora: dict[str, JsonValue] = Field(default={})
-    """Further values that apply only if all weights are trained."""
+    """The additional recipe values, by dotted key, that are recommended only if all weights are trained."""
 
     @field_validator("always", "without_lora")
     @classmethod

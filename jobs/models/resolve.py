@@ -31,7 +31,10 @@ _NAME_AN_EXPORT = "Use a folder that `nextscale export` wrote, its name on Huggi
 
 
 class Description(Protocol):
-    """The interface of a complete nextscale model: an `Export`, or the `StoredModel` of a home."""
+    """The interface that describes a complete nextscale model by its name, weight folders and settings.
+
+    `Export` implements it for exported models, and `StoredModel` for the models in a home.
+    """
 
     @property
     def name(self) -> str:

@@ -128,7 +128,10 @@ class Model(Section):
         return {name: value for name in OPTIONS if (value := getattr(self, name)) is not None}
 
     def without_options_that_are_off(self) -> Self:
-        """Return a copy with every option reset to its default that is off both here and in a new model."""
+        """Return a copy in which the transformer options that are turned off are reset to their defaults.
+
+        An option is reset only if it is also off by default in `TransformerConfig`.
+        """
         off = (name for name in OPTIONS if not (getattr(self, name) or getattr(TransformerConfig, name)))
         return self.model_copy(update={name: type(self).model_fields[name].default for name in off})
 

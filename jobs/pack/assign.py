@@ -37,7 +37,7 @@ from nextscale.jobs.pack.steps import Context, receipt, unit_name
 from nextscale.jobs.runtime.units import Unit
 
 _STEP = "place" if len(FAMILIES) == 8 else f"place{len(FAMILIES)}"
-"""The name of this step's work units and of their files.
+"""The name prefix of the work units that assign documents to packs, and of their files.
 
 The size of `SUMMARY` depends on the number of families, so the name includes that number. A packing that an
 earlier release left unfinished then plans its windows again, with the same result. Releases with eight
@@ -45,7 +45,7 @@ families used the name without a number.
 """
 
 FILES = "files.parquet"
-"""The name of the intermediate file that lists each token file's label and the group it is split in."""
+"""The name of the intermediate file that lists each token file's label, and the unit that splits it."""
 FORGOTTEN = "forgotten"
 """The name of the intermediate file with the forgotten sample ids, which no pack may contain."""
 
@@ -65,10 +65,11 @@ def assign(
     cuts: tuple[Cut, ...],
     held_out_windows: int,
 ) -> Receipt:
-    """Assign one window's documents to packs, and write the plan as an intermediate file.
+    """Assign one window (a random subset of the documents) to packs, and write the plan to a file.
 
-    The file holds the places for each group of token files, the outcome for each document, and a summary of
-    each pack. Only the first `held_out_windows` windows pack their held-out documents.
+    This intermediate file holds the position in a pack of each document copy, grouped by the work unit that
+    will move it. It also holds the outcome for each document, and a summary of each pack. Only the first
+    `held_out_windows` windows pack their held-out documents.
     """
     output = context.output
     documents = read_window(context, unit.payload)
@@ -107,7 +108,11 @@ def number_packs(packs: Ints, window: int, first_packs: Ints) -> Ints:
 
 
 def read_places(context: Context, window: int, group: int) -> Records:
-    """Read the `PLACE` records that a planned window has for the rows of one group of token files."""
+    """Read the pack and position that were planned for the rows of one group of token files.
+
+    The result has one `PLACE` record per packed copy, and covers one window (a random subset of the
+    documents).
+    """
     return _read(context, window, group, PLACE)
 
 
@@ -127,7 +132,10 @@ def read_fates(context: Context, window: int) -> tuple[Records, Ints, Ints]:
 
 
 def read_summary(context: Context, window: int) -> Records:
-    """Read the `SUMMARY` records of a planned window's non-empty training packs, in order."""
+    """Read the cost, document count and tokens per family of each non-empty training pack, in order.
+
+    The result covers the packs of one window (a random subset of the documents), as `SUMMARY` records.
+    """
     packs = _read(context, window, context.splits + len(_OUTCOME_DTYPES), SUMMARY)
     return packs[packs["documents"] > 0]
 
@@ -190,9 +198,10 @@ def _renumber(pack: Ints, key: Keys, seed: int) -> Ints:
 def _remove_forgotten(
     documents: Records, document: Ints, forgotten: Keys
 ) -> tuple[npt.NDArray[np.uint8], npt.NDArray[np.bool_]]:
-    """Return each document's rejection reason, and a mask of the packed copies that are not forgotten.
+    """Return each document's rejection reason, and a mask of the packed copies that stay in their packs.
 
-    Forgotten documents are first packed and then removed. `document` holds the document index of each copy.
+    Documents that `nextscale forget` took down are first packed and then removed. `document` holds the
+    document index of each copy.
     """
     packed = np.zeros(len(documents), bool)
     packed[document] = True
@@ -204,7 +213,10 @@ def _remove_forgotten(
 
 
 def _places(chosen: Records, repeat: Ints, pack: Ints, stays: npt.NDArray[np.bool_], packs: int) -> Records:
-    """Build the `PLACE` records of the remaining copies, sorted by pack and shuffled within each pack."""
+    """Build a `PLACE` record (token file, row, pack and position) for each document copy in `stays`.
+
+    The records are sorted by pack, and shuffled within each pack.
+    """
     order = order_of(pack, packs)
     order = order[stays[order]]
     ordered = chosen.take(order)

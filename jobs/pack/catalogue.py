@@ -34,7 +34,9 @@ SCHEMA = pa.schema(
 
 
 def list_documents(unit: Unit[int], context: Context, first_packs: Ints) -> Receipt:
-    """Write the catalogue of one window's documents, sorted by source.
+    """Write the catalogue file that gives each document's packs, or the reason why no pack holds it.
+
+    The file covers one window (a random subset of the documents), and is sorted by source.
 
     Args:
         first_packs: the global number of each window's first pack; see `number_packs`.
@@ -66,7 +68,10 @@ def list_documents(unit: Unit[int], context: Context, first_packs: Ints) -> Rece
 
 
 def _portions(documents: Records, context: Context) -> Ints:
-    """Return each document's portion index, or the number of portions for a document that none selects."""
+    """Return the index of each document's data subset in the mixture.
+
+    A document that no subset selects gets the number of subsets as its index.
+    """
     return np.where(documents["reason"] == NOT_SELECTED, len(context.portions), documents["portion"])
 
 

@@ -15,7 +15,7 @@ from nextscale.jobs.pack.records import FAMILIES, SUMMARY, Records, join, make_s
 from nextscale.jobs.pack.steps import Context
 
 SAMPLE_WINDOWS = 64
-"""The maximum number of windows from which step metrics are computed. Each window is a random sample."""
+"""The maximum number of windows (random subsets of the documents) used to estimate the load balance."""
 SAMPLE_DOCUMENTS = 200_000
 """The maximum number of documents on which the packers are compared."""
 
@@ -72,7 +72,11 @@ def pack_figures(context: Context, limits: Limits, sample: Records, ranks: int) 
 
 
 def sample_packs(context: Context) -> Records:
-    """Return the `SUMMARY` records of the non-empty training packs in the first `SAMPLE_WINDOWS` windows."""
+    """Return the cost, document count and tokens per family of a random sample of the training packs.
+
+    The sample is the non-empty packs of the first `SAMPLE_WINDOWS` windows, which are random subsets of the
+    documents.
+    """
     windows = range(min(context.windows, SAMPLE_WINDOWS))
     return join((read_summary(context, window) for window in windows), SUMMARY)
 

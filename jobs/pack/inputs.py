@@ -169,10 +169,10 @@ def _require_columns(table: pa.Table, schema: pa.Schema, choice: Choice, uri: st
 def _held_out_reasons(origins: pa.ListArray, share: float, seed: int) -> npt.NDArray[np.uint8]:
     """Decide which documents are held out, and return a reason code for each (0: not held out).
 
-    A fraction `share` of all origins (the source records in documents) is held out. A document is `held_out`
-    if its last origin, which it teaches, is held out. It is `near_held_out` if only another of its origins
-    is. The decision depends only on a hash of the origin, so it is the same in every stage and after data is
-    added.
+    A document's origins are the source records that it contains, and a fraction `share` of all origins is
+    held out. A document is `held_out` if its last origin, the one that the model learns to produce, is held
+    out. It is `near_held_out` if only another of its origins is. The decision depends only on a hash of the
+    origin, so it is the same in every stage and after data is added.
     """
     owner = pc.list_parent_indices(origins).to_numpy()
     drawn = shuffle_keys(origins.flatten().to_numpy(), make_salt(seed, "held out")) / 2.0**64 < share

@@ -1,8 +1,12 @@
-"""Step 2 of packing: sort each window's documents by cut key, and reject those that no pack can hold.
+"""Step 2 of packing: reject the documents that no pack can hold, and sort the others for subsampling.
+
+Each work unit handles one window, a random subset of the documents. It sorts them by cut key, a hash of the
+id. If only part of a portion (a data subset of the mixture) is needed, the documents with the lowest keys are
+used.
 
 A window's file has one chunk for each portion and range of cut keys. These are followed by a chunk with the
-rejected documents, and a chunk with the token total of each range. To cut the mixture, it is then enough to
-read the totals and the one range in which each cut falls.
+rejected documents, and a chunk with the token total of each range. To find the key at which a portion has
+enough tokens, it is then enough to read the totals and one range.
 """
 
 from __future__ import annotations
@@ -20,11 +24,17 @@ from nextscale.jobs.pack.steps import Context, receipt, unit_name
 from nextscale.jobs.runtime.units import Unit
 
 RANGES = 1024
-"""The number of equal ranges into which the cut keys are divided."""
+"""The number of equal ranges of the id hash (cut key) by which documents are subsampled.
+
+Tokens are totalled per range, so finding a subsampling threshold needs the documents of only one range.
+"""
 
 
 def measure(unit: Unit[int], context: Context, limits: Limits) -> Receipt:
-    """Collect one window's documents, mark those that cannot be packed, and write them sorted by cut key."""
+    """Collect one window (a random subset of the documents), and mark those that cannot be packed.
+
+    The documents are written sorted by their cut key, the id hash that decides which of them are used first.
+    """
     output, window = context.output, unit.payload
     names = (unit_name("scatter", number) for number in range(context.scatters))
     read = (read_records(output, name, window, window + 1, context.windows, DOCUMENT) for name in names)
@@ -54,23 +64,36 @@ def measure(unit: Unit[int], context: Context, limits: Limits) -> Receipt:
 
 
 def read_window(context: Context, window: int) -> Records:
-    """Read all `DOCUMENT` records of a measured window, in an order that depends only on their content."""
+    """Read the `DOCUMENT` records that `measure` wrote for one window (a random subset of the documents).
+
+    Rejected documents are included. The order depends only on the records' content.
+    """
     return _read(context, window, 0, len(context.portions) * RANGES + 1, DOCUMENT)
 
 
 def read_sums(context: Context, window: int) -> Ints:
-    """Read a measured window's usable token totals, per portion (rows) and range of cut keys (columns)."""
+    """Read the totals of packable tokens in one window (a random subset of the documents).
+
+    The result has a row per data subset of the mixture, and a column per range of the id hash by which
+    documents are subsampled.
+    """
     sums = len(context.portions) * RANGES + 1
     return _read(context, window, sums, sums + 1, np.dtype("<i8")).reshape(-1, RANGES)
 
 
 def read_range(context: Context, window: int, portion: int, number: int) -> Records:
-    """Read a measured window's usable documents in one portion and one range of cut keys."""
+    """Read the packable documents of one mixture subset whose id hash (cut key) lies in range `number`.
+
+    Only the documents of one window, a random subset of all documents, are read.
+    """
     chunk = portion * RANGES + number
     return _read(context, window, chunk, chunk + 1, DOCUMENT)
 
 
 def _read(context: Context, window: int, start: int, end: int, dtype: np.dtype[Any]) -> Records:
-    """Read the chunks `start` to `end` (exclusive) of a measured window's file."""
+    """Read the chunks `start` to `end` (exclusive) of the file that `measure` wrote for a window.
+
+    A window is a random subset of the documents.
+    """
     chunks = len(context.portions) * RANGES + 2
     return read_records(context.output, unit_name("measure", window), start, end, chunks, dtype)

@@ -20,9 +20,10 @@ from nextscale.jobs.pack.steps import Context
 
 @dataclass(frozen=True)
 class Cut:
-    """The amount of a portion that is packed.
+    """The rule for how often each document of one data subset of the mixture is packed.
 
-    Each document is packed `copies` times, and once more if its cut key is less than `below`.
+    Each document is packed `copies` times, and once more if the hash of its id (its cut key) is less than
+    `below`.
     """
 
     copies: int = 0
@@ -54,7 +55,10 @@ def cost_per_token(sums: Mapping[str, Mapping[str, float]], mixture: Mapping[str
 
 
 def available_tokens(context: Context) -> dict[str, Ints]:
-    """Return each portion's usable tokens over all windows, as one total per range of cut keys."""
+    """Return the number of packable tokens in each data subset of the mixture.
+
+    Each subset gets one total per range of the id hash (cut key) by which its documents are subsampled.
+    """
     total = np.zeros((len(context.portions), RANGES), np.int64)
     for window in range(context.windows):
         total += read_sums(context, window)
@@ -62,7 +66,11 @@ def available_tokens(context: Context) -> dict[str, Ints]:
 
 
 def copies_of(documents: Records, keys: Keys, cuts: Sequence[Cut]) -> Ints:
-    """Return the number of times each document is packed, given its cut key and one `Cut` per portion."""
+    """Return the number of times that each document is packed, which is 0 for a rejected document.
+
+    `cuts` has the repeat count and hash threshold of each data subset of the mixture. A document whose id
+    hash in `keys` is below the threshold gets one more copy.
+    """
     usable = documents["reason"] == 0
     portion = np.where(usable, documents["portion"], 0)
     copies = np.array([cut.copies for cut in cuts])[portion]
@@ -71,11 +79,13 @@ def copies_of(documents: Records, keys: Keys, cuts: Sequence[Cut]) -> Ints:
 
 
 def make_cut(context: Context, portion: int, tokens: Ints, wanted: float) -> Cut:
-    """Return the `Cut` that takes as close to `wanted` tokens from a portion as whole documents allow.
+    """Return the repeat count and hash threshold that take `wanted` tokens from a subset of the mixture.
+
+    The number of tokens taken is as close to `wanted` as whole documents allow.
 
     Args:
-        portion: the portion's index in the mixture.
-        tokens: the portion's usable tokens in each range of cut keys.
+        portion: the subset's index in the mixture.
+        tokens: the subset's packable tokens in each range of the id hash (cut key).
     """
     total = int(tokens.sum())
     if not total:

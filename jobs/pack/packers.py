@@ -161,9 +161,10 @@ def balanced(documents: Columns, limits: Limits) -> Ints:
 
 
 def _fill(documents: Columns, limits: Limits) -> Ints:
-    """Run LPT with more and more packs until all documents fit, for at most `ATTEMPTS` attempts.
+    """Put each document, most expensive first, into the cheapest pack that has room (the LPT rule).
 
-    Return each document's pack number, or -1 if it did not fit in the last attempt.
+    If documents are left over, start again with more packs, for at most `ATTEMPTS` attempts. Return each
+    document's pack number, or -1 if it did not fit in the last attempt.
     """
     aim = Limits(max(1, int(TOKEN_SHARE * limits.tokens)), COST_SHARE * limits.cost)
     packs = max(1, lower_bound(documents.tokens, documents.cost, aim))
@@ -177,7 +178,10 @@ def _fill(documents: Columns, limits: Limits) -> Ints:
 
 
 class _Waves:
-    """One attempt at LPT packing into a fixed number of packs, which places many documents per wave."""
+    """One attempt to balance documents over a fixed number of packs, most expensive document first (LPT).
+
+    Each vectorised round, or wave, puts the next documents into the cheapest packs, at most one in each.
+    """
 
     def __init__(self, documents: Columns, limits: Limits, packs: int) -> None:
         self._tokens, self._cost = documents.tokens, documents.cost

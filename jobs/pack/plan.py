@@ -48,7 +48,10 @@ from nextscale.jobs.pack.split import FIRST_PACKS, UNIT_BYTES
 from nextscale.jobs.pack.steps import Context, Steps
 
 WINDOW_DOCUMENTS = 1 << 18
-"""The maximum mean number of documents per window, which bounds a worker's memory to about 100 MB."""
+"""The maximum mean number of documents in a window, a random subset that one worker plans on its own.
+
+It bounds a worker's memory to about 100 MB.
+"""
 
 LEFT_OUT = 0.1
 """The fraction of the available tokens that a mixture may leave unused before a warning is logged."""
@@ -187,10 +190,12 @@ def _limits(request: Request, scattered: Sequence[Receipt]) -> Limits:
 
 
 def _cuts(request: Request, context: Context, report: Reporter) -> tuple[Cut, ...]:
-    """Return the `Cut` of each portion, and log the limiting portion if many tokens are left unused.
+    """Decide how often the documents of each data subset are packed, to match the mixture's weights.
+
+    If many tokens are left unused, log which subset is too scarce.
 
     Raises:
-        UserError: a portion of the mixture has no document that can be packed.
+        UserError: a subset of the mixture has no document that can be packed.
     """
     tokens = available_tokens(context)
     sums = {name: int(ranges.sum()) for name, ranges in tokens.items()}
@@ -214,7 +219,10 @@ def _cuts(request: Request, context: Context, report: Reporter) -> tuple[Cut, ..
 
 
 def _held_out_windows(share: float, scattered: Sequence[Receipt], windows: int) -> int:
-    """Return the number of windows that together hold about `HELD_OUT_DOCUMENTS` held-out documents."""
+    """Return how many windows (random subsets of the documents) should pack their held-out documents.
+
+    Together, these windows hold about `HELD_OUT_DOCUMENTS` held-out documents.
+    """
     portions = (portion for receipt in scattered for portion in receipt.metadata["portions"].values())
     in_each: float = share * sum(portion["documents"] for portion in portions) / windows
     return math.ceil(HELD_OUT_DOCUMENTS / max(1, in_each))

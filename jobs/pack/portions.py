@@ -21,7 +21,7 @@ from nextscale.jobs.pack.records import Ints, make_salt, shuffle_keys
 from nextscale.jobs.pack.settings import Portion
 
 NONE = -1
-"""The portion index of a document that no portion selects."""
+"""The index that marks a document as belonging to none of the data subsets (portions) of a mixture."""
 
 
 @dataclass(frozen=True)
@@ -42,7 +42,10 @@ class Mixture:
         return ["sample_id", "family", *self.conditions()]
 
     def conditions(self, family: str | None = None) -> list[str]:
-        """Return the columns that a family's portions filter on, or all portions' if `family` is None."""
+        """Return the names of the token file columns by which the mixture's data subsets filter documents.
+
+        If `family` is given, only the subsets of that family are considered.
+        """
         found = [self[name] for name in self.weights if family in (None, self[name].family)]
         conditions = {
             "source": any(one.sources or one.scores or one.licences for one in found),

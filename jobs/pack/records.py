@@ -37,7 +37,10 @@ DOCUMENT = np.dtype(
         ("reason", "u1"),  # index into REASONS
     ]
 )
-"""The numpy record type that holds everything planning needs to know about a document."""
+"""The numpy record type for a document while packs are planned, which holds no tokens.
+
+It has the document's id, family, sizes, token file and row, subset of the mixture, and rejection reason.
+"""
 
 PLACE = np.dtype([("file", "<i4"), ("row", "<i4"), ("pack", "<i4"), ("place", "<i4"), ("repeat", "<i4")])
 """The numpy record type that maps a token file's row to a position in a pack, for one copy of a document."""

@@ -42,7 +42,7 @@ from nextscale.model.transformer.cost import CostModel
 TOKENIZER = "tokenizer/joint"
 
 _ALL = "packing"
-"""The unit name of the receipt for the whole packing.
+"""The unit name of the final receipt, which covers the whole packing job.
 
 That receipt preserves the manifest's contents while the intermediate files are being removed.
 """

@@ -1,4 +1,7 @@
-"""Step 1 of packing: divide the documents of the token files into windows, by a hash of their ids."""
+"""Step 1 of packing: divide the documents into random subsets (windows), by a hash of their ids.
+
+Each window is then assigned to packs independently of the others.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from nextscale.jobs.pack.steps import Context, receipt
 from nextscale.jobs.runtime.units import Unit
 
 UNIT_DOCUMENTS = 1 << 20
-"""The maximum number of documents per scatter unit, which bounds its memory."""
+"""The maximum number of documents that one work unit of the first packing step reads, to bound memory."""
 
 
 def scatter(unit: Unit[tuple[TokenFile, ...]], context: Context, choice: Choice) -> Receipt:

@@ -40,7 +40,11 @@ In memory they take about three times as much, plus once more for each repeat of
 _DIALOGUE_SIZES = ("dialogue_tokens", "dialogue_pairs")
 
 FIRST_PACKS = "first-packs"
-"""The name of the intermediate file with each window's first global pack number; see `number_packs`."""
+"""The name of the intermediate file with the offsets that turn local pack numbers into global ones.
+
+It holds the global number of the first pack of each window (a random subset of the documents); see
+`number_packs`.
+"""
 
 MOVED_SCHEMA = pa.schema(
     [*DOCUMENT_SCHEMA, ("repeat", pa.int32()), ("pack", pa.int32()), ("place", pa.int32())]
@@ -54,7 +58,11 @@ MOVED_SCHEMA = pa.schema(
 def split(
     unit: Unit[tuple[int, tuple[TokenFile, ...]]], context: Context, bucket_packs: int, buckets: int
 ) -> Receipt:
-    """Write the rows of one group of token files with one chunk per bucket, once for each packed copy."""
+    """Write the rows of one group of token files to an intermediate file, grouped by their destination.
+
+    The file has one chunk per bucket, a range of `bucket_packs` consecutive packs. A row is written once for
+    each of its packed copies.
+    """
     number, files = unit.payload
     places = _places(context, number)
     bucket = places["pack"] // bucket_packs
@@ -76,7 +84,10 @@ def decode_rows(data: bytes) -> pa.RecordBatch:
 
 
 def _places(context: Context, number: int) -> Records:
-    """Collect the `PLACE` records of a group of token files from all windows, with global pack numbers."""
+    """Return the global pack number and position of every packed row of the token file group `number`.
+
+    The `PLACE` records are collected from the plans of all windows (random subsets of the documents).
+    """
     parts = []
     first_packs = read_records(context.output, FIRST_PACKS, 0, 1, 1, np.dtype("<i8"))
     for window in range(context.windows):
@@ -89,10 +100,10 @@ def _places(context: Context, number: int) -> Records:
 def _chunks(
     files: Sequence[TokenFile], places: Records, sizes: Sequence[int], dialogue: str | None
 ) -> list[bytes]:
-    """Serialise the rows at the given places into one chunk per bucket. `sizes` are the rows per bucket.
+    """Serialise the token file rows that `places` lists into one chunk per bucket (a range of packs).
 
-    If rows are repeated, they are processed in parts of about as many rows as the files have. Files without
-    any packed row are not read.
+    `sizes` holds the number of rows in each bucket. If rows are repeated, they are processed in parts of
+    about as many rows as the files have. Files without any packed row are not read.
     """
     if not len(places):
         return [b""] * len(sizes)
@@ -146,7 +157,11 @@ def _as_dialogues(table: pa.Table, text_tokenizer: str) -> pa.Table:
 
 
 def _take(table: pa.Table, starts: Ints, places: Records, dialogue: str | None) -> pa.RecordBatch:
-    """Return the rows at the given places, in that order, as a record batch of `MOVED_SCHEMA`."""
+    """Return the document rows that `places` lists, in order, with their pack and position as columns.
+
+    The result has `MOVED_SCHEMA`. If `dialogue` names a text tokenizer, its chat template is applied to the
+    documents.
+    """
     rows = table.take(pa.array(starts[places["file"]] + places["row"]))
     if dialogue:
         rows = _as_dialogues(rows, dialogue)

@@ -30,22 +30,23 @@ class Context:
     windows: int
     """The number of windows: random subsets of the documents, each of which is planned independently."""
     scatters: int
-    """The number of work units of the scatter step, each of which writes one file."""
+    """The number of work units, and thus of files, in the step that divides documents into random subsets."""
     splits: int
     """The number of work units of the split step, each of which handles one group of token files."""
     portions: tuple[str, ...]
-    """The names of the mixture's portions, in order."""
+    """The names of the data subsets (portions) in the stage's mixture, in order."""
     dialogue: str | None = None
     """The text tokenizer whose chat markers turn documents into dialogues, or None to pack them unchanged."""
 
     def window_of(self, ids: Keys) -> Ints:
-        """Return the index of each document's window, which is determined by a hash of its sample id."""
+        """Return the index of the random subset (window) that each document falls in, by hashing its id."""
         key = shuffle_keys(ids, make_salt(self.seed, "windows"))
         return (((key >> np.uint64(32)) * np.uint64(self.windows)) >> np.uint64(32)).astype(np.int64)
 
     def cut_keys(self, ids: Keys) -> Keys:
-        """Return each document's cut key, a hash that orders which documents of a portion are used first.
+        """Return a hash of each document's id, which decides which documents are kept when subsampling.
 
+        If only part of a data subset is needed, the documents with the lowest hashes (cut keys) are used.
         This order is independent of the order of the documents in packs.
         """
         return shuffle_keys(ids, make_salt(self.seed, "mixture"))

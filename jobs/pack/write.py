@@ -1,4 +1,8 @@
-"""Step 6 of packing, the last: collect each bucket's rows from all split units, and write the pack files."""
+"""Step 6 of packing, the last: collect the document rows of each pack, and write the pack files.
+
+Each work unit handles one bucket, a range of consecutive packs, and reads its rows from all units of the
+split step.
+"""
 
 from __future__ import annotations
 
@@ -21,16 +25,22 @@ FILE_PACKS = 256
 GROUP_PACKS = 16
 """The number of packs per Parquet row group, which is the amount that a reader holds in memory."""
 BUCKET_TOKENS = 64_000_000
-"""The maximum number of tokens per bucket, which bounds a worker's memory to about half a gigabyte."""
+"""The maximum number of tokens in the packs that one work unit writes (a bucket).
+
+It bounds a worker's memory to about half a gigabyte.
+"""
 
 
 def bucket_packs(max_tokens: int) -> int:
-    """Return the number of packs per bucket: as many whole files as fit in `BUCKET_TOKENS`, at least one."""
+    """Return the number of consecutive packs that one work unit writes (a bucket).
+
+    The packs fill as many whole files as fit in `BUCKET_TOKENS` tokens, and at least one file.
+    """
     return FILE_PACKS * max(1, BUCKET_TOKENS // (max_tokens * FILE_PACKS))
 
 
 def write(unit: Unit[int], context: Context, buckets: int, packs: int, schema: pa.Schema) -> Receipt:
-    """Write the Parquet pack files of one bucket, with the metadata of `schema`.
+    """Write the Parquet files of one range of consecutive packs (a bucket), with the metadata of `schema`.
 
     Packs numbered `packs` or higher are held out, and go to separate files.
     """
@@ -65,7 +75,10 @@ def to_packs(rows: pa.Table, cost: Cost) -> pa.Table:
 
 
 def _read_bucket(context: Context, bucket: int, buckets: int) -> pa.Table:
-    """Read a bucket's rows from every unit of the split step, sorted by pack and by place in the pack."""
+    """Read the document rows of one range of packs (a bucket), sorted by pack and by position in the pack.
+
+    The rows are collected from the files of all work units of the split step.
+    """
     names = (unit_name("split", number) for number in range(context.splits))
     chunks = (read_chunks(context.output, name, bucket, bucket + 1, buckets) for name in names)
     table = pa.Table.from_batches((decode_rows(chunk) for chunk in chunks if chunk), MOVED_SCHEMA)

@@ -47,7 +47,10 @@ If every group waited for its timeout, a round could take hours.
 
 @dataclass(frozen=True)
 class Order:
-    """The specification of one group to generate: its position in the training, seed and encoded prompt."""
+    """A request to generate one GRPO group, which is the set of samples for one prompt.
+
+    It holds the group's position in the training, its seed and its encoded prompt.
+    """
 
     round: int
     place: int
@@ -86,7 +89,7 @@ class Group:
 
 
 def order_of(generator: Generator, prompt: Prompt, seed: int, number: int = 0, place: int = 0) -> Order:
-    """Encode a prompt as the order for position `place` in round `number`.
+    """Encode a prompt as the request to generate GRPO group number `place` of rollout round `number`.
 
     The generated images get the aspect ratio of the prompt's last input image, or are square without one.
     """
@@ -96,9 +99,10 @@ def order_of(generator: Generator, prompt: Prompt, seed: int, number: int = 0, p
 
 
 def draw(generator: Generator, section: Reinforcement, order: Order) -> tuple[Drawn, list[Image.Image]]:
-    """Generate a group's samples and their completions, and return the codes and the decoded images.
+    """Generate the rollouts of one GRPO group, and return their codes and their decoded images.
 
-    The images are ordered by sample, and then by completion.
+    Each sample fixes the trained coarse scales, and is completed with fine scales `section.completions`
+    times. The images are ordered by sample, and then by completion.
     """
     count, size = section.pictures_per_prompt, section.pictures_per_batch
     seeds = sample_seeds(f"{order.seed}/{order.name}", order.prompt.text, count * section.completions)
@@ -187,7 +191,10 @@ def record(output: str, group: Group, step: int) -> None:
 
 
 def recorded(output: str, order: Order) -> Group | None:
-    """Load the group that an earlier run stored for this order. Return None if it is missing or damaged."""
+    """Load the samples and rewards that an earlier run stored for the GRPO group that `order` requests.
+
+    Return None if the file is missing or damaged.
+    """
     uri = storage.join(output, _path(order))
     if not storage.exists(uri):
         return None

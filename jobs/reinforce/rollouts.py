@@ -145,7 +145,10 @@ class Rollouts:
         return found
 
     def _orders(self, number: int, share: slice = slice(None)) -> Iterator[Order]:
-        """Yield the orders for a round, or for a slice of it. The prompts are reshuffled every epoch."""
+        """Yield a generation request for each prompt of rollout round `number`, or for the slice `share`.
+
+        The prompts are reshuffled every epoch.
+        """
         seed = self._task.seed
         slots = PackOrder(len(self.prompts), self._section.prompts_per_step, 1, seed).slots(number, 0)
         for place, slot in list(enumerate(slots))[share]:
@@ -162,7 +165,10 @@ class Rollouts:
         return replace(group, seconds=seconds)
 
     def _from_actors(self, number: int) -> list[Group]:
-        """Submit every round whose weights are known by now to the actors, and wait for round `number`."""
+        """Return the scored GRPO groups of rollout round `number`, once the Ray actors have generated them.
+
+        Later rounds whose sampling weights are already known are submitted to the actors too.
+        """
         assert self._actors is not None
         section = self._section
         for ahead in range(number, min(number + section.lag + 1, section.steps // section.updates)):
@@ -178,7 +184,7 @@ class Rollouts:
         return [group.result() for group in self._ordered.pop(number)]
 
     def _load_or_create_group(self, order: Order, version: int, make: Callable[[Order], Group]) -> Group:
-        """Return the stored group for an order. If there is none, create it with `make` and store it."""
+        """Load the scored GRPO group that `order` requests. If none is stored, `make` and store it."""
         if group := recorded(self._task.output, order):
             return group
         group = make(order)

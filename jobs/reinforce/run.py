@@ -158,7 +158,7 @@ def batches_of(group: Group, section: Reinforcement) -> list[Batch]:
 
 
 class _Trainer:
-    """The GRPO training state and steps in one worker process."""
+    """The `Trainer` for GRPO, which holds one worker's policy, reference model, optimizer and rollouts."""
 
     def __init__(self, world: World, task: Task[ReinforceSettings]) -> None:
         self._world, self._task = world, task
@@ -212,7 +212,7 @@ class _Trainer:
         return rows
 
     def load(self, steps: range) -> Generator[list[Group], None, None]:
-        """Yield the groups for each step, repeating a round's groups for each of its updates.
+        """Yield the scored GRPO groups for each step. Each round of rollouts serves `updates` steps.
 
         A round is generated only after the previous round has updated the weights.
         """

@@ -103,7 +103,10 @@ def read_pairs(rows: pa.Table, side: int, text: TextTokenizer) -> Pairs:
 
 
 def _catalogue(drop: Drop) -> pa.Table:
-    """Read the kept rows of a drop's catalogue, with the columns of `Captioned.rows`."""
+    """Read the `sample_id`, `shard`, `source` and `caption` of the images that a drop's filtering kept.
+
+    The added column `folder` names the output that holds their thumbnails.
+    """
     columns = ["sample_id", "shard", "source"]
     catalogue = read_table(storage.join(drop.filtered, CATALOGUE), [*columns, drop.column, "status"])
     kept = kept_rows(catalogue).select([*columns, drop.column]).rename_columns([*columns, "caption"])

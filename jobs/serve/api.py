@@ -128,7 +128,10 @@ async def chat(request: Request, body: Chat) -> Response:
 
 
 async def _submit_order(request: Request, body: Body, order: Order) -> tuple[Accepted, AsyncIterator[Event]]:
-    """Resolve the model's name, submit the order, and return its `Accepted` event and later events."""
+    """Submit a client's request to the model that it names, and wait until the request is accepted.
+
+    Return the `Accepted` event, and an iterator over the later events, which carry the generated output.
+    """
     lines, asked = body.adjustments(), order.model
     if (
         asked
@@ -281,7 +284,7 @@ def _encode(picture: Picture, accepted: Accepted, output_format: str, quality: i
 
 
 class _Events(StreamingResponse):
-    """A stream of server-sent events, which abandons its order when the response ends for any reason."""
+    """A streaming response of server-sent events, which cancels generation when it ends for any reason."""
 
     def __init__(self, request: Request, order: Order, chunks: AsyncIterator[Json]) -> None:
         # Without these headers, nginx would buffer the events.

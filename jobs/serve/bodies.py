@@ -118,7 +118,7 @@ class Body(BaseModel):
         return mapped(self.model_extra or {}, self._foreign, type(self).model_fields)
 
     def _given_options(self, *names: str) -> dict[str, Any]:
-        """Return the values of those named sampling options that the request sets."""
+        """Return the request's value for each sampling option in `names`, omitting options that are unset."""
         guidance = self.guidance if self.guidance_scale is None else self.guidance_scale
         values = dict(self) | {"guidance": guidance}
         return {name: values[name] for name in names if values[name] is not None}

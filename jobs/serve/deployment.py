@@ -63,7 +63,7 @@ class Replica:
         return list(self._engines)
 
     async def write(self, order: Order) -> None:
-        """Add an order to the next batch, and wait until that batch has been generated."""
+        """Add a client's request to the next batch, and wait until that batch has been generated."""
         self._orders += 1
         try:
             await self._batched(order)

@@ -77,9 +77,9 @@ class Engine:
         """The total number of generation steps (scales and text tokens), summed over all samples."""
 
     def write(self, orders: Sequence[Order]) -> None:
-        """Generate the orders' samples in batches, until each order is finished or abandoned.
+        """Generate the samples of client requests in batches, until each is finished or its client has left.
 
-        An invalid order receives its error without affecting the other orders.
+        An invalid request receives its error without affecting the other requests.
         """
         kinds: dict[_BatchKey, list[_Sample]] = defaultdict(list)
         for order in (order for order in orders if not order.abandoned):
@@ -130,7 +130,10 @@ class Engine:
         return [sample for rows, sample in first if rows == 1 or rows * sample.positions <= room]
 
     def _accept(self, order: Order) -> tuple[_BatchKey, list[_Sample]]:
-        """Validate an order and send its `Accepted` event. Return its sampling options and samples."""
+        """Validate a client's request, and send it the `Accepted` event.
+
+        Return the sampling options by which the request is batched, and its samples that are to be generated.
+        """
         turns, notes = order.turns, list[str]()
         if order.messages:
             turns, notes = to_training_format(
@@ -160,7 +163,7 @@ class Engine:
         return kind, [_Sample(order, task, number, one, positions) for number, one in enumerate(requests)]
 
     def _prepare(self, order: Order, turns: Sequence[Written]) -> Task:
-        """Build the generation task for an order.
+        """Encode the dialogue and the options of a client's request as a generation `Task`.
 
         The task allows only one text token, so that it is refused only if the prompt itself is too long.
         """

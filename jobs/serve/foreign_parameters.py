@@ -24,9 +24,12 @@ class ParameterRule:
     """The rule for handling a parameter of another server's API that our models do not support."""
 
     met: tuple[Any, ...] = ()
-    """The values that the server satisfies anyway, and so accepts without a note."""
+    """The values of the parameter that describe what the server does anyway, and are accepted silently."""
     mapped: str | None = None
-    """The note that the response gives for any other value. If None, other values are refused."""
+    """The note to put in the response when the parameter is ignored because its value is not in `met`.
+
+    If it is None, a request with such a value is refused instead.
+    """
 
 
 _IGNORED = "is not supported, and was ignored"

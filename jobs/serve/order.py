@@ -103,7 +103,7 @@ class Order:
     abandoned: bool = False
     """Whether the client has stopped reading the response, so that generation can stop."""
     messages: Sequence[DecodedMessage] = ()
-    """The original chat messages. If given, they replace `turns`, in the model's training format."""
+    """The original chat messages. If given, they are converted to the model's format and replace `turns`."""
     negative_prompt: str = ""
     prompt_kind: str | None = None
     """The meaning of the prompt when there is a mask: `instruction`, `image` or `region`. See `Options`."""
@@ -115,15 +115,15 @@ class Order:
         self._events: asyncio.Queue[Accepted | Event | BaseException] = asyncio.Queue()
 
     def tell(self, event: Accepted | Event | BaseException) -> None:
-        """Queue an event for the client, or an error that ends the order. Any thread may call this."""
+        """Queue a response event for the client, or an error that ends the request. This is thread-safe."""
         if not self.abandoned:
             self._loop.call_soon_threadsafe(self._events.put_nowait, event)
 
     async def place(self, models: Models) -> tuple[Accepted, AsyncGenerator[Event, None]]:
-        """Submit the order to the models, and wait until it is accepted.
+        """Submit this client request to the generation backend, and wait until it is accepted.
 
-        Return the `Accepted` event, and a generator of the remaining events. The order is abandoned when that
-        generator is closed.
+        Return the `Accepted` event, and a generator of the remaining events. Closing that generator cancels
+        the request.
 
         Raises:
             UserError: the model cannot fulfil the request.
@@ -159,4 +159,4 @@ class Models(Protocol):
         """Return the names of the models that a request may select. The first is the default."""
 
     async def write(self, order: Order) -> None:
-        """Generate an order's samples and send it their events, until it is finished or abandoned."""
+        """Generate a request's samples and stream them to its client, until done or the client leaves."""

@@ -52,7 +52,10 @@ def find_pictures(folders: Sequence[str]) -> list[PictureRef]:
 
 
 def find_documents(folders: Sequence[str], keep: Callable[[Document], T]) -> list[tuple[PictureRef, T]]:
-    """Return the image references of `find_pictures`, each paired with `keep` applied to its document."""
+    """Return (image reference, `keep(document)`) for every image in the given `t2i/captioned` outputs.
+
+    The pairs are sorted by sample id, like the result of `find_pictures`.
+    """
     found = [(ref, keep(document)) for folder in folders for ref, document in documents_in(folder)]
     return sorted(found, key=lambda pair: _order(pair[0]))
 
@@ -190,7 +193,11 @@ class BatchOrder:
         return Batch(bucket.schedule, chosen.tolist())
 
     def _shuffle(self, epoch: int) -> tuple[npt.NDArray[np.int64], list[npt.NDArray[np.int64]]]:
-        """Return an epoch's shuffled batches as (bucket, offset), and each bucket's shuffled indices."""
+        """Shuffle the training images for an epoch, deterministically.
+
+        Return the batches in random order, as (aspect ratio bucket, offset in that bucket), and each bucket's
+        shuffled image indices.
+        """
         rng = np.random.default_rng([self._seed, epoch])
         numbers = [rng.permutation(bucket.numbers) for bucket in self.buckets]
         return self._places[rng.permutation(len(self._places))], numbers

@@ -45,12 +45,15 @@ SHEET_PICTURES = 24
 _SIDE = 512
 """The maximum length, in pixels, of the longer side of the downscaled copy that is searched for faces."""
 _MIN_FACE_SIDE = 24
-"""The minimum face size in pixels of that copy. Smaller detections are mostly texture or barely visible."""
+"""The minimum side of a detected face, in pixels of the downscaled image that is searched.
+
+Smaller detections are mostly texture or barely visible.
+"""
 _PROPOSE = ("frontalface_alt2", 5)
 _CONFIRM = ("frontalface_alt", 3)
-"""The name of a Haar cascade, and the number of its overlapping detections that make a face.
+"""The Haar cascade that confirms proposed faces, and the number of overlapping detections it requires.
 
-The confirming cascade rejects most false positives of the proposing cascade, and hardly any real faces.
+It rejects most false positives of the cascade in `_PROPOSE`, and hardly any real faces.
 """
 _AGREEMENT = 0.5
 """The fraction of the smaller box that two boxes must have in common to count as the same face."""

@@ -111,7 +111,10 @@ def require_part(settings: ImportSettings) -> None:
 
 @contextmanager
 def _files(spec: JobSpec[ImportSettings]) -> Iterator[Path]:
-    """Yield a folder with the requested part in nextscale's format, converting a foreign checkpoint first."""
+    """Yield a local folder with one network of the pretrained tokenizer, such as `joint` or `decoder`.
+
+    Another project's checkpoint is first converted to nextscale's format.
+    """
     with _source(spec.settings.pretrained, spec.settings.part) as path:
         if path.is_dir():
             yield path
@@ -127,7 +130,11 @@ def _files(spec: JobSpec[ImportSettings]) -> Iterator[Path]:
 
 @contextmanager
 def _source(name: str, part: str, weights: bool = True) -> Iterator[Path]:
-    """Yield the local folder of a part in nextscale's format, or another project's checkpoint file."""
+    """Locate the network `part`, such as `joint` or `decoder`, of the pretrained tokenizer `name`.
+
+    Yield a local folder for a model in nextscale's format, or the checkpoint file for another project's
+    model.
+    """
     if is_file(name):
         yield local_file(name)
         return

@@ -298,7 +298,7 @@ class Tokenizer(TokenizerShared):
 
     @property
     def codebook_size(self) -> int | None:
-        """The number of codes in `sizes`, or None if the recipe does not set it."""
+        """The codebook size that `tokenizer.sizes` sets, or None if the recipe does not set it."""
         return self.sizes.codebook_size if self.sizes else None
 
     @property

@@ -130,7 +130,11 @@ class Base:
 
     @property
     def _source(self) -> str:
-        """The text by which error messages refer to the model that supplies the base model's tokenizers."""
+        """The name that error messages give for the model whose tokenizers the recipe should use.
+
+        It is the name of the export that contains the base model. Without an export, it is the phrase "the
+        one that it was trained with".
+        """
         return (
             re.sub(r"/transformer/?(?=@|$)", "", self.name)
             if self.export

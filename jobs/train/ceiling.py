@@ -29,7 +29,7 @@ class LossCeiling:
         self._guessing, self._best, self._counted = math.log(vocabulary), math.inf, 0
 
     def is_above(self, rows: Sequence[Row], step: int = -1) -> bool:
-        """Return whether the loss in `rows[step]` is above the ceiling.
+        """Return whether the loss in the step metrics `rows[step]` is above the divergence threshold.
 
         The best loss is tracked incrementally, so `rows` may only grow from call to call.
         """

@@ -184,10 +184,11 @@ class Checkpoints:
         return None
 
     def _candidates(self, steps: int) -> Iterator[_CheckpointRef]:
-        """Yield the checkpoints of any sibling run that have this run's history, newest first.
+        """Yield the checkpoints of at most `steps` steps that this run could resume from, newest first.
 
-        This run's own checkpoints are yielded even if they are incomplete. Checkpoints of release 0.1.0
-        record no history, so they are yielded only if they belong to this run.
+        A checkpoint of this or a sibling run qualifies if its history, a hash of everything that determined
+        its weights, matches this run's. This run's own checkpoints are yielded even if they are incomplete.
+        Checkpoints of release 0.1.0 record no history, so they are yielded only if they belong to this run.
         """
         found = find_files(self._output.rpartition("/")[0])
         places = [(step, run == self._output, run) for run, step in found if step <= steps]
@@ -391,7 +392,11 @@ def factors_at(run: str, steps: Sequence[int]) -> dict[str, Tensor]:
 
 
 def _find_step(run: str, step: int) -> _CheckpointRef | None:
-    """Find a run's complete checkpoint of a step, or else another run's with identical metrics up to it."""
+    """Find a run's complete checkpoint of a step. Return None if there is none.
+
+    If the run lacks that checkpoint, use the checkpoint of a sibling run whose metrics are identical up to
+    that step.
+    """
     place = _locate_checkpoint(run, step)
     return place if place.is_finished else next(_find_shared_checkpoints(run, step), None)
 
@@ -405,9 +410,10 @@ def continued_runs(run: str) -> set[str]:
 
 
 def _find_shared_checkpoints(run: str, step: int | None = None) -> Iterator[_CheckpointRef]:
-    """Yield the checkpoints of sibling runs whose metrics equal those of the finished `run` up to their step.
+    """Yield other runs' checkpoints that are also valid for the finished `run`.
 
-    If `step` is given, yield only checkpoints of that step.
+    A checkpoint of a sibling run qualifies if its metrics equal those of `run` at every step up to the
+    checkpoint. If `step` is given, yield only checkpoints of that step.
     """
     measured = storage.join(run, METRICS)
     if not storage.exists(measured):

@@ -35,7 +35,7 @@ class Display:
         self._draw(done, figures)
 
     def show(self, news: PastMetrics | Samples) -> None:
-        """Log generated samples, or the metrics of the steps that precede the current attempt."""
+        """Send sample images, or the metrics of steps from before a restart, to the experiment trackers."""
         if isinstance(news, Samples):
             self._draw(news.step, {}, news.images)
             return

@@ -83,7 +83,7 @@ class Team:
     """The number of GPUs per worker."""
 
     def scaling(self, cores: float) -> ScalingConfig:
-        """Build Ray Train's `ScalingConfig` for the most workers, in a cluster with `cores` CPUs."""
+        """Build Ray Train's `ScalingConfig` for the maximum number of workers, given the cluster's CPUs."""
         from ray.train import ScalingConfig
 
         # Request one core per worker, or a fraction of one if cores are scarce, so that the run can start.

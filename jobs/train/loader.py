@@ -58,14 +58,14 @@ class PackOrder:
 
     @property
     def share(self) -> int:
-        """The number of packs that each process reads in a step, including spare packs."""
+        """The number of packs that each process reads in a step, including zero-weight filler packs."""
         return -(-self.packs_per_step // self.world)
 
     def slots(self, step: int, rank: int) -> list[Slot]:
-        """Return the `share` packs that process `rank` reads at `step`, which is counted from 0.
+        """Return the index and epoch of each pack that process `rank` reads at `step`, counted from 0.
 
-        If the packs of a step do not divide evenly, some processes get a spare slot, because every process
-        must take part in every collective operation.
+        Every process gets `share` packs. If the packs of a step do not divide evenly, some processes get a
+        filler pack with zero loss weight, because every process must take part in every collective operation.
         """
         first = step * self.packs_per_step
         positions = range(first + rank, first + self.packs_per_step, self.world)

@@ -39,7 +39,7 @@ USUAL_STEPS = 100
 SPIKE = 10.0
 """The multiple of the typical gradient norm above which an update is skipped as a spike."""
 NEW_LEVEL = 3
-"""The number of latest steps whose median gradient norm can raise the spike limit.
+"""The number of latest steps whose median gradient norm can raise the limit for skipping updates.
 
 If most of these norms are large, they count as the new typical level instead of as a spike.
 """
@@ -63,7 +63,10 @@ class Task(Generic[S]):
     In a task from `sharing_task`, it excludes the number of steps and the learning rates.
     """
     earlier_origins: tuple[str, ...] = ()
-    """The values of `origin` in earlier code versions whose checkpoints this training may resume from."""
+    """The hashes of this training's settings and inputs under earlier, compatible code versions.
+
+    The training may also resume from checkpoints that were written with one of these as their `origin`.
+    """
     inference: Inference = Inference()  # noqa: RUF009  (frozen)
     """The inference settings for networks that are run but not trained, such as reward models."""
     sampler: Callable[[Any], dict[str, bytes]] | None = None
@@ -95,10 +98,11 @@ def sharing_task(spec: JobSpec[S], settings: dict[str, Any]) -> Task[S]:
 def shared_checkpoints(
     task: Task[Any], world: World, rate: Callable[[int], float], keeps: Callable[[int], bool]
 ) -> Checkpoints:
-    """Create the checkpoint manager for a task from `sharing_task`.
+    """Create a checkpoint manager that can also resume from other runs that trained identically so far.
 
-    `rate` returns the learning rate of a step, counted from 0. Two runs share a checkpoint if they have the
-    same origin and the same learning rates up to its step.
+    `task` comes from `sharing_task`. `rate` returns the learning rate of a step, counted from 0. Two runs
+    share a checkpoint if they have the same `task.origin` (a hash of their settings and inputs), and the same
+    learning rates up to its step.
     """
 
     def history(origin: str, steps: int) -> str:

@@ -16,7 +16,10 @@ def moments(module: nn.Module, optimizer: Optimizer) -> Iterator[tuple[str, Tens
 
 
 def restore_moments(module: nn.Module, optimizer: Optimizer, tensors: Mapping[str, Tensor]) -> None:
-    """Load the optimizer state that `moments` yielded. Other entries in `tensors` are ignored."""
+    """Load an optimizer's state from the tensors named `<parameter>/<state key>`, as `moments` yields them.
+
+    Other entries in `tensors` are ignored.
+    """
     names = {parameter: name for name, parameter in module.named_parameters()}
     numbers = {
         names[p]: n for n, p in enumerate(p for group in optimizer.param_groups for p in group["params"])

@@ -51,7 +51,10 @@ def more_memory(shortage: Shortage) -> str:
 
 
 def for_stage(name: str, stage: Stage, shortage: Shortage) -> str:
-    """Return the out-of-memory advice for a transformer stage: the cheapest setting not yet changed."""
+    """Return advice on which setting of a transformer stage to change after it ran out of memory.
+
+    The advice names the cheapest memory-saving change that the stage has not made yet.
+    """
     section, is_sharded = f"stages.{name}", stage.optimizer != "muon"
     if shortage.of == "host":
         return (

@@ -243,7 +243,7 @@ class Stage(Section):
 
     @property
     def portions(self) -> dict[str, Portion]:
-        """The parts of the mixture with a positive weight, by name, each with its family and level set."""
+        """The data subsets with a positive mixture weight, by name, with family and level filled in."""
         found = {}
         for name, weight in self.mixture.items():
             if weight > 0:
@@ -263,9 +263,10 @@ class Stage(Section):
 
 
 def with_one_length(recipe: dict[str, Any], overridden: Collection[str]) -> dict[str, Any]:
-    """Return the recipe with only one of `steps`, `tokens` and `epochs` in each stage that `--set` overrides.
+    """Return the recipe with conflicting stage lengths removed, after `--set` has overridden a length.
 
-    The key that was overridden last replaces the other two.
+    A stage may set only one of `steps`, `tokens` and `epochs`. The key that was overridden last is kept, and
+    the other two are dropped.
     """
     if not isinstance(recipe.get("stages"), dict):
         return recipe

@@ -79,7 +79,10 @@ def stop_on_signals(
 
 
 class _SignalHandlers:
-    """The signal handlers of `stop_on_signals`. They start the thread `asking`, which requests the stop."""
+    """The handlers that turn Ctrl-C, SIGTERM and SIGHUP into a request to stop the training gracefully.
+
+    They start the thread `asking`, which makes the request. `stop_on_signals` installs them.
+    """
 
     def __init__(self, asking: threading.Thread, has_begun: Callable[[], bool]) -> None:
         self._asking, self._has_begun = asking, has_begun

@@ -49,9 +49,10 @@ def compute_signatures(images: Iterable[Image.Image]) -> Looks:
 
 
 def find_original(known: Looks, looks: Looks, one: int, max_distance: int) -> int | None:
-    """Return the index of the first `known` image that image number `one` of `looks` copies, or None.
+    """Return the index of the first benchmark image that a training image is a copy of, or None.
 
-    `max_distance` is the largest Hamming distance between the perceptual hashes of copies.
+    `known` holds the perceptual signatures of the benchmark images. The training image's signature is entry
+    `one` of `looks`. `max_distance` is the largest Hamming distance between the perceptual hashes of copies.
     """
     distance_N = np.bitwise_count(known.hashes_N ^ looks.hashes_N[one])
     return known.first_like(looks, one, np.flatnonzero(distance_N <= max_distance), _MAX_COLOUR_DIFFERENCE)

@@ -64,7 +64,10 @@ class _Matcher(Caller):
         self._originals = Looks.of(self._images)
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
-        """Score one unit of records, bypassing the plug-in cache, whose keys do not cover the indexes."""
+        """Compute and store the benchmark overlap scores of one work unit's training records.
+
+        The cache of plug-in scores is bypassed, because its keys do not cover the benchmarks' indexes.
+        """
         return self._publish(unit)
 
     def _values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:

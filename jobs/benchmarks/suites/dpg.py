@@ -84,14 +84,21 @@ def _tally(case: Case, pictures: Sequence[Answers]) -> Iterator[tuple[str, float
 
 
 def _official_score(scores: dict[int, float], parents: Mapping[int, Sequence[int]]) -> float:
-    """Score an image as the official script does, zeroing questions with a failed parent in one pass."""
+    """Return an image's mean score over its yes/no questions, as DPG-Bench's official script computes it.
+
+    A question counts as 0 if a question that it depends on has failed. Failures are propagated in a single
+    pass, which modifies `scores`.
+    """
     for id_ in scores:
         scores[id_] *= all(scores[parent] for parent in parents[id_])
     return fmean(scores.values())
 
 
 def _mended_score(scores: Mapping[int, float], parents: Mapping[int, Sequence[int]]) -> float:
-    """Return the percentage of questions that pass, where a failure spreads to all descendants."""
+    """Return the percentage of an image's yes/no questions that pass, with corrected dependency handling.
+
+    A question fails if any question that it depends on, directly or indirectly, has failed.
+    """
     failed = {id_ for id_, score in scores.items() if not score}
     while children := {id_ for id_ in scores if failed.intersection(parents[id_])} - failed:
         failed |= children
