@@ -30,7 +30,7 @@ SILENCE_SECONDS = 120
 """The time in seconds without a heartbeat after which another machine considers a process dead."""
 
 TURN_SECONDS = 1
-"""The interval in seconds at which `in_turn` checks whether the other process has released the file."""
+"""The interval in seconds at which `in_turn` retries a lock file that another process holds."""
 
 
 class TakenError(Exception):
@@ -100,13 +100,16 @@ def find_dead(folder: Path) -> list[Path]:
 
 
 def replace_note(descriptor: int, note: str) -> None:
-    """Replace the note in a liveness file that this process holds. A shorter note is padded with spaces."""
+    """Replace the note (free-form text) in a liveness file, the lock file that shows this process is alive.
+
+    A note that is shorter than the previous one is padded with spaces.
+    """
     # Overwrite the file in one call and never truncate it, so that a reader cannot find it empty.
     os.pwrite(descriptor, f"{machine_id()}\n{note}".encode().ljust(os.fstat(descriptor).st_size), 0)
 
 
 def read_live_notes(folder: Path) -> list[str]:
-    """Return the notes in the liveness files of a folder whose processes are still alive.
+    """Return the note (free-form text) that each live process has written into its lock file in a folder.
 
     This needs no write permission.
     """

@@ -48,7 +48,7 @@ enough that no other text reaches it by chance.
 
 _OTHER_SCRIPTS = ("cp1251", "koi8_r", "cp1253", "cp1255", "cp1256", "gb18030", "cp950", "cp932", "cp949")
 _MIN_EVIDENCE = 64
-"""The minimum number of non-ASCII bytes that statistical detection needs."""
+"""The minimum number of non-ASCII bytes that a text needs for its encoding to be guessed statistically."""
 _SAMPLE_BYTES = 1 << 14
 
 

@@ -36,7 +36,10 @@ class SourceSpec:
     thumbnails from them.
     """
     preview_stage: str
-    """The name of the last asset that needs no other source. `nextscale inspect` suggests building it."""
+    """The name of the last asset that can be built from this raw dataset alone, such as `t2i/captioned`.
+
+    `nextscale inspect` suggests building this asset.
+    """
     default_kind: str | None
     """The default for the source's `kind` key, or None if the recipe must set that key."""
     required_keys: tuple[str, ...]
@@ -66,9 +69,10 @@ class FamilySpec:
     teaches_editing: bool
     """Whether the family teaches a model to generate an image after reading an input image."""
     min_side_settings: Mapping[str, str]
-    """The recipe key that rejects small target images, keyed by the asset that first knows their sizes.
+    """A map from an asset's name to the recipe key that sets the minimum side of the family's target images.
 
-    These assets warn about images that are too small for a level (a training resolution).
+    Each asset is the first that knows the sizes of these images. It warns about images that are too small for
+    a level (a training resolution).
     """
 
 

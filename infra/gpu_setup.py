@@ -108,7 +108,10 @@ def _query_version(field: str) -> tuple[int, int] | None:
 
 
 def triton_problems() -> dict[str, SetupProblem | None]:
-    """Check each requirement of Triton, and return a map from its name to its problem, or to None if met."""
+    """Check that Triton has a C compiler, `Python.h` and a usable kernel cache on this machine.
+
+    Returns a map from the name of each requirement to its problem, or to None if the requirement is met.
+    """
     return {"C compiler": compiler_problem(), "Python.h": header_problem(), "kernel cache": cache_problem()}
 
 

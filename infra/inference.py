@@ -20,12 +20,13 @@ class Inference(Section):
     device: Literal["auto", "cpu", "cuda"] | None = None
     """The device for batch inference. Null uses the recipe's `device`.
 
-    Extraction, RAFT, `vlm` and plug-ins have their own settings for this.
+    Token extraction, RAFT (optical flow), `vlm` and plug-ins have their own device settings.
     """
     batch_size: int | None = Field(default=None, ge=1, le=4096)
     """The number of records per forward pass. Null chooses a size for the network and the device.
 
-    For extraction and RAFT, this is only an upper limit. The size is halved when a GPU runs out of memory.
+    For token extraction and RAFT (optical flow), this is only an upper limit. The size is halved when a GPU
+    runs out of memory.
     """
     precision: Literal["auto", "fp32", "bf16"] = "auto"
     """The floating-point precision. `auto` uses bf16 on GPUs that support it, and fp32 elsewhere.
@@ -47,5 +48,9 @@ class Inference(Section):
 
     @property
     def gpus(self) -> float | None:
-        """The value for `Resources.gpus`: `gpus_per_worker` for `cuda`, None for `auto`, and otherwise 0."""
+        """The number of GPUs to request for each inference worker, as the value of `Resources.gpus`.
+
+        It is `gpus_per_worker` for the device `cuda`, None (one GPU if there is any) for `auto`, and
+        otherwise 0.
+        """
         return {"auto": None, "cuda": self.gpus_per_worker}.get(self.device or "cpu", 0.0)

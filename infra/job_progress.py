@@ -89,7 +89,11 @@ class JobProgress(SilentReporter):
         self._count = (done, total, unit, rate)
 
     def figures(self, step: int, values: dict[str, float]) -> None:  # noqa: ARG002
-        """Store the latest metrics. Others keep their values, as the held-out loss is reported rarely."""
+        """Store the latest value of each training metric in `values`.
+
+        Metrics that are absent from `values` keep their earlier values, as the held-out loss is reported
+        rarely.
+        """
         self._metrics = self._metrics | values
 
     def snapshot(self) -> ProgressSnapshot:

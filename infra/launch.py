@@ -156,7 +156,10 @@ class RayJobsLauncher:
             )
 
     def machines(self, home: str) -> list[Machine]:
-        """Return the machines of the cluster's nodes, as they answered the checks of `require_ready`."""
+        """Return the memory, GPUs and network transport of each node of the Ray cluster.
+
+        The values come from the same node reports that `require_ready` checks.
+        """
         return [node.machine for node in _preflight(self.address, home).nodes if node.machine]
 
     def _start(self, client: JobSubmissionClient, job: str, spec: JobSpec[Any], report: Reporter) -> str:

@@ -34,7 +34,7 @@ MANIFEST = "manifest.parquet"
 INPUTS = "inputs"
 """The key in a training's manifest metadata that holds the hashes of its inputs, by asset name."""
 UNAVAILABLE = "unavailable"
-"""The key in a manifest's metadata that lists the settings whose models the job could not load.
+"""The key in a manifest's metadata for the list of settings that name a model the job could not load.
 
 While that list is not empty, every run tries the job again.
 """

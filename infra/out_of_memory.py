@@ -45,9 +45,9 @@ def is_out_of_memory(error: BaseException | None) -> bool:
 
 
 def raise_unless_check_is_off(problem: UserError) -> None:
-    """Raise the error of a failed advance check, unless NEXTSCALE_MEMORY_CHECK is set to `off`.
+    """Raise `problem` as a `UserError`, unless the user has set NEXTSCALE_MEMORY_CHECK=off to try anyway.
 
-    Use this for problems that are only predicted, such as too little memory or a faulty GPU setup.
+    Use this for problems that a check only predicts, such as too little memory or a faulty GPU setup.
     """
     if os.environ.get(CHECK_VARIABLE, "").lower() not in ("off", "0", "false"):
         fix = f"{problem.fix}. To try anyway, set {CHECK_VARIABLE}=off"

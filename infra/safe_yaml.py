@@ -25,7 +25,10 @@ MAX_DEPTH = 32
 """The maximum nesting depth of mappings and lists in a YAML file."""
 
 _SMALL = 30_000
-"""The maximum length of a text that the pure-Python parser may retry. It reads this much in a second."""
+"""The maximum length of a YAML text that is parsed again in pure Python if the fast parser rejects it.
+
+The Python parser reads this many characters in a second.
+"""
 
 
 LITERAL = re.compile(r"(-?(0|[1-9][0-9]{0,99})(\.[0-9]+)?([eE][-+]?[0-9]{1,2})?|[Tt]rue|[Ff]alse)\Z")
@@ -129,7 +132,7 @@ def convert_unquoted(values: Any) -> Any:
 
 
 def dump(values: Any, allow_unicode: bool) -> str:
-    """Serialise values as YAML, keeping the key order and quoting strings that look like a `LITERAL`."""
+    """Serialise values as YAML in their key order, quoting strings that look like numbers or booleans."""
     return yaml.dump(values, Dumper=_Dumper, sort_keys=False, allow_unicode=allow_unicode)
 
 

@@ -117,7 +117,7 @@ def is_absolute(uri: str) -> bool:
 
 
 def is_way(text: str) -> bool:
-    """Return whether a string is a relative path of the form that `way` returns, which starts with `../`."""
+    """Return whether a string starts with `../`, as all relative paths made by the function `way` do."""
     return text.startswith(_UP)
 
 

@@ -44,7 +44,10 @@ class Guard:
     """The path prefix of unguessable URLs, which may be read without the token and from other sites."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Pass an HTTP or websocket request on to `app` if it is allowed, and otherwise answer it here."""
+        """Pass an allowed HTTP or websocket request on to the wrapped `app`, with a limit on its body's size.
+
+        Any other HTTP request gets an error or a redirect, and any other websocket is closed.
+        """
         answer = None if scope["type"] == "lifespan" else self._answer(HTTPConnection(scope))
         if answer is None:
             await self.app(scope, _limit_body_size(receive), send)

@@ -66,9 +66,11 @@ def _validate(
     typed: dict[str, str],
     context: dict[str, Any],
 ) -> M:
-    """Validate `data` against the model, repairing what can be repaired, and raise a `UserError` otherwise.
+    """Validate a YAML file's values against a pydantic model, and return the model or raise a `UserError`.
 
-    `data` holds the file's values with the overrides `typed` applied. It may be modified.
+    `data` holds the file's values with the `--set` overrides `typed` applied. Two kinds of error are repaired
+    in `data` itself. Keys are dropped if an override of their section's `kind` made them invalid. A value
+    that should be a string gets back the text that the user wrote.
     """
     while True:
         try:
@@ -233,9 +235,10 @@ def _get(data: Any, location: list[Key]) -> Any:
 
 
 def _find_typed_text(node: yaml.Node | None, typed: dict[str, str], location: list[Key]) -> str | None:
-    """Return the text that the user wrote for a location, in an override or in the file.
+    """Return the unparsed text that the user wrote for a setting, in a `--set` override or in the YAML file.
 
-    Returns None if the location is missing, or holds a mapping or a list in the YAML.
+    `location` is the list of keys and indices that leads to the setting. Returns None if the setting is
+    missing, or holds a mapping or a list in the YAML.
     """
     for key, text in reversed(typed.items()):
         keys = key.split(".")
@@ -349,7 +352,10 @@ def _child(node: yaml.Node | None, part: Key) -> tuple[yaml.Node, yaml.Node] | N
 
 
 def _known_keys(model: type[BaseModel], location: list[Key]) -> list[str]:
-    """Return the keys that are allowed at a location, across all models that are valid there."""
+    """Return the field names allowed in the nested section of a model to which the keys in `location` lead.
+
+    If the section is a union of several models, the fields of all that are valid there are returned.
+    """
     models = [model]
     for part in location:
         fields = [m.model_fields[str(part)].annotation for m in models if str(part) in m.model_fields]
@@ -382,7 +388,11 @@ def _find_meant_keys(model: type[BaseModel], data: dict[str, Any], dotted: str) 
         keys = [key for key in keys if key[-1] == typed[-1]]
 
     def has_typed_parts(key: tuple[str, ...], similarity: float) -> bool:
-        """Return whether a key ends in the last typed part, and contains the other typed parts in order."""
+        """Return whether a valid key matches the dotted key that the user typed, which may omit parent keys.
+
+        The last parts of both must match, and the user's other parts must occur in `key` in order. Two parts
+        match if their `difflib` ratio is at least `similarity`.
+        """
         groups = iter(key[:-1])
         return _is_similar(typed[-1], key[-1], similarity) and all(
             any(_is_similar(part, group, similarity) for group in groups) for part in typed[:-1]

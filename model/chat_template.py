@@ -30,11 +30,13 @@ def processor_template(folder: Path) -> str | None:
 
 
 def extract_turn_separators(tokenizer: Any) -> tuple[str, str, str] | None:
-    """Return the chat template's text before the first question, before an answer, and after an answer.
+    """Return the three strings with which a tokenizer's chat template separates the turns of a dialogue.
 
-    The second text is taken from the last answer, which is the one that the model is to write. Only there
-    does Qwen3's template close the thinking block. The third text reaches up to the next question. Returns
-    None if there is no template, or if it cannot render such a dialogue.
+    They are the text before the first question, between a question and its answer, and between an answer and
+    the next question. The second is taken from the last answer, which is the one that the model is to write.
+    Only there does Qwen3's template close the thinking block.
+
+    Returns None if there is no template, or if it cannot render such a dialogue.
     """
     pieces = _split_rendered_template(tokenizer, _TURNS)
     return (pieces[0], pieces[3], pieces[2]) if pieces else None

@@ -26,7 +26,10 @@ LEVELS = {256: 12, 512: 16, 1024: 18}
 """The number of scales of a square image at each of the paper's resolution levels (A.1)."""
 
 PRINTED_PREFIX = 100
-"""The number of prompt tokens needed to reproduce the numbers in eq. 10. A.2 does not mention them."""
+"""The prompt length in tokens that reproduces the FLOP count printed in the paper's eq. 10.
+
+The paper's analysis of FLOPs (A.2) does not mention a prompt.
+"""
 
 
 @dataclass(frozen=True)
@@ -59,7 +62,10 @@ PRINTED_NEXTFLOW = LayerCost(122_208, 256_215_912)
 
 @dataclass(frozen=True)
 class Reading:
-    """One interpretation of which forward passes the paper's eq. 10 sums over, with the resulting cost."""
+    """A named interpretation of the paper's ambiguous FLOP formula for an image (eq. 10), with its cost.
+
+    Interpretations differ in the forward passes that they sum over, such as with or without a prompt.
+    """
 
     name: str
     cost: LayerCost
@@ -95,11 +101,11 @@ def layer_cost(passes: Sequence[Pass]) -> LayerCost:
 
 
 def cached_passes(lengths: Sequence[int], own: bool = True) -> list[Pass]:
-    """Return the (queries, keys) of each forward pass with a key-value cache, as in eq. 10.
+    """Return the numbers of queries and keys in each forward pass with a key-value cache, as in eq. 10.
 
     Args:
         lengths: the number of new tokens in each pass. Only these tokens are computed.
-        own: whether s_kv includes the tokens of the pass itself, as in attention, or only earlier tokens.
+        own: whether a pass's keys (s_kv) include its own tokens, as in attention, or only earlier tokens.
 
     Raises:
         ValueError: a length is negative.
@@ -149,9 +155,10 @@ def mmdit_cost(schedule: ScaleSchedule) -> LayerCost:
 
 
 def readings(schedule: ScaleSchedule, prefix: int = PRINTED_PREFIX) -> tuple[Reading, ...]:
-    """Return NextFlow's per-layer cost under each interpretation of eq. 10.
+    """Return NextFlow's per-layer FLOPs for one image under four interpretations of the paper's eq. 10.
 
-    The interpretations are suggested by the equation's text, by its numbers and by Figure 24.
+    They differ in whether a prompt is counted, whether a scale attends to itself, and whether the grids are
+    the schedule's or grow uniformly. The equation's text, its numbers and Figure 24 suggest them.
 
     Args:
         prefix: the number of prompt tokens, which are computed in one pass before the first scale.

@@ -24,9 +24,10 @@ from nextscale.model.download_progress import track_download
 from nextscale.model.git_lfs import explain_lfs_pointers
 
 PIN = "@@"
-"""The separator between a model's name and the commit that nextscale has pinned it to.
+"""The separator between a Hugging Face model's name and its pinned commit, as in `owner/name@@commit`.
 
-Unlike a revision after a single `@`, the pinned commit does not count as part of the name.
+nextscale appends this commit itself. Unlike a revision after a single `@`, it does not count as part of the
+name, so error messages omit it.
 """
 
 _PART = r"\w[\w.+-]*"
@@ -208,7 +209,10 @@ def _find_served_commit(repository: str, branch: str | None) -> str:
 
 
 def _request_file_commit(repository: str, revision: str) -> str:
-    """Make the two requests that start a download, and return the commit that the hub reports for a file."""
+    """Return the commit from which Hugging Face serves a repository's files at a revision.
+
+    This makes the two requests that start a download: it lists the files, and fetches one file's metadata.
+    """
     entries = huggingface_hub.list_repo_tree(repository, revision=revision, recursive=True)
     files = [one.path for one in entries if isinstance(one, huggingface_hub.RepoFile)]
     if not files:

@@ -15,7 +15,7 @@ from torch.nn import functional
 
 _SIDE = 3
 _CONVOLUTION_WEIGHT = 0.5
-"""The weight of the convolution's output in the result. The unconvolved codes get the remaining weight."""
+"""The weight of the convolution in VAR's residual mix of a scale: (1 - w) * codes + w * conv(codes)."""
 
 
 def filter_width(channels: int) -> int:
@@ -44,7 +44,10 @@ def convolve(codes_BChw: Tensor, filters_LF: Tensor | None, scale: int, scales: 
 
 
 def _nearest(place: float, count: int) -> int:
-    """Return the index of the convolution nearest to `place`, if `count` are spread evenly over 0..1.
+    """Return the index of the residual convolution, out of `count` shared ones, that a scale uses.
+
+    `place` is the scale's relative position, from 0 (first) to 1 (last). The convolutions are spread evenly
+    over that range, and the nearest is chosen.
 
     Two of VAR's ten scales lie exactly between two convolutions. Rounding decided which convolution they were
     trained with, so this repeats the operations of `numpy.linspace` in the same order.

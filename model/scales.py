@@ -17,7 +17,10 @@ from typing import Literal
 Grid = tuple[int, int]
 
 TABLE_14_STEPS = (1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 48, 64)
-"""The side of the square grid at each of the 18 scales (n_k in the rule)."""
+"""The side, in tokens, of a square image's grid at each of the 18 scales of the paper's Table 14.
+
+For any aspect ratio, the grid of scale k is the finest grid times the k-th of these sides (n_k) over 64.
+"""
 
 TABLE_14_FINAL_GRIDS: tuple[Grid, ...] = (
     (32, 128), (32, 124), (32, 120), (32, 116), (36, 112), (36, 104), (36, 108), (40, 100), (40, 96),
@@ -139,7 +142,11 @@ def var(pixels: Literal[256, 512, 1024]) -> ScaleSchedule:
 def level_schedules(
     schedule: Literal["table14"] | Sequence[int], scales: int | None, cell: int, margin: int = 0
 ) -> tuple[ScaleSchedule, ...]:
-    """Return the schedules of a recipe's level: the rows of Table 14, or one schedule of square grids."""
+    """Return the scale schedules (grid sizes from coarse to fine) that a recipe's level trains on.
+
+    `table14` gives one schedule per aspect ratio from the paper's Table 14, cut to the first `scales` scales.
+    A list of sides gives a single schedule of square grids.
+    """
     if isinstance(schedule, str):
         if schedule != "table14" or scales is None:
             raise ValueError(

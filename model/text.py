@@ -37,7 +37,10 @@ class _SystemMarkers:
     question: Ids
     """The ids between the system prompt and the first question."""
     space: str
-    """The trailing space of `begin`, if any. It is tokenised with the first word of the system prompt."""
+    """The space that ends the chat template's text before a system prompt, or an empty string.
+
+    The space is tokenised with the first word of the system prompt.
+    """
     question_space: str
 
 
@@ -57,10 +60,15 @@ class Markers:
     go_on: Ids
     """The ids between the token that ends an answer and the next question."""
     question_space: str = ""
-    """The trailing space of a marker like `User: `, if any. It is tokenised with the question's first word.
+    """The space that ends the chat template's text before a question, as in `User: `, or an empty string.
+
+    The space is tokenised with the first word of the question.
     """
     answer_space: str = ""
-    """The trailing space of the marker before an answer, if any. It is tokenised with the first word."""
+    """The space that ends the chat template's text before an answer, or an empty string.
+
+    The space is tokenised with the first word of the answer.
+    """
     system: _SystemMarkers | None = None
     """The ids around a system prompt, or None if the chat template has no turn for a system prompt."""
 

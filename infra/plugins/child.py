@@ -37,10 +37,10 @@ class Problem:
     what: str
     frames: Frames = ()
     is_misshapen: bool = False
-    """Whether the failure is that a call did not return exactly one value per input."""
+    """Whether the plug-in failed by not returning exactly one value per input of its batch."""
     is_out_of_memory: bool = False
     refusal: tuple[str, str, str] | None = None
-    """The `what`, `where` and `fix` of the plug-in's exception if it was a `UserError`, and otherwise None.
+    """The message, location and advice of the `UserError` that the plug-in raised; None for other failures.
     """
 
 
@@ -70,7 +70,10 @@ class _LoadedPlugin:
         return (*_definition(self._call), (module.__file__ or place, 1))
 
     def bind(self, options: dict[str, Any], device: str) -> None:
-        """Check that the target accepts the options, and store them. Add `device` if the target takes it."""
+        """Check that the plug-in's function or class accepts `options` as keyword arguments, and store them.
+
+        `device` is added to the options if the plug-in has a parameter of that name.
+        """
         if not callable(self._call):
             raise TypeError(f"the target is {describe_value(self._call)}, not a function or a class")
         if "device" in _parameters(self._call):
@@ -79,7 +82,10 @@ class _LoadedPlugin:
         self._options = options
 
     def build(self) -> None:
-        """Instantiate the target with the options if it is a class. A function gets them on each call."""
+        """Instantiate the plug-in with its stored options if it is a class.
+
+        A plug-in that is a function needs no instance, and gets the options on each call instead.
+        """
         if inspect.isclass(self._call):
             self._call, self._options = self._call(**self._options), {}
 
@@ -112,7 +118,10 @@ class _LoadedPlugin:
         self._stream = (_check_value(check, value, values) for value in values)
 
     def advance(self) -> list[Any]:
-        """Return the next value of the plug-in's stream in a one-item list, or an empty list at the end."""
+        """Return the next value of the list or generator that the plug-in returned to `begin`.
+
+        The value is wrapped in a one-item list. An empty list means that there are no more values.
+        """
         return next(([value] for value in self._stream), [])
 
     def _function(self, method: str | None) -> Any:

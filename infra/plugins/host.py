@@ -36,12 +36,15 @@ A short `timeout` is meant for calls, but importing torch on a busy machine take
 """
 
 MAX_TIMEOUTS = 5
-"""The number of calls on single inputs that may time out before the job fails, if no call has succeeded."""
+"""The number of plug-in calls on a single input that may time out before the job fails.
+
+The limit applies only until the plug-in's first successful call.
+"""
 
 MAX_CRASHES = 32
-"""The number of calls on single inputs that may crash the plug-in before the job fails.
+"""The number of calls on a single input that may crash the plug-in's process before the job fails.
 
-This limit and the one on timeouts apply only until the plug-in's first successful call. Until then, repeated
+Like `MAX_TIMEOUTS`, this limit applies only until the plug-in's first successful call. Until then, repeated
 failures suggest a fault in the plug-in rather than in the inputs, and each failure costs a new process.
 """
 
@@ -57,11 +60,14 @@ class PluginError(UserError):
     """A failure of a plug-in. `where` is the file and line in the user's code."""
 
     detail: str = ""
-    """The message for catalogues, without folders or memory addresses: `mine.py:7: ValueError: too dark`."""
+    """The error message to store in the catalogue, the table that says why a record was not kept.
+
+    It has no folders or memory addresses, as in `mine.py:7: ValueError: too dark`.
+    """
     cause: str = "raised"
     """The kind of failure: `raised`, `misshapen` (wrong number of values), `hung`, `died` or `memory`."""
     refusal: tuple[str, str, str] | None = None
-    """The `what`, `where` and `fix` of the plug-in's exception if it was a `UserError`, and otherwise None.
+    """The message, location and advice of the `UserError` that the plug-in raised; None for other failures.
     """
 
 
@@ -92,7 +98,10 @@ class Host:
         self._definition: Frames = ()
         self._process: _Process | None = None
         self._in_vain: list[str] | None = []
-        """The `cause` of each failed call on a single input so far, or None once any call has succeeded."""
+        """The kind of failure, such as `hung` or `died`, of each failed plug-in call on a single input.
+
+        It is None once any call has succeeded.
+        """
         self._fitting: int | None = None
         """The reduced batch size after a GPU ran out of memory, or None if that has not happened."""
         self._load()

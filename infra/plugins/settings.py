@@ -167,9 +167,10 @@ def _children(node: Any) -> Mapping[Any, Any]:
 
 
 def _mentions(node: Any, target: str) -> bool:
-    """Return whether nested values contain this very `target` string object, compared by identity.
+    """Return whether nested dictionaries and lists contain the string object `target` itself (`is`).
 
-    An equal string from `--set` must not match, because it may refer to a file in another folder.
+    `target` is a plug-in's import path, such as `mine.py:name`. An equal string from `--set` must not match,
+    because it may refer to a file in another folder.
     """
     return node is target or any(_mentions(child, target) for child in _children(node).values())
 

@@ -35,7 +35,10 @@ class Source:
     """The contents of all source files that the plug-in may import, keyed by their path relative to `root`.
     """
     checksum: str
-    """The checksum of the code that the target uses, ignoring its module's other definitions and imports."""
+    """The checksum of the source code that the plug-in's function or class depends on.
+
+    Unrelated definitions and imports in the same module do not affect it.
+    """
 
 
 def is_file(target: str) -> bool:
@@ -93,10 +96,10 @@ def _installed_roots(top: str) -> list[Path]:
 
 
 def _read(target: str, root: Path, entry: list[str], package: str | None, has_version: bool) -> Source | None:
-    """Read and hash the files in `entry` and their imports. Return None if they cannot be read.
+    """Read a plug-in's source files and the files that they import, and return them with their checksum.
 
-    The last file in `entry` is the target's module. For an installed `package`, only imports within that
-    package are followed.
+    `entry` lists the files to start from, and its last file defines the plug-in. For an installed `package`,
+    only imports within that package are followed. Returns None if the files cannot be read.
     """
     try:
         files = _collect_imported_files(root, entry, package, {})

@@ -17,14 +17,14 @@ from functools import lru_cache
 
 _BY_NAME = frozenset({"globals", "locals", "vars", "eval", "exec", "modules"})
 _BY_ATTRIBUTE = frozenset({"modules", "__globals__", "__dict__"})
-"""The attributes through which code can reach a definition without naming it.
+"""The attribute names, such as `__dict__`, through which Python code can look up definitions dynamically.
 
 An attribute that is called does not count, so that `modules()` of a torch model is not mistaken for
 `sys.modules`.
 """
 
 _MODULE_INTROSPECTION = frozenset({"getattr", "getmembers", "vars", "__dict__"})
-"""The names through which an importing file can reach a module's definitions without naming them."""
+"""The names, such as `getattr`, with which code can look up an imported module's definitions dynamically."""
 
 _PLAIN_DECORATORS = frozenset({"cache", "lru_cache", "dataclass", "no_grad", "inference_mode"})
 """The decorators known to have no side effects. Any other decorator may register what it decorates."""

@@ -19,7 +19,10 @@ from nextscale.infra.manifest import digest
 from nextscale.infra.plugins.settings import Plugin, plugins_in
 
 _TRUSTED_MARKERS: set[Path] = set()
-"""The paths of the trust markers set by this process, in case the user's state folder is not writable."""
+"""The paths of the marker files with which this process has recorded that the user trusts a plug-in.
+
+The paths are also kept in memory, in case the files cannot be written to the user's state folder.
+"""
 
 
 def trust(settings: Any) -> None:

@@ -26,7 +26,10 @@ LLOYD_ROUNDS = 4
 SEMANTIC_ROUNDS = 8
 
 LENGTH_OF_A_SCALE = 2 / 3
-"""The mean length that each scale adds to a feature vector. Each scale adds one code of unit length."""
+"""The mean growth per scale in the norm of a quantised feature, which sums one unit-length code per scale.
+
+The PCA initialisation of the encoder uses it to give features about the norm that the codes can reach.
+"""
 
 
 @dataclass(frozen=True)
@@ -54,7 +57,9 @@ def initialize_codebook(
     generator: torch.Generator,
     damped: bool = False,
 ) -> None:
-    """Initialise a tokenizer's linear path, if it has one, and then fit its codebook to a batch of images.
+    """Initialise a tokenizer's codebook with k-means on the features of a batch of images.
+
+    If the tokenizer has linear shortcuts around its CNNs (`linear_path`), they are first initialised by PCA.
 
     Call this once before training from scratch, with a few hundred images if available. Use `damped` for a
     tokenizer without `unit_codes`, where plain k-means oscillates on images with flat areas.

@@ -41,7 +41,10 @@ class TokenizerConfig:
     """The probability of dropping each scale, except the first and the last, during training."""
 
     stem: int = 1
-    """The side of the pixel blocks that the CNNs fold into channels. The paper has 1; more is cheaper."""
+    """The side of the pixel blocks that the CNNs fold into channels (space-to-depth) to lower the resolution.
+
+    The paper has 1, which folds nothing. Larger values need less compute.
+    """
     multipliers: tuple[int, ...] = (1, 1, 2, 2, 4)
     latent_channels: int = 256
     """The number of channels between each CNN and its projection to or from the codes."""
@@ -94,9 +97,9 @@ class TokenizerConfig:
     """The number of convolutions, shared among scales, applied to upsampled codes before summing. VAR has 4.
     """
     vision_resized_patch: int | None = None
-    """The side in pixels of the semantic encoder's patches, if it differs from the side of a cell.
+    """The side in pixels of the semantic encoder's patches, if it differs from the tokenizer's `stride`.
 
-    The encoder then sees the image resized to one patch per cell.
+    The encoder then sees the image resized so that it has one patch per position of the finest token grid.
     """
     vision_activation: str | None = None
     """The semantic encoder's activation, by its name in transformers or `swiglu`. Null uses its default."""
@@ -134,7 +137,10 @@ class TokenizerConfig:
 
     @property
     def stride(self) -> int:
-        """The side in pixels of a cell of the finest grid, which is also the area of one semantic patch."""
+        """The tokenizer's downsampling factor: the side in pixels that one token of the finest grid covers.
+
+        One patch of the semantic encoder covers the same area.
+        """
         return self.vision_patch or self.cnn_stride
 
     @property
@@ -221,7 +227,7 @@ _SHORT_TRAINING: dict[str, Any] = {
     "semantic_decoder_layers": 1,
     "semantic_decoder_heads": 4,
 }
-"""The settings that all presets for short trainings share."""
+"""The `TokenizerConfig` values, such as narrow CNNs, shared by the presets meant for short trainings."""
 
 _PRESETS: dict[str, dict[str, Any]] = {
     "nextflow": {},

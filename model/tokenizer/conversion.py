@@ -190,7 +190,11 @@ def _make_weights(
 
 
 def shape_of(shapes: Mapping[str, Shape], name: str, dimensions: int) -> Shape:
-    """Return the shape of a named tensor. Raise ValueError if it is missing or has other `dimensions`."""
+    """Return the shape of a checkpoint's tensor by name, checking that it has `dimensions` dimensions.
+
+    Raises:
+        ValueError: the tensor is missing or empty, or has another number of dimensions.
+    """
     found = shapes.get(name)
     if found is None or len(found) != dimensions or 0 in found:
         what = "is missing" if found is None else f"is {found}, but should have {dimensions} dimensions"

@@ -19,10 +19,16 @@ from nextscale.model.tokenizer.quantizer import full_float32, nearest_codes, ran
 from nextscale.model.tokenizer.tokenizer import ImageTokenizer
 
 SCALES = 2
-"""The number of scales of a dictionary tokenizer: the 1x1 grid of every schedule, and the full grid."""
+"""The number of scales of a tokenizer whose codes are sampled from the data's own features.
+
+The two scales are the 1x1 grid with which every schedule starts, and the full grid.
+"""
 
 _MAX_FEATURE_VALUES = 2**28
-"""The maximum number of feature values that are held in memory. Images beyond this limit are ignored."""
+"""The maximum number of feature values held in memory as candidates when codes are sampled from the data.
+
+Images beyond this limit are ignored.
+"""
 _ROUNDS, _BLOCK = 128, 256
 
 

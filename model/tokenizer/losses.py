@@ -37,7 +37,10 @@ class LossWeights:
     commitment: float = 0.25
     semantic: float = 1.0
     clamp: bool = False
-    """Whether a reconstructed value beyond [-1, 1] counts as exact where the true pixel is at that limit."""
+    """Whether the loss clamps reconstructions to [-1, 1] where the true pixel is exactly -1 or 1.
+
+    Overshooting pure black or white then costs nothing.
+    """
     l1: float = 0.0
     """The weight of the pixels' mean absolute error. `reconstruction` weights their mean squared error."""
     margin: float = 0.0
@@ -110,9 +113,10 @@ class TokenizerLoss(nn.Module):
 
     @torch.no_grad()
     def reconstruct(self, images_BCHW: Tensor, schedule: ScaleSchedule, generator: torch.Generator) -> Tensor:
-        """Return the reconstructions that `forward` would, without computing losses or counting code usage.
+        """Encode and decode images as in a training step, without computing losses or counting code usage.
 
-        The two match if the generator is in the same state.
+        The reconstructions equal those of `forward` if the generator, which drops scales, is in the same
+        state.
         """
         return self._decode(images_BCHW, self._quantize(images_BCHW, schedule, generator), schedule)[1]
 
@@ -130,7 +134,11 @@ class TokenizerLoss(nn.Module):
     def _decode(
         self, images_BCHW: Tensor, quantized: Quantized, schedule: ScaleSchedule
     ) -> tuple[Tensor, Tensor]:
-        """Decode quantised features, and return the raw output and the version that the losses use."""
+        """Decode quantised features to images, and return them both raw and as the losses compare them.
+
+        With the loss option `clamp` or `margin`, the second result is clamped to [-1, 1] where the true pixel
+        is at that limit. Otherwise the two are the same.
+        """
         decoded_BCHW = self.tokenizer.reconstruct(quantized.features, schedule).float()
         clamp = self._weights.clamp or self._weights.margin
         return decoded_BCHW, _clamp_saturated(decoded_BCHW, images_BCHW) if clamp else decoded_BCHW

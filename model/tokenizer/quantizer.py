@@ -191,7 +191,10 @@ def nearest_codes(
 
 
 def _select_by_rank(scores_mV: Tensor, nearest_m: Tensor, ranks_m: Tensor) -> Tensor:
-    """Return the index of the code with the given rank for each vector. Rank 0 reuses `nearest_m`."""
+    """Return, for each vector, the index of its k-th nearest code by `scores_mV`, with k from `ranks_m`.
+
+    Rank 0 is the nearest code, which is taken from `nearest_m`.
+    """
     places_j = ranks_m.nonzero()[:, 0]
     if not len(places_j):
         return nearest_m

@@ -50,9 +50,10 @@ class Correction:
 def draw_ranks(
     schedule: ScaleSchedule, correction: Correction, generators: Sequence[torch.Generator]
 ) -> Tensor:
-    """Sample, for self-correction, the rank [B, N] of the code that each token takes. 0 is the nearest code.
+    """Sample which of its nearest codes each token takes as a noisy input for self-correction training.
 
-    Each image uses only its own CPU generator, so that its codes are the same in every batch.
+    Returns ranks [B, N], where 0 is the nearest code and 1 the second nearest. Each image uses only its own
+    CPU generator, so that its codes are the same in every batch.
     """
     tokens, ranks = schedule.tokens, []
     for generator in generators:

@@ -29,7 +29,10 @@ from nextscale.model.tokenizer.conversion import (
 RESIDUAL = "quantize.quant_resi"
 
 _SHARING = re.compile(rf"^{RESIDUAL}\.(?:qresi_ls\.(\d+)|qresi)\.")
-"""The pattern of the names of partly and fully shared residual convolutions. Unshared ones are numbered."""
+"""A regular expression for the tensor names of VAR's residual convolutions when scales share them.
+
+It matches partly shared (`qresi_ls.N`) and fully shared (`qresi`) ones. Unshared ones have only a number.
+"""
 
 _MODULES = {
     "pixel_encoder.enter.1.@": r"encoder.conv_in.\1",

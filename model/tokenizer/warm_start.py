@@ -17,7 +17,10 @@ from nextscale.model.tokenizer.codebook import fit_semantic_codes
 from nextscale.model.tokenizer.tokenizer import ImageTokenizer
 
 _SPREAD = 0.4
-"""The maximum deviation from 0.5 of the random fraction by which a weight is split between two channels."""
+"""The half-width of the random ratio, around 0.5, at which widening a decoder splits a weight in two.
+
+Widening duplicates each channel (Net2Net), and divides the weights that read it between the two copies.
+"""
 
 
 @torch.no_grad()

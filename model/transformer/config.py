@@ -23,7 +23,10 @@ Passes = Literal[1, 2, 4, 8, 16]
 
 _T = TypeVar("_T")
 Option = Annotated[_T, "option"]
-"""The annotation for a field that a recipe can set under `model`. Its default must not change old models."""
+"""The type annotation that marks a config field as one that a recipe can set under `model`.
+
+The default of such a field must keep the behaviour of models that were saved before the field existed.
+"""
 
 _ALWAYS_WRITTEN = (
     *("rope_theta", "norm_epsilon", "tie_embeddings", "max_scales", "coordinate_range", "rope_axes"),
@@ -71,7 +74,10 @@ class TransformerConfig:
     """The assignment of RoPE frequencies to the three axes: alternating, or Qwen's sections (1/4, 3/8, 3/8).
     """
     position_offset: PositionOffset = "scale"
-    """The RoPE axes of an image that are offset by the position of its `<boi>`. `none` is eq. 1 as printed.
+    """The RoPE axes on which an image's coordinates are shifted by its start position in the document.
+
+    `scale` shifts only the scale axis, and `all` also rows and columns. `none` is the paper's eq. 1 as
+    printed.
     """
     input_features: Option[InputFeatures] = "residual"
     """The input for predicting a scale: the previous scale's codes alone, or the sum of all previous scales.
@@ -99,7 +105,10 @@ class TransformerConfig:
     experts: int = 0
     """The number of experts in each feed-forward layer. 0 makes the layers dense."""
     active_experts: int = 0
-    """The number of experts that process each position. Together they have `intermediate` channels."""
+    """The number of experts that process each position in a mixture-of-experts layer.
+
+    Their widths add up to `intermediate`, the width of a dense feed-forward layer.
+    """
     begin_id: int | None = None
     """The id of the text token that starts every document, if the language model was trained with one."""
     head_channels: int | None = None
@@ -116,7 +125,9 @@ class TransformerConfig:
     """The wavelength, in positions, from which RoPE scaling divides a frequency by the full `rope_slowdown`.
     """
     residual_convolutions: int = 0
-    """The number of residual convolutions in the image tokenizer, as in VAR's. Sums of scales include them.
+    """The number of convolutions that the image tokenizer applies to upsampled codes, as VAR's does.
+
+    The transformer applies the same convolutions whenever it sums the codes of several scales.
     """
     extra_inputs: Option[tuple[ExtraInput, ...]] = ()
     """The additional features that are added to the input of each image cell.
@@ -128,9 +139,10 @@ class TransformerConfig:
     separate_heads: Option[bool] = False
     """Whether training uses separate softmaxes for text ids and image codes, as generation does."""
     passes: Option[Passes] = 1
-    """The maximum number of passes in which a scale is predicted, each conditioned on the earlier passes.
+    """The maximum number of interleaved groups (passes) in which the codes of one scale are predicted.
 
-    Small grids get fewer passes. See `passes.py`.
+    Each pass is conditioned on the earlier passes, and 1 predicts a whole scale at once. Small grids get
+    fewer passes. See `passes.py`.
     """
 
     def __post_init__(self) -> None:
@@ -280,8 +292,8 @@ _PRESETS = {
     "2b": (2048, 28, 16, 2, 8192, 1_000_000.0),
     "7b": (3584, 28, 28, 4, 18944, 1_000_000.0),
 }
-"""The values of `_PRESET_FIELDS` for each named model size. `7b` has the shapes of Qwen2.5-7B.
+"""The width, layers, heads, key-value heads, feed-forward width and RoPE theta of each named model size.
 
-The small presets have a lower `rope_theta`, because they have few frequencies, and low frequencies cannot
-tell cells apart.
+`7b` has the shapes of Qwen2.5-7B. The small presets have a lower `rope_theta`, because they have few
+frequencies, and low frequencies cannot tell cells apart.
 """

@@ -55,10 +55,11 @@ def flops_per_pair(config: TransformerConfig) -> float:
 
 
 def allowed_pairs(parts: Sequence[Part], context_mode: ContextMode) -> int:
-    """Count the (query, key) pairs that a document's attention mask allows (P), ignoring passes.
+    """Count the (query, key) pairs that a document's attention mask allows, for estimating its FLOPs.
 
-    A model with passes costs the same. Its cells are interleaved, so the kernels compute the scores of a
-    whole scale and then mask some of them.
+    Each scale counts as attending to all of itself, even if the model predicts it in several passes. The
+    passes' cells are interleaved, so the kernels compute the scores of a whole scale and then mask some of
+    them.
     """
     pairs = seen = 0
     for part in parts:

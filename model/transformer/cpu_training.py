@@ -24,7 +24,10 @@ IN_LOSS: ContextVar[bool] = ContextVar("in_loss", default=False)
 
 @contextmanager
 def in_loss(is_so: bool = True) -> Iterator[None]:
-    """Set `IN_LOSS` during the block, which enables the CPU training kernels."""
+    """Mark the block as computing the training loss, which enables the fast CPU RMSNorm and RoPE.
+
+    This sets the context variable `IN_LOSS` to `is_so`, and restores it afterwards.
+    """
     token = IN_LOSS.set(is_so)
     try:
         yield
@@ -33,7 +36,10 @@ def in_loss(is_so: bool = True) -> Iterator[None]:
 
 
 def trains_on_cpu(x: Tensor) -> bool:
-    """Return whether the CPU training kernels apply: `x` is fp32 on a CPU, in an uncompiled loss."""
+    """Return whether to use the hand-written CPU versions of RMSNorm and RoPE for the tensor `x`.
+
+    They apply if `x` is fp32 on a CPU, the training loss is being computed, and torch is not compiling.
+    """
     is_plain = not torch.compiler.is_compiling() and x.device.type == "cpu" and x.dtype == torch.float32
     return is_plain and IN_LOSS.get()
 

@@ -197,9 +197,10 @@ class Decoder(nn.Module):
 def _checkpoint_contexts(
     layer: nn.Module,
 ) -> tuple[AbstractContextManager[None], AbstractContextManager[None]]:
-    """Return the contexts for gradient checkpointing's `context_fn`.
+    """Return the forward and recomputation context managers for gradient checkpointing's `context_fn`.
 
-    They make the recomputation use the same adapter state and `IN_LOSS` value as the forward pass.
+    The second restores two switches to their values in the forward pass: whether the layer's low-rank adapter
+    is on, and whether the CPU training kernels are enabled (`IN_LOSS`).
     """
     is_on, is_in_loss = any(getattr(part, "is_on", False) for part in layer.modules()), IN_LOSS.get()
 

@@ -21,13 +21,20 @@ from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import PackedBatch
 
 _WAVES = 16
-"""The number of frequencies per axis in the `position` input, enough to separate 16 cells linearly."""
+"""The number of sine and cosine frequencies per axis that encode an image token's position as an input.
+
+They are enough to separate 16 rows or columns linearly.
+"""
 _WINDOW_CELLS = 9
 """The number of cells in a 3 x 3 neighbourhood."""
 
 
 class ExtraInputs(nn.ModuleDict):
-    """The small networks, one for each of the config's `extra_inputs`, that add to a cell's input."""
+    """The small networks that add optional features to the input embedding of each image token.
+
+    There is one network for each of the config's `extra_inputs`: the token's position, its neighbours, the
+    previous image in the document, or the prompt.
+    """
 
     def __init__(self, config: TransformerConfig) -> None:
         super().__init__()
@@ -55,7 +62,12 @@ class ExtraInputs(nn.ModuleDict):
                 nn.init.zeros_(layers[-1].weight)
 
     def features(self, own_ICHW: Tensor, source_IMF: Tensor | None) -> list[Tensor]:
-        """Build each per-cell network's input [I, M, F] from the cells' features and `source_features`."""
+        """Build the features [I, M, F] of each image token for the enabled extra inputs, one tensor for each.
+
+        `position` gets sines and cosines of the token's location. `neighbours` gets the differences within
+        each 3 x 3 window of the feature map `own_ICHW`. `source` gets `source_IMF`, the comparison with the
+        document's previous image from `source_features`, or zeros if that is None.
+        """
         images, _, height, width = own_ICHW.shape
         found = []
         for name, size in zip(self._of_cells, self.widths, strict=True):
@@ -70,7 +82,10 @@ class ExtraInputs(nn.ModuleDict):
         return found
 
     def forward(self, features: Tensor) -> Tensor:
-        """Apply each network to its part of the concatenated features, and sum the outputs to [..., E]."""
+        """Project the concatenated extra features of image tokens to one embedding [..., E] per token.
+
+        Each extra input, such as position or neighbours, has its own network, and their outputs are summed.
+        """
         parts = zip(self._of_cells, torch.split(features, self.widths, dim=-1), strict=True)
         return torch.stack([self[name](part) for name, part in parts]).sum(0)
 
@@ -100,7 +115,11 @@ def source_features(source_ICHW: Tensor, so_far_ICHW: Tensor) -> Tensor:
 
 
 def optional_source_features(sources: Sequence[Tensor | None], so_far_ICHW: Tensor) -> Tensor:
-    """Compute `source_features` for images whose sources [C, H, W] differ in size. None gives zeros."""
+    """Build features [I, M, F] that compare each partly generated image with the previous image (source).
+
+    This applies `source_features` image by image, so the sources [C, H, W] may differ in size. An image whose
+    source is None gets zeros.
+    """
     images, codes, height, width = so_far_ICHW.shape
     found_IMF = so_far_ICHW.new_zeros(images, height * width, (_WINDOW_CELLS + 1) * codes)
     for number, source_CHW in enumerate(sources):

@@ -212,7 +212,11 @@ def _capacity(writer: Writer, config: TransformerConfig, scales: int) -> int:
 
 
 def _branches(requests: Sequence[Request], sampling: SamplingOptions) -> list[Branch]:
-    """Return the guidance branches that need rows: `everything`, and any with a weight at some scale."""
+    """Return the branches of classifier-free guidance that must be computed for a batch of requests.
+
+    The fully conditioned branch `everything` is always included. The image-only branch `images` and the
+    unconditional branch `nothing` are included if they have a non-zero weight at any scale.
+    """
     found: set[Branch] = {"everything"}
     for request in requests:
         scales = len(request.schedule.grids) if request.schedule else 0
@@ -223,7 +227,10 @@ def _branches(requests: Sequence[Request], sampling: SamplingOptions) -> list[Br
 
 
 def _read_contexts(session: Session, writers: Sequence[Writer]) -> None:
-    """Prefill the cache with each request's context, for the branches `everything` and `images`."""
+    """Prefill the key-value cache with each request's context, and store its last hidden state in its writer.
+
+    This fills the fully conditioned and the image-only branch of guidance, but not the unconditional branch.
+    """
     contexts = [
         (writer, branch, writer.request.seen_by(branch))
         for branch in _BRANCHES[:2]
@@ -318,7 +325,10 @@ def _draw_passes(
     temperature: float,
     sampling: SamplingOptions,
 ) -> tuple[Tensor, Tensor | None]:
-    """Sample the next scale pass by pass, and return its codes [B, L] and, if scored, logits [B, L, V]."""
+    """Sample the codes [B, L] of each image's next scale, one group of cells (a pass) after another.
+
+    Also returns the logits [B, L, V] if a request wants this scale's log-probabilities, and otherwise None.
+    """
     image, config = writers[0].image, session.model.config
     assert image is not None
     schedule, scale = image.schedule, image.scale
@@ -348,7 +358,10 @@ def _draw_passes(
 
 
 def _restart_unconditional(session: Session, writers: Sequence[Writer]) -> None:
-    """Reset the unconditional rows before a new image, so that they hold only their negative prompts."""
+    """Clear the key-value cache of each document's unconditional guidance branch before a new image.
+
+    If the request has a negative prompt, that branch is then prefilled with it.
+    """
     rows = {w.rows["nothing"]: w.request.seen_by("nothing") for w in writers if "nothing" in w.rows}
     session.clear(list(rows))
     if negatives := {row: parts for row, parts in rows.items() if parts}:
@@ -356,7 +369,10 @@ def _restart_unconditional(session: Session, writers: Sequence[Writer]) -> None:
 
 
 def _read_adapted(coarse: Session, writers: Sequence[Writer]) -> None:
-    """Refill the adapter's own cache with everything that precedes the next image in each document."""
+    """Refill the key-value cache `coarse` with everything that precedes the next image in each document.
+
+    This second cache serves the first scales, which are generated with a low-rank adapter switched on.
+    """
     coarse.clear([row for writer in writers for row in writer.rows.values()])
     _restart_unconditional(coarse, writers)
     known: dict[int, list[Part]] = {}
@@ -374,7 +390,10 @@ def _read_adapted(coarse: Session, writers: Sequence[Writer]) -> None:
 def _read_again(
     session: Session, writers: Sequence[Writer], schedule: ScaleSchedule, text: TextSampling
 ) -> None:
-    """Sample whether each document ends after its image. If it continues, feed the whole image again."""
+    """Sample whether each document ends after its new image, and if not, append that image again as context.
+
+    The copy lets the rest of the document see the image's finest codes.
+    """
     config = session.model.config
     logits_BW = session.model.text_logits(torch.stack([writer.hidden for writer in writers]))
     end_id = config.end_id if text.end_id is None else text.end_id
@@ -405,10 +424,10 @@ def _guided_states(
     sampling: SamplingOptions,
     own: tuple[Indices, Tensor] | None,
 ) -> GuidedStates:
-    """Run one scale through the model, and return the hidden states and guidance weights of its rows.
+    """Run one scale through the model for each guidance branch, and return the hidden states and weights.
 
-    The scale is fed to every branch that has a weight at this or a later scale. If the scale has several
-    passes, `own` holds the cells of this pass and the scale's codes so far [B, L].
+    A branch of classifier-free guidance is run if it has a weight at this or a later scale. If the scale is
+    sampled in several passes, `own` holds the cells of this pass and the scale's codes so far [B, L].
     """
     scales = len(schedule.grids)
     ahead = {

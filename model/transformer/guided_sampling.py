@@ -28,19 +28,23 @@ existing seeds unchanged.
 """
 
 _Run = tuple[slice, slice, float]
-"""A run of consecutive rows, the consecutive documents that they belong to, and their common weight."""
+"""A slice of batch rows that share a guidance weight, the slice of their documents, and that weight.
+
+With classifier-free guidance, each document has several rows, whose logits are summed with these weights.
+"""
 
 
 @dataclass(frozen=True)
 class GuidedStates:
-    """The final hidden states of one scale for all rows, with each row's document and guidance weight.
+    """The final hidden states of one scale in every branch of classifier-free guidance, for a batch.
 
-    A document's logits are the weighted sum of the logits of its rows.
+    Each row is one branch of one document, and comes with that document's index and the branch's weight. A
+    document's logits are the weighted sum of the logits of its rows.
     """
 
     hidden_RLE: Tensor
     documents: Sequence[int]
-    """The index of the document to which each row belongs."""
+    """The index of the document for each row of hidden states. A document has one row per guidance branch."""
     weights: Sequence[float]
 
 

@@ -22,7 +22,10 @@ from nextscale.model.transformer.attention import Attend, dot_product_attention
 from nextscale.model.transformer.config import TransformerConfig
 
 WINDOW = 256
-"""The multiple to which attention windows are padded on a GPU, and the longest step that uses a window."""
+"""The multiple to which the cached keys' length is padded on a GPU, so that sequences can share a kernel.
+
+A step that appends more than this many positions to a sequence attends without padding instead.
+"""
 
 
 class KeyValueCache:
@@ -102,9 +105,9 @@ class KeyValueCache:
 
 
 def _runs(rows: Sequence[int], lengths: Sequence[int]) -> Iterator[tuple[slice, slice]]:
-    """Yield the runs of consecutive rows of equal length, as slices of the step's rows and of the cache.
+    """Group a step's sequences into runs that are adjacent in the key-value cache and of equal length.
 
-    The rows of a run share one attention call.
+    Yields each run as a slice of `rows` and a slice of the cache's rows. A run shares one attention call.
     """
     for _, group in groupby(range(len(rows)), lambda place: (rows[place] - place, lengths[place])):
         places = list(group)
@@ -112,7 +115,7 @@ def _runs(rows: Sequence[int], lengths: Sequence[int]) -> Iterator[tuple[slice, 
 
 
 def _join_runs(mixed: list[Tensor]) -> Tensor:
-    """Concatenate the attention outputs [B, Q, H, D] of all runs into [T, H, D]."""
+    """Concatenate the attention outputs [B, Q, H, D] of several groups of sequences into [T, H, D]."""
     return (mixed[0] if len(mixed) == 1 else torch.cat(mixed)).flatten(0, 1)
 
 

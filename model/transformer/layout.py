@@ -98,7 +98,10 @@ class ImageGroup:
     scales: int | None = None
     """The number of coarsest scales that the images include, or None for all scales."""
     source: tuple[ScaleSchedule, Tensor] | None = None
-    """The schedule and input codes [I, N] of each image's previous image, for the extra input `source`."""
+    """The schedule and input codes [I, N] of the image that precedes each image in its document, or None.
+
+    A model with the extra input `source` reads them, for example as the original image of an edit.
+    """
 
     def to(self, device: torch.device | str) -> ImageGroup:
         """Return a copy of the group with its tensors on another device."""
@@ -135,17 +138,29 @@ class PackedBatch:
 
 
 def allowed(document_T: Tensor, step_T: Tensor) -> Tensor:
-    """Return the attention mask [query, key] that allows the same document's keys up to the query's step."""
+    """Return a pack's block-causal attention mask [query, key], from each position's document and step.
+
+    A query may attend to the keys of its own document whose step is not later than its own. A step is a set
+    of positions that attend to one another, such as a text token or one scale of an image.
+    """
     return (document_T[:, None] == document_T) & (step_T <= step_T[:, None])
 
 
 def image_mode(part: ImagePart, context_mode: ContextMode) -> ContextMode:
-    """Return the input format of an image: `shifted` if it is predicted, and otherwise `context_mode`."""
+    """Return how an image's codes are fed to the model, which depends on whether the image is predicted.
+
+    A predicted image is always `shifted`: each scale's input comes from the coarser scales. An image that is
+    only context uses `context_mode`.
+    """
     return "shifted" if part.loss else context_mode
 
 
 def step_lengths(part: Part, context_mode: ContextMode) -> list[int]:
-    """Return the number of positions in each attention step of a text or image part, ignoring passes."""
+    """Return the sizes of the groups of positions (steps) that attend to one another in a text or an image.
+
+    Each text token and each image marker is a group of one. Each scale that the model gets as input is one
+    group, even if it is predicted in several passes.
+    """
     if isinstance(part, TextPart):
         return [1] * len(part.ids)
     mode, lengths = image_mode(part, context_mode), part.schedule.lengths
@@ -234,10 +249,10 @@ def pack(
 
 @dataclass(frozen=True)
 class _Row:
-    """The per-position arrays of one laid-out part, or of a whole document.
+    """The token ids, RoPE positions, targets and loss weights of one text, one image or a whole document.
 
-    `announced` holds the next-token target that the preceding position gets for each position. `images` holds
-    the image parts with the positions of their `<boi>`.
+    The arrays have one entry per position. `announced` holds, for each position, the next-token target that
+    the position before it must predict. `images` holds the image parts with the positions of their `<boi>`.
     """
 
     tokens: Ids
@@ -347,7 +362,11 @@ def _image_layout(
 
 
 def _image_steps(part: ImagePart, config: TransformerConfig) -> Ids:
-    """Return the step of each position of an image, counted from its `<boi>`."""
+    """Return the attention step of each position of an image, counted from 0 at its `<boi>`.
+
+    A position attends to all positions of the same or an earlier step. Each scale is one step, or one step
+    per pass if it is predicted in passes.
+    """
     blocks = [np.zeros(length, np.int64) for length in step_lengths(part, config.context_mode)]
     if image_mode(part, config.context_mode) == "shifted":
         blocks[:-1] = [assign_passes(grid, config.passes) for grid in part.schedule.grids[: part.scales]]
@@ -373,7 +392,11 @@ def _require_below(ids: npt.NDArray[np.integer], bound: int, what: str) -> None:
 
 
 def _group_images(rows: list[tuple[int, _Row]], config: TransformerConfig) -> tuple[ImageGroup, ...]:
-    """Group a pack's images by schedule, mode, scales and source schedule, in order of first appearance."""
+    """Collect a pack's images into groups that can be embedded as one batch, in order of first appearance.
+
+    The images of a group share their schedule, input format and number of scales. If the model has the extra
+    input `source`, the images that precede them in their documents also share a schedule.
+    """
     found: dict[tuple[object, ...], list[tuple[int, ImagePart, ImagePart | None]]] = {}
     for start, row in rows:
         before: ImagePart | None = None

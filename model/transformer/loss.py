@@ -29,7 +29,10 @@ MAX_LOGITS_GPU = 2**28
 Chunks must be large enough for their matrix products to outweigh the cost of adding to the heads' gradients.
 """
 _ROWS = 2**14
-"""The number of rows of a head whose gradient is computed and accumulated at once in half precision."""
+"""The number of vocabulary rows of an output head whose gradient is computed at once in half precision.
+
+Each such slice is added to the head's fp32 gradient before the next is computed.
+"""
 
 _ALIGNED = 8
 """The number of which a head's rows must be a multiple for fast products on a GPU.

@@ -125,10 +125,11 @@ class NextScaleTransformer(nn.Module):
     def _hidden_as_in_generation(
         self, batch: PackedBatch, places_P: Tensor, note: Callable[[Tensor], None]
     ) -> Tensor:
-        """Return the hidden states [P, E] at the positions `places_P`, computed as generation would.
+        """Return a pack's hidden states [P, E] at the positions `places_P`, computed as generation would.
 
-        The adapter of the first scales also processes everything before them, but no other position sees its
-        results. A model with an adapter therefore needs two forward passes.
+        A model with a low-rank adapter for its first scales needs two forward passes over the pack. The
+        positions of those scales take their states from a pass with the adapter on, and all other positions
+        from a pass with it off.
         """
         inputs = self.embed(batch), rotations(batch.positions_T3, self.config), pack_attention(batch)
 
@@ -257,7 +258,10 @@ class NextScaleTransformer(nn.Module):
         return self._rebuild(config, weights)
 
     def with_extra_inputs(self, names: Collection[ExtraInput], seed: int) -> Self:
-        """Return a model with these additional extra inputs, which add zero at first. Weights are shared."""
+        """Return a model that also feeds its image tokens the named extra inputs, such as `position`.
+
+        The new input networks output zero at first. All existing weights are shared with this model.
+        """
         config = replace(self.config, extra_inputs=(*self.config.extra_inputs, *names))
         if config == self.config:
             return self
@@ -268,10 +272,11 @@ class NextScaleTransformer(nn.Module):
         return self._rebuild(config, extra.state_dict(prefix="visual.extra.") | self.state_dict())
 
     def with_passes(self, passes: Passes, seed: int) -> Self:
-        """Return this model with another number of passes. Weights are shared.
+        """Return a model that predicts each scale in up to `passes` successive groups of cells.
 
-        A new input network for passes adds nothing at first. The attention mask changes at once, so the
-        model needs some training before its images are as good as before.
+        Weights are shared with this model. If a network that embeds the codes of earlier passes has to be
+        added, it outputs zero at first. The attention mask changes at once, so the model needs some training
+        before its images are as good as before.
         """
         if passes == self.config.passes:
             return self

@@ -39,20 +39,22 @@ Indices = npt.NDArray[np.int64]
 _BAYER = np.array([[0, 8, 2, 10], [12, 4, 14, 6], [3, 11, 1, 9], [15, 7, 13, 5]], np.int64)
 
 _WINDOW = 5
-"""The side of the window in which a cell sees the codes of earlier passes.
+"""The side of the square neighbourhood in which a cell sees the already sampled codes of its own scale.
 
-The window must reach two cells, because the first four of 16 passes are two cells apart.
+The neighbourhood must reach two cells, because the first four of 16 sampling passes are two cells apart.
 """
 _COARSE_WINDOW = 3
-"""The side of the window in which a cell's pass input sees the features of the coarser scales."""
+"""The side of the square neighbourhood of coarser-scale features that `PassInputs` reads for each cell."""
 
 
 @lru_cache(maxsize=1024)
 def assign_passes(grid: Grid, most_passes: int) -> Indices:
-    """Return the pass of each cell, row by row and counted from 0: [M]. Callers must not change the array.
+    """Assign each cell of a grid to a pass, which is a group of cells whose codes are sampled together.
 
-    A grid gets the largest power of two that exceeds neither `most_passes` nor the square root of its number
-    of cells. Passes that a narrow grid leaves empty are not counted.
+    Returns the passes [M] row by row, counted from 0. Callers must not change the array.
+
+    The number of passes is the largest power of two that exceeds neither `most_passes` nor the square root of
+    the number of cells. Passes that a narrow grid leaves empty are not counted.
     """
     height, width = grid
     count = min(most_passes, 1 << (math.isqrt(height * width).bit_length() - 1))
@@ -71,7 +73,10 @@ def list_pass_cells(grid: Grid, most_passes: int) -> tuple[Indices, ...]:
 
 
 class PassInputs(nn.Sequential):
-    """A small network that adds the codes of earlier passes to a cell's input. It maps zeros to zeros."""
+    """An MLP that adds the nearby, already sampled codes of the same scale to an image token's input.
+
+    It is used if a scale is sampled in several passes. It maps zeros to zeros.
+    """
 
     def __init__(self, config: TransformerConfig) -> None:
         codes, hidden = config.codebook_width, config.hidden
@@ -90,11 +95,13 @@ class PassInputs(nn.Sequential):
             nn.init.zeros_(last.weight)
 
     def features(self, coarse_ICHW: Tensor, own_ICHW: Tensor) -> Tensor:
-        """Return the network's input for each cell of a scale: [I, M, F].
+        """Return each cell's network input [I, M, F]: nearby coarse features and already sampled codes.
+
+        The input also says which neighbours are in earlier sampling passes, and which pass the cell is in.
 
         Args:
             coarse_ICHW: the features that the coarser scales give each cell.
-            own_ICHW: the code rows of this scale. A cell's features depend only on those of earlier passes.
+            own_ICHW: the code embeddings of this scale. A cell sees only those of earlier passes.
         """
         images, codes, height, width = own_ICHW.shape
         is_earlier_KM, pass_MF = (
@@ -111,7 +118,9 @@ class PassInputs(nn.Sequential):
 
 @lru_cache(maxsize=256)
 def _describe_passes(grid: Grid, most_passes: int) -> tuple[npt.NDArray[np.float32], npt.NDArray[np.float32]]:
-    """Return the inputs of `PassInputs` that depend only on the grid, and not on any codes.
+    """Return, for each cell of a grid, which neighbours are sampled before it, and its own sampling pass.
+
+    These inputs of `PassInputs` depend only on the grid, and not on any codes.
 
     Returns:
         Two arrays. The first, [K, M], is 1 for each cell of a window that is in an earlier pass, and

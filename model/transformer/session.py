@@ -44,9 +44,10 @@ class Session:
         self._texts: list[list[int]] = [[] for _ in range(rows)]
 
     def read(self, rows: Sequence[int], contexts: Sequence[Sequence[Part]]) -> Tensor:
-        """Reset rows and prefill them with non-empty contexts, and return their last hidden states [B, E].
+        """Clear some sequences (`rows`) of the key-value cache, and prefill each with its non-empty context.
 
-        A long context that consists of the same objects in several rows is computed once.
+        Returns the last hidden state [B, E] of each. A long context that consists of the same objects in
+        several rows is computed once.
         """
         config, longest = self.model.config, 1
         sharing: dict[object, list[int]] = {}
@@ -72,7 +73,10 @@ class Session:
         return torch.stack([last[row] for row in rows])
 
     def _read(self, groups: Sequence[Sequence[int]], contexts: Sequence[Sequence[Part]]) -> Tensor:
-        """Prefill each group of rows with its context in one pass, and return the last states [B, E]."""
+        """Run the contexts through the model as one pack, and return the last hidden state [B, E] of each.
+
+        Each context's keys and values are copied into all the cache rows that its entry of `groups` lists.
+        """
         batch = pack(contexts, self.model.config).to(self.device)
         packed = PackedAttention(batch)
 
@@ -88,14 +92,17 @@ class Session:
         return torch.stack([hidden_TE[stop - 1] for _, stop in batch.spans])
 
     def clear(self, rows: Sequence[int]) -> None:
-        """Reset rows to empty documents."""
+        """Empty some sequences of the key-value cache, and forget their positions, texts and last images."""
         for row in rows:
             self._cache.lengths[row] = self._times[row] = 0
             self._sources.pop(row, None)
             self._texts[row].clear()
 
     def set_source(self, row: int, image: ImagePart) -> None:
-        """Store a row's latest image as the `source` input of its next image, if the model uses that."""
+        """Remember the features of a sequence's latest image, to condition its next image on, as in editing.
+
+        This does nothing unless the model has the extra input `source`.
+        """
         if "source" in self.model.config.extra_inputs:
             codes_1N = torch.tensor(np.asarray(image.inputs, np.int64))[None].to(
                 self.device, non_blocking=True
@@ -127,10 +134,11 @@ class Session:
         scale: int,
         sum_BCHW: Tensor | None = None,
     ) -> Tensor:
-        """Append a scale to each row, and return its final hidden states [B, Q, E].
+        """Append a scale to each cached sequence in `rows`, and return the scale's hidden states [B, Q, E].
 
-        The arguments are those of `scale_logits`. `sum_BCHW` is the sum of the coarser scales, as in
-        `visual.block`.
+        Call this for each scale in order. `codes_BN` holds the codes of the coarser scales and, if the scale
+        is predicted in several passes, its own codes too. `sum_BCHW` is the sum of the coarser scales'
+        features, if the caller has kept it.
 
         Raises:
             ValueError: the scale has several passes, and `codes_BN` lacks its codes.
@@ -153,7 +161,9 @@ class Session:
         cells: Indices | None,
         sum_BCHW: Tensor | None = None,
     ) -> Tensor:
-        """Append one pass of a scale, and return its last hidden states [B, Q, E]. Call in order of passes.
+        """Append one pass (a group of a scale's cells that are sampled together) to each cached sequence.
+
+        Returns the final hidden states [B, Q, E] of those cells. Call this for each pass in order.
 
         Args:
             codes_BN: the codes of the coarser scales, and then those of this scale, of which only the earlier

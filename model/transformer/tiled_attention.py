@@ -23,15 +23,19 @@ LONGEST_TILED = 1024
 Tiles store their attention probabilities, which for longer documents outweigh all other activations.
 """
 _MAX_MASKED_PAIRS = 4096
-"""The maximum number of masked (query, key) pairs in a tile. They cost about as much as another tile."""
+"""The maximum number of masked-out (query, key) pairs that one tile of attention may compute and discard.
+
+Beyond this number a new tile starts, because that many pairs cost about as much as another tile.
+"""
 _SOFTMAX_BACKWARD = torch.ops.aten._softmax_backward_data.out
 
 
 @dataclass(frozen=True)
 class Tile:
-    """A range of queries that covers consecutive steps of a document, with all keys up to its end.
+    """A range of one document's queries and the keys up to its end, whose attention is computed at once.
 
-    A tile with a single step needs no mask.
+    The queries cover whole steps, which are sets of positions that attend to one another, such as a text
+    token or a scale. A tile with a single step needs no mask.
     """
 
     queries: slice

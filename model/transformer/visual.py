@@ -24,7 +24,7 @@ from nextscale.model.transformer.layout import ImageGroup
 from nextscale.model.transformer.passes import PassInputs
 
 Blocks = dict[int, Tensor]
-"""The input features [P, C or more] of the cells of each block, image after image, keyed by scale."""
+"""A map from a scale's number to the input features [P, C or more] of its cells, image after image."""
 
 
 class VisualEmbedding(nn.Module):
@@ -112,7 +112,11 @@ class VisualEmbedding(nn.Module):
         scales: int | None = None,
         source_ICHW: Tensor | None = None,
     ) -> Blocks:
-        """Compute each block's input features from the images' code embeddings, up to `scales` if given."""
+        """Compute the transformer's input features at each scale, from the images' code embeddings.
+
+        `mode` selects the coarser scales' codes (`shifted`), each scale's own codes (`native`), or only the
+        sum of all scales (`final`). If `scales` is given, later scales are left out.
+        """
         last = scales or len(schedule.grids)
         if mode == "final":
             return {last: self._cells(_sum(rows_INC, filters_KF, schedule, last)).flatten(0, 1)}
@@ -181,7 +185,7 @@ class VisualEmbedding(nn.Module):
     def context(
         self, codes_IN: Tensor, schedule: ScaleSchedule, mode: ContextMode
     ) -> Iterator[tuple[int, Tensor]]:
-        """Yield the scale and the input embeddings [I, H * W, E] of each block of context images."""
+        """Yield each scale's number and input embeddings [I, H * W, E] for images that are only context."""
         for scale, cells_PC in self._blocks(self.codebook(codes_IN), self._filters(), schedule, mode).items():
             inputs_PE = self._connect(cells_PC) + self._labels([(scale, len(schedule.grids))])
             yield scale, inputs_PE.view(len(codes_IN), -1, inputs_PE.shape[-1])
@@ -191,7 +195,11 @@ class VisualEmbedding(nn.Module):
         return self._marker(1, codes_IN)
 
     def _connect(self, features: Tensor) -> Tensor:
-        """Map the features from `_cells` to input embeddings [..., E] with the connector and extra inputs."""
+        """Project the features of image tokens to the transformer's input embeddings [..., E].
+
+        The code features go through the connector MLP. Any features for extra inputs or for passes, which
+        `_cells` appends, go through their own networks, and the results are summed.
+        """
         own, extra, passes = torch.split(
             features.to(self.codebook.weight.dtype), self._feature_widths(), dim=-1
         )
@@ -201,7 +209,11 @@ class VisualEmbedding(nn.Module):
         return inputs + self.passes(passes) if self.passes else inputs
 
     def _feature_widths(self) -> list[int]:
-        """Return the widths of a cell's own features, of its extra inputs, and of its input for passes."""
+        """Return the widths of the three parts of an image token's input features, with 0 for an unused part.
+
+        The parts are the code embedding, the extra inputs such as position, and the input for sampling in
+        passes.
+        """
         extra, passes = sum(self.extra.widths) if self.extra else 0, self.passes.width if self.passes else 0
         return [self.codebook.embedding_dim, extra, passes]
 

@@ -119,7 +119,10 @@ class UnfinishedImage:
     log_probabilities: list[Tensor] = field(default_factory=list)
     """The log-probabilities [L] of the sampled codes, one tensor for each scored scale so far."""
     sum_CHW: Tensor | None = None
-    """The sum of the features of all scales so far, kept only for a model with accumulated inputs."""
+    """The running sum of the upsampled code embeddings of the scales generated so far.
+
+    It is kept only if the model predicts each scale from that sum (`input_features` is `accumulated`).
+    """
 
 
 @dataclass
@@ -128,13 +131,17 @@ class Writer:
 
     request: Request
     rows: dict[Branch, int]
-    """The index of this document's row in the session's cache, for each guidance branch."""
+    """The index of this document's sequence in the key-value cache, for each classifier-free guidance branch.
+    """
     parts: list[Part] = field(default_factory=list)
     ids: list[int] = field(default_factory=list)
     """The token ids of the text that is currently being generated."""
     image: UnfinishedImage | None = None
     hidden_E: Tensor | None = None
-    """The last hidden state of the document's fully conditioned row."""
+    """The hidden state at the document's latest position, from which the next text token is predicted.
+
+    It comes from the guidance branch that sees the whole context.
+    """
     finished: bool = False
     skipped_scales: int = 0
     """The number of finest scales that are not generated for this document's image."""
@@ -146,7 +153,11 @@ class Writer:
 
     @property
     def kind(self) -> tuple[object, ...]:
-        """The batching key of the next step: text, or a schedule and scale. Equal keys share a model call."""
+        """A key for batching the next generation step: `("text",)`, or the image's schedule and
+        scale.
+
+        Documents with equal keys go through the model in one call.
+        """
         return ("text",) if self.image is None else (self.image.schedule, self.image.scale)
 
     @property
@@ -181,7 +192,11 @@ class Writer:
         return has_images(self.request.context) or has_images(self.parts)
 
     def read_so_far(self, config: TransformerConfig) -> list[Part]:
-        """Return the context and the finished generated parts, in the form that the model reads."""
+        """Return the document's texts and images so far: the context, then the finished generated parts.
+
+        Generated text is marked as not predicted. With `config.read_again`, each generated image is followed
+        by a copy that is only context.
+        """
         parts: list[Part] = list(self.request.context)
         for part in self.parts:
             if isinstance(part, TextPart):
@@ -259,7 +274,11 @@ class Writer:
         return False
 
     def end_text(self) -> None:
-        """End the text, and then begin the image if one is still due, or otherwise finish the document."""
+        """End the text that is being generated, and then either begin an image or finish the document.
+
+        An image begins if the request still allows one and does not leave that choice to the model
+        (`until_end`).
+        """
         if self.images_left and not self.request.until_end:
             self.begin_image()
         else:
