@@ -8,7 +8,8 @@ step is defined.
 """
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from itertools import dropwhile
 from pathlib import Path
@@ -181,7 +182,7 @@ def _materialize(
     start = time.monotonic()
     partition = str(context.partition_key) if context.has_partition_key else None
     records = InstanceRecords(project, context.instance)
-    place = _prepare_output(asset.key, partition, project, records.drops())
+    place = _prepare_output(asset.key, partition, project, records.drops(), context)
     manifest, reused = (place.manifest, True) if place.manifest else _build_output(place, project, context)
     if not is_stand_in(place):
         record(project, place)
@@ -208,7 +209,9 @@ def _materialize(
     )
 
 
-def _prepare_output(key: str, partition: str | None, project: Project, drops: Drops) -> Place:
+def _prepare_output(
+    key: str, partition: str | None, project: Project, drops: Drops, context: dg.AssetExecutionContext
+) -> Place:
     """Return an output's location before its step runs. The result has no manifest if the job must run.
 
     This also writes to the home. It updates the cached locations of earlier drops' outputs, and adds a new
@@ -220,7 +223,8 @@ def _prepare_output(key: str, partition: str | None, project: Project, drops: Dr
     locator.remember()
     remember(project, drops)
     if is_incomplete(place.manifest) and place.folder not in project.settled:
-        place = reopen(place, project)
+        with _lock_output(spec_of(place, project), project, context.instance, context.log.info):
+            place = reopen(place, project)
     if not place.manifest:
         locator.forget(place)
     return place
@@ -322,6 +326,18 @@ def _inspect_training_data(
     return with_previews(spec, locator, captioned)
 
 
+def _lock_output(
+    spec: JobSpec[Any], project: Project, instance: dg.DagsterInstance, log: Callable[[str], None]
+) -> AbstractContextManager[int]:
+    """Return the lock that a process must hold while it changes an output's files."""
+    # Keep the lock in the home if it is local, so that the runs of all Dagster instances share it.
+    locks = instance.root_directory if storage.is_remote(project.home) else dagster_home(project.home)
+    return in_turn(
+        Path(locks, running_jobs.FOLDER, submission_id(spec)),
+        lambda: log("another process is building this output; waiting for it to finish"),
+    )
+
+
 def _launch_job(
     job: str, spec: JobSpec[Any], project: Project, instance: dg.DagsterInstance, report: DagsterReporter
 ) -> tuple[Manifest, bool]:
@@ -330,14 +346,9 @@ def _launch_job(
     Returns:
         The output's manifest, and whether the other process wrote it.
     """
-    # Keep the lock in the home if it is local, so that the runs of all Dagster instances share it.
-    locks = instance.root_directory if storage.is_remote(project.home) else dagster_home(project.home)
     try:
         with (
-            in_turn(
-                Path(locks, running_jobs.FOLDER, submission_id(spec)),
-                lambda: report.log("another process is building this output; waiting for it to finish"),
-            ) as descriptor,
+            _lock_output(spec, project, instance, report.log) as descriptor,
             running_jobs.publishing_progress(descriptor, spec, report.latest),
         ):
             made = find_manifest(spec.output)

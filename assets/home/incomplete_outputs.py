@@ -27,8 +27,15 @@ def reopen(place: Place, project: Project) -> Place:
 
     The job then resumes with the work units that have no receipt. If source files changed, all units are
     repeated, because a record that has reappeared may shift the other records.
+
+    The caller must hold the output's lock. If another process has reopened or completed the output since
+    `place` was read, nothing is deleted.
     """
-    is_from_changed_files = place.manifest is not None and SOURCE_CHANGED in place.manifest.metadata
+    project.forget_manifest(place.folder)
+    place = replace(place, find=project.find_manifest)
+    if place.manifest is None or not is_incomplete(place.manifest):
+        return place
+    is_from_changed_files = SOURCE_CHANGED in place.manifest.metadata
     # Remove the receipts before the manifest. Otherwise a kill in between would let the job resume from them.
     if is_from_changed_files:
         storage.remove(storage.join(place.folder, "units"))

@@ -91,6 +91,10 @@ class Project:
     def remove_manifest(self, folder: str) -> None:
         """Delete an output's manifest from storage and the cache, which marks the output as unfinished."""
         storage.remove(storage.join(folder, MANIFEST))
+        self.forget_manifest(folder)
+
+    def forget_manifest(self, folder: str) -> None:
+        """Remove an output's manifest from the cache, so that it is read from storage again."""
         self._manifests.pop(folder, None)
 
     @cached_property

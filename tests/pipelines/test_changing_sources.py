@@ -7,6 +7,8 @@ import os
 import random
 import shutil
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -15,13 +17,19 @@ import dagster as dg
 import pytest
 from made_videos import moving
 from tests.pipelines.inbox import add_images, encode_image, read_captions, read_documents, start_project
+from tests.waiting import wait_until
 
 import nextscale
+from nextscale.assets.execution.build import spec_of
 from nextscale.assets.execution.sources import report_drops
-from nextscale.assets.home.locate import current_drops
+from nextscale.assets.home import running_jobs
+from nextscale.assets.home.locate import Locator, current_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.backlog import find_backlog
 from nextscale.assets.planner.plan import StageResult, materialize_stale
+from nextscale.infra.alive import show_life
+from nextscale.infra.launch import submission_id
+from nextscale.infra.manifest import MANIFEST
 from nextscale.infra.reporter import SilentReporter
 from nextscale.infra.settings import prepare_dagster_home
 from nextscale.jobs.media.videos import Frame, encode
@@ -136,6 +144,33 @@ def test_a_requested_run_includes_data_that_arrived_after_the_request(
     assert not job.execute_in_process(run_config(selection), instance=instance, raise_on_error=False).success
     assert job.execute_in_process(run_config(selection, refresh_selection=True), instance=instance).success
     assert not find_backlog(project, instance).words
+
+
+def test_an_incomplete_output_is_not_reopened_while_another_process_holds_its_lock(
+    inbox: Path, instance: dg.DagsterInstance, tmp_path: Path
+) -> None:
+    add_images(inbox / "album", 4)
+    project = start_project(tmp_path / "home", inbox)
+    actions = {"t2i/captioned": lambda: (inbox / "album").rename(tmp_path / "away")}
+    list(materialize_stale(interfere(project, actions), instance, CURATION))
+    (tmp_path / "away").rename(inbox / "album")
+    place = Locator(project, current_drops(instance)).place("t2i/captioned", "t2i-0000")
+    lock = Path(instance.root_directory, running_jobs.FOLDER, submission_id(spec_of(place, project)))
+
+    def is_waiting() -> bool:
+        events = instance.all_logs(instance.get_runs(limit=1)[0].run_id)
+        return any("waiting for it to finish" in event.user_message for event in events)
+
+    def release_when_waited_for(held: ExitStack) -> bool:
+        with held:
+            wait_until(is_waiting, "the run waits for the lock")
+            return Path(place.folder, MANIFEST).exists()
+
+    with ExitStack() as held, ThreadPoolExecutor(1) as pool:
+        held.enter_context(show_life(lock))
+        was_whole = pool.submit(release_when_waited_for, held)
+        assert not count_errored(list(materialize_stale(project, instance, CURATION)))
+    assert was_whole.result()
 
 
 def test_a_folder_that_comes_back_unchanged_is_read_again(
