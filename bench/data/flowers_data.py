@@ -71,9 +71,22 @@ CAPTION_FORMS = {
     "{kind}": 1,
 }
 """The forms of a caption, with their weights. A small model follows only prompts of the forms that it saw."""
+_GROUP_CAPTION = "many {colour} {kind} flowers"
+"""The caption of fields and bunches, so that the other captions always mean a single flower."""
+_GROUPS = ("a photo of many {kind} flowers", "a field of {kind} flowers")
+_SINGLES = ("a photo of a single {kind} flower", "a close-up photo of one {kind} blossom")
 _PEOPLE = ("a photo of a person", "a photo of a child", "a face", "a person holding flowers", "a hand")
 _PEOPLE_MARGIN = 0.03
 """A crop is removed unless its similarity to a flower exceeds that to `_PEOPLE` by this much."""
+_PARTS_OF_PEOPLE = (
+    "daisy/2539552964_921cf645ba_n.jpg",
+    "daisy/3628485766_4ff937954a_n.jpg",
+    "daisy/6299498346_b9774b6500.jpg",
+    "dandelion/3365850019_8158a161a8_n.jpg",
+    "sunflowers/4933821940_38064522a8.jpg",
+    "sunflowers/4933822272_79af205b94.jpg",
+)
+"""The crops that pass that test, but in which a model found hands or hair on a contact sheet."""
 _ADDRESS = re.compile(r"(?: - )?(https://\S+/photos/([^/\s]+)\S*)(?: - )?")
 _EMBEDDINGS_PER_FILE = 100
 
@@ -143,17 +156,18 @@ def label_photos(encoder: PublishedEncoder, images_ND: Tensor, names: Sequence[s
     """Return the labels and the caption of each photo of one kind, except for photos of people."""
 
     def measure_similarity(texts: Iterable[str]) -> Tensor:
-        return (images_ND @ encoder.texts(list(texts)).T).amax(dim=1)
+        return (images_ND @ encoder.texts([text.format(kind=kind) for text in texts]).T).amax(dim=1)
 
-    margins_N = measure_similarity([f"a photo of a {kind}"]) - measure_similarity(_PEOPLE)
+    margins_N = measure_similarity(["a photo of a {kind}"]) - measure_similarity(_PEOPLE)
+    is_group_N = measure_similarity(_GROUPS) > measure_similarity(_SINGLES)
     texts = {setting: f"a photo of a {kind} flower {words}" for setting, words in SETTINGS.items()}
     colours, settings = choose_colours(encoder, images_ND, kind), choose_labels(encoder, images_ND, texts)
     rows = []
-    for name, margin, colour, setting in zip(names, margins_N, colours, settings, strict=True):
-        if margin > _PEOPLE_MARGIN:
-            row = {"file_name": name, "kind": kind, "colour": colour, "setting": setting}
+    for number, name in enumerate(names):
+        if margins_N[number] > _PEOPLE_MARGIN and name not in _PARTS_OF_PEOPLE:
+            row = {"file_name": name, "kind": kind, "colour": colours[number], "setting": settings[number]}
             (form,) = random.Random(name).choices(list(CAPTION_FORMS), list(CAPTION_FORMS.values()))
-            rows.append(row | {"text": write_caption(form, row)})
+            rows.append(row | {"text": write_caption(_GROUP_CAPTION if is_group_N[number] else form, row)})
     return rows
 
 
