@@ -69,9 +69,11 @@ def describe_data(place: Place, locator: Locator, captioned: list[str]) -> Itera
 
 
 def _describe_cropping(captioned: str, name: str, level: Level) -> Iterator[str]:
-    table = read_table(storage.join(captioned, CATALOGUE), ["status", "width", "height"])
+    table = read_table(storage.join(captioned, CATALOGUE), ["status", "width", "height", "crop_side"])
     kept = table.filter(pc.equal(table["status"], "kept"))
     widths, heights = (kept[side].to_numpy().astype(float) for side in ("width", "height"))
+    if "crop_side" in kept.column_names:  # A photo that was cropped to its subject is square already.
+        widths = np.where(kept["crop_side"].is_valid(), heights, widths)
     ratios = np.array([one.width / one.height for one in level.schedules()])
     lost = 1 - np.exp(-np.abs(np.log((widths / heights)[:, None] / ratios)).min(axis=1))
     if count := int((lost > _HEAVY_CROP_FRACTION).sum()):

@@ -15,6 +15,7 @@ from tests.published import DINOV2
 
 import nextscale
 from nextscale.assets.columns import _MAIN_SUBJECT
+from nextscale.assets.execution.before_training import _describe_cropping
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.t2i.main_subject.attention import find_square
 from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
@@ -22,6 +23,7 @@ from nextscale.jobs.curate.t2i.main_subject.typical import MIN_PROMINENCE, measu
 from nextscale.jobs.curate.t2i.settings import T2ICuration
 from nextscale.jobs.curate.t2i.tar_offsets import images_in
 from nextscale.jobs.media.images import decode
+from nextscale.jobs.tokenizer.settings import Level
 
 
 def attend_to_disc(row, column, radius, shape=(12, 18)):
@@ -151,6 +153,10 @@ def test_a_run_crops_the_subjects_and_rejects_the_odd_photo(published, tmp_path)
         assert max(abs(left + side / 2 - x), abs(top + side / 2 - y)) < side / 4, json.dumps(row, default=str)
         assert sizes[row["sample_id"]] == (side, side)
     assert set(project.catalogue("tokens/t2i")["status"].to_pylist()) == {"kept"}
+
+    (note,) = _describe_cropping(folder, "square", Level(schedule=[1, 2], cell=8))
+    uncropped = [row for row in rows.values() if row["status"] == "kept" and not row["crop_side"]]
+    assert note.startswith(f"{sum(row['width'] != row['height'] for row in uncropped)} of 8 images lose")
 
     whole = start_project(tmp_path, published(DINOV2), crop=False)
     assert "t2i/located" in [one.asset for one in whole.run("t2i/captioned").outputs if one.reused]
