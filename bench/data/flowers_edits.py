@@ -120,4 +120,5 @@ def _select_rows(photos: Path, rows: Sequence[Mapping[str, Any]]) -> list[Mappin
 
 
 def _ramp(values_HW: Array, zero_at: float, one_at: float) -> Array:
-    return np.clip((values_HW - zero_at) / (one_at - zero_at), 0, 1)
+    ramp_HW: Array = np.clip((values_HW - zero_at) / (one_at - zero_at), 0, 1)
+    return ramp_HW
