@@ -54,6 +54,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.fingerprints",
         "jobs.generation.options",
         "jobs.models.exported",
+        "jobs.models.finetune_defaults",
         "jobs.models.resolve",
         "jobs.recipe",
         "jobs.sources.changes",

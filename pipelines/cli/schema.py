@@ -8,8 +8,8 @@ import json
 def schema() -> None:
     """Print the JSON Schema of recipes, for completion, help and validation in your editor.
 
-    Save the schema beside your recipe. Then start the recipe with this line, as the shipped recipes do: `#
-    yaml-language-server: $schema=recipe.schema.json`
+    Save the schema beside your recipe. Then start the recipe with this line, as the shipped recipes do:
+    `# yaml-language-server: $schema=recipe.schema.json`
 
     Examples:
 

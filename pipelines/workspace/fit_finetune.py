@@ -8,7 +8,7 @@ from typing import Any
 
 from nextscale.infra.yaml_model import _parse_override_value, _split
 from nextscale.jobs.curate.edit.settings import even_target
-from nextscale.jobs.models.finetune_settings import read_finetune_settings
+from nextscale.jobs.models.finetune_defaults import read_finetune_settings
 from nextscale.jobs.recipe import Recipe
 
 FINETUNE = "finetune"
