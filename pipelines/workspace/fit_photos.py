@@ -23,7 +23,7 @@ _SIZES = (128, 256)
 """The supported image sides, in pixels. A smaller photograph has too few of the autoencoder's 8x8 cells."""
 
 _CPU_IMAGES, _CPU_STEPS = 400, 1800
-"""The numbers of photos and of training steps on a CPU, chosen so that two cores finish within 45 minutes."""
+"""The numbers of photos and of training steps on a CPU, for which two cores take less than an hour."""
 
 _LESSONS = {
     200: "the model will memorise them, and vary them little. For a single subject, --recipe finetune "
