@@ -1,9 +1,9 @@
-"""Measure the results and the run time of `nextscale run --recipe folder` on a folder of captioned images.
+"""Measure the results, time and memory of `nextscale run --recipe folder` or `photos` on a folder of images.
 
 The whole command is timed from outside in an empty home, so run this on an idle machine. The times are
 compared with the estimate that the command prints when it starts. To keep the samples, name a home.
 
-    python -m bench.quality.folder IMAGES [--home HOME] [--set KEY=VALUE ...]
+    python -m bench.quality.folder IMAGES [--recipe photos] [--home HOME] [--set KEY=VALUE ...]
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ import re
 import subprocess
 import sys
 import time
-from contextlib import nullcontext
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
 from typing import Any
@@ -26,12 +27,16 @@ from bench.harness import write_result
 PACKAGES = ["dagster", "deepspeed", "ray", "torch", "transformers"]
 ESTIMATE = re.compile(r"estimate: first samples in about (\d+) min, everything in about (\d+) min")
 FIT, SAMPLES = "fit: ", "first samples: "
+RESULTS = {"folder": "folder", "photos": "photos-run"}
+"""The name of the result file, by recipe."""
+_MEMORY_INTERVAL_SECONDS = 5
 
 
 def main() -> None:
-    """Run the `folder` recipe once, and write its times, record counts and metrics to the result file."""
+    """Run a recipe once, and write its times, record counts and metrics to the result file."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("images", type=Path)
+    parser.add_argument("--recipe", choices=RESULTS, default="folder")
     parser.add_argument("--home", type=Path, help="an empty one, which is kept; default: a temporary one")
     parser.add_argument("--set", action="append", default=[], dest="changes", metavar="KEY=VALUE")
     options = parser.parse_args()
@@ -39,18 +44,20 @@ def main() -> None:
         parser.error(f"{options.home} is not empty, so its run would reuse results")
     with nullcontext(options.home) if options.home else TemporaryDirectory() as home:
         settings = [f"sources.t2i.uri={options.images.resolve()}", *options.changes]
-        figures = timed_run(["--home", str(home), *(f"--set={one}" for one in settings)])
-    write_result("folder", figures | {"changes": options.changes}, PACKAGES)
+        arguments = ["--recipe", options.recipe, "--home", str(home), *(f"--set={one}" for one in settings)]
+        figures = timed_run(arguments)
+    write_result(RESULTS[options.recipe], figures | {"changes": options.changes}, PACKAGES)
 
 
 def timed_run(arguments: list[str]) -> dict[str, Any]:
-    """Run the `folder` recipe, echoing its progress, and return its times, counts, losses and metrics."""
+    """Call `nextscale run`, echo its progress, and return its times, memory, counts, losses and metrics."""
     program = str(Path(sys.executable).parent / "nextscale")
-    command = [program, "run", "--recipe", "folder", "--json", *arguments]
+    command = [program, "run", "--json", *arguments]
     figures: dict[str, Any] = {}
     start, busy = time.monotonic(), _busy_seconds()
-    with TemporaryFile() as out:
+    with TemporaryFile() as out, ThreadPoolExecutor(1) as pool:
         with subprocess.Popen(command, stdout=out, stderr=subprocess.PIPE, text=True) as process:
+            peak_bytes = pool.submit(_measure_peak_memory, process)
             for line in process.stderr or ():
                 seconds = round(time.monotonic() - start)
                 print(f"{seconds:>5} s  {line}", end="", flush=True)
@@ -62,6 +69,7 @@ def timed_run(arguments: list[str]) -> dict[str, Any]:
     return figures | {
         "seconds_in_all": round(time.monotonic() - start),
         "cpu_seconds": round(_busy_seconds() - busy),
+        "peak_gb": round(peak_bytes.result() / 1e9, 2),
         "conserved": result["conserved"],
         "assets": [
             {"asset": one["asset"], "counts": one["counts"], "seconds": round(one["seconds"], 1)}
@@ -85,6 +93,24 @@ def _noted(line: str, seconds: int) -> dict[str, Any]:
     if line.startswith(SAMPLES):
         return {"seconds_to_first_samples": seconds}
     return {}
+
+
+def _measure_peak_memory(process: subprocess.Popen[str]) -> int:
+    """Sample the memory of a process and its descendants until it exits, and return the peak in bytes.
+
+    The measure is the proportional set size, which counts pages that several processes share only once.
+    """
+    parent, peak = psutil.Process(process.pid), 0
+    while process.poll() is None:
+        members, total = [parent], 0
+        with suppress(psutil.NoSuchProcess):
+            members += parent.children(recursive=True)
+        for member in members:
+            with suppress(psutil.NoSuchProcess, psutil.AccessDenied):  # The member has just exited.
+                total += member.memory_full_info().pss
+        peak = max(peak, total)
+        time.sleep(_MEMORY_INTERVAL_SECONDS)
+    return peak
 
 
 def _busy_seconds() -> float:

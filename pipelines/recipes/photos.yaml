@@ -10,7 +10,9 @@
 #
 #     model.passes: 16                              # sample each scale in passes, which keeps detail sharp
 #     curation.t2i.main_subject: {max_images: 400}  # crop to the subject, and keep the most typical photos
-#     stages.pretrain.steps: 1800
+#     stages.pretrain.steps: 1400
+#     tokens.views.flip: false                      # this and the next line only for more than 200 photos
+#     stages.pretrain.packing.held_out: 0.1
 #
 # With a GPU, it keeps all photos, and trains a larger transformer at 256 pixels.
 

@@ -22,8 +22,13 @@ PHOTOS = "photos"
 _SIZES = (128, 256)
 """The supported image sides, in pixels. A smaller photograph has too few of the autoencoder's 8x8 cells."""
 
-_CPU_IMAGES, _CPU_STEPS = 400, 1800
-"""The numbers of photos and of training steps on a CPU, for which two cores take less than an hour."""
+_CPU_IMAGES, _CPU_STEPS = 400, 1400
+"""The numbers of photos and of training steps on a CPU, for which two cores take less than 45 minutes."""
+
+_FOR_MANY_PHOTOS_ON_A_CPU: dict[str, Any] = {
+    "tokens.views.flip": False,  # A mirror image takes as long to encode as another photo.
+    "stages.pretrain.packing.held_out": 0.1,  # The Fréchet distance, precision and recall need 32 photos.
+}
 
 _LESSONS = {
     200: "the model will memorise them, and vary them little. For a single subject, --recipe finetune "
@@ -72,7 +77,9 @@ def choose(recipe: Recipe, asked: str) -> Fit:
         parts |= _build_quality_parts(pixels)
     else:
         parts = {LEVEL: level, "workers": _one_worker("pretrain")}
-        parts |= {"transformer": {"stages.pretrain.steps": _CPU_STEPS}}
+        parts["transformer"] = {"stages.pretrain.steps": _CPU_STEPS}
+        if _count(recipe) > _CPU_IMAGES // 2:
+            parts["many_photos"] = _FOR_MANY_PHOTOS_ON_A_CPU
         parts |= _build_quality_parts(pixels, _CPU_IMAGES)
     return Fit(pixels=pixels, reason=reason, parts=parts)
 
