@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILY_SPECS
 from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
 from nextscale.pipelines.cli.plan_memory import Memory, hardware_for, plan_memory
@@ -96,6 +97,9 @@ def plan(
     To plan for data that you do not have yet, use the recipe's `expected` section. If a shipped recipe is
     given no image folder, 100,000 images are assumed.
 
+    With `--card` or `--gpus`, the recipes `photos` and `folder` get the resolution, model and steps that a
+    run on that hardware would choose.
+
     With `variants` or `seeds`, the first table covers the first run, and a second table shows the extra cost
     of each further run.
 
@@ -111,7 +115,10 @@ def plan(
     from nextscale.jobs.estimate.gpu_cards import parse_card
 
     named = None if card is None else parse_card(card, "--card")
-    workspace, guesses = _draft_workspace(home, recipe, settings or [], fit)
+    if named and gpus == 0:
+        raise UserError("cannot be combined with --gpus 0", "--card", "Leave one of them out")
+    has_gpu = None if named is None and gpus is None else gpus != 0
+    workspace, guesses = _draft_workspace(home, recipe, settings or [], fit, has_gpu)
     with Console(stderr=True).status("listing the sources and timing the networks"):
         from nextscale.jobs.estimate.hours import Cluster, estimate
         from nextscale.jobs.estimate.rates import RATES, Rates
@@ -154,22 +161,37 @@ def plan(
 
 
 def _draft_workspace(
-    home: str | None, recipe: str | None, settings: list[str], fit: str | None
+    home: str | None, recipe: str | None, settings: list[str], fit: str | None, has_gpu: bool | None
 ) -> tuple[Workspace, list[str]]:
     """Return the workspace to plan, and a list of warnings.
 
     If a shipped recipe is given no images, the workspace assumes `ASSUMED_IMAGES`, and a warning says so.
+    `has_gpu` is whether the planned machine has a GPU, or None to plan for this machine.
     """
+    from nextscale.assets.home.history.fit import find_fit
     from nextscale.pipelines.workspace.fit import draft_with_fit
 
-    workspace = draft_with_fit(home, recipe, settings, fit)
-    if not (folder := _missing_example_folder(recipe, workspace.recipe)):
-        return workspace, []
-    warning = (
-        f"there is no {folder}, so this is an estimate for {ASSUMED_IMAGES:,} images. "
-        "For yours: --set sources.t2i.uri=FOLDER, or --set expected.t2i.count=NUMBER"
-    )
-    return draft_with_fit(home, recipe, [*settings, f"expected.t2i.count={ASSUMED_IMAGES}"], fit), [warning]
+    workspace, warnings = draft_with_fit(home, recipe, settings, fit, has_gpu=has_gpu), []
+    if folder := _missing_example_folder(recipe, workspace.recipe):
+        settings = [*settings, f"expected.t2i.count={ASSUMED_IMAGES}"]
+        workspace = draft_with_fit(home, recipe, settings, fit, has_gpu=has_gpu)
+        warnings.append(
+            f"there is no {folder}, so this is an estimate for {ASSUMED_IMAGES:,} images. "
+            "For yours: --set sources.t2i.uri=FOLDER, or --set expected.t2i.count=NUMBER"
+        )
+    if has_gpu and workspace.recipe.device == "cpu":
+        warnings.append("the recipe sets device: cpu, so no training uses the GPU. Add --set device=auto")
+    elif (
+        has_gpu is not None
+        and not fit
+        and workspace.fit
+        and find_fit(workspace.home, workspace.fitted_recipe)
+    ):
+        warnings.append(
+            "this home has a fit already, which a run keeps on any hardware. "
+            "To plan the size and steps that suit this hardware, add --fit auto"
+        )
+    return workspace, warnings
 
 
 def _missing_example_folder(name: str | None, recipe: Recipe) -> str | None:

@@ -46,6 +46,7 @@ def draft_with_fit(
     overrides: Sequence[str] | None = None,
     asked: str | None = None,
     downloads: bool = False,
+    has_gpu: bool | None = None,
 ) -> Workspace:
     """Load a recipe with its fit: the overrides that adapt it to the user's images and machine.
 
@@ -54,6 +55,7 @@ def draft_with_fit(
     Args:
         asked: the value of `--fit`. If it is given, a new fit replaces the stored one.
         downloads: whether a published encoder may be downloaded to check that it is available.
+        has_gpu: whether a new fit is for a machine with a GPU. By default, it is for this machine.
 
     Raises:
         UserError: the recipe is invalid, or `--fit` conflicts with the recipe or with an override.
@@ -84,7 +86,10 @@ def draft_with_fit(
     if name == FOLDER and holds_out and LEVEL not in yielded:
         own = [*_as_overrides(_align_held_out(own, resumed)), *own]
     if asked or is_new:
-        fit = _choose(name, draft(home, recipe, [*before, *own]).recipe, asked or "auto", downloads)
+        unfitted = draft(home, recipe, [*before, *own]).recipe
+        if has_gpu is not None and unfitted.device == "auto":
+            unfitted = unfitted.model_copy(update={"device": "cuda" if has_gpu else "cpu"})
+        fit = _choose(name, unfitted, asked or "auto", downloads)
     if fit and (asked or not resumed):
         before += _as_overrides(fit.settings_of(part for part in fit.parts if part not in yielded))
     # The stored recipe may no longer match its fit, so a run that only resumes it prints no note.

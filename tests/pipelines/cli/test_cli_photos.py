@@ -322,3 +322,47 @@ def test_fine_tuning_says_before_it_trains_that_the_tokenizer_garbles_the_photos
     assert "the tokenizer cannot reconstruct 8 of 8 images" in before
     assert "reconstructions-demo.webp" in before
     assert "model.pretrained=flowers-v2" in before
+
+
+@pytest.mark.parametrize(("count", "flips", "held_out"), [(200, True, 0.04), (201, False, 0.1)])
+def test_a_cpu_mirrors_only_a_small_folder(tmp_path, count, flips, held_out):
+    recipe = draft_with_fit(str(tmp_path / "home"), "photos", [f"expected.t2i.count={count}"]).recipe
+    assert (recipe.tokens.views.flip, recipe.stages["pretrain"].packing.held_out) == (flips, held_out)
+
+
+@pytest.mark.parametrize("name", ["photos", "folder"])
+@pytest.mark.parametrize("has_gpu", [True, False])
+def test_a_fit_for_other_hardware_is_the_fit_on_that_hardware(monkeypatch, tmp_path, name, has_gpu):
+    def fit(**hardware):
+        return draft_with_fit(str(tmp_path / "home"), name, ["expected.t2i.count=5000"], **hardware).recipe
+
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: has_gpu)
+    there = fit()
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: not has_gpu)
+    assert fit(has_gpu=has_gpu) == there
+    assert fit() != there
+
+
+@pytest.mark.integration
+def test_a_plan_for_a_card_has_the_size_and_steps_of_a_run_on_that_card(in_process, tmp_path):
+    save_autoencoder(tmp_path / "vae")
+    settings = ["tokenizer.autoencoder=./vae", "expected.t2i.count=5000", "metrics=null"]
+    settings += ["curation.t2i.main_subject=null"]
+    options = ["plan", "--recipe", "photos", *(f"--set={one}" for one in settings), "--card", "A100-80"]
+
+    def plan():
+        done = in_process(*options, "--json")
+        assert done.returncode == 0, done.stderr
+        found = json.loads(done.stdout)
+        (training,) = (row for row in found["assets"] if row["asset"] == "training/pretrain")
+        return training["tokens"], " ".join(found["warnings"])
+
+    tokens, warnings = plan()
+    assert tokens == pytest.approx(20_000 * 32_768, rel=0.05)
+    assert "--fit auto" not in warnings
+
+    draft_with_fit(str(tmp_path / "home"), "photos", settings).keep_recipe()
+    tokens, warnings = plan()
+    assert tokens == pytest.approx(1400 * 3264, rel=0.1)
+    assert "add --fit auto" in warnings
+    assert "cannot be combined with --gpus 0" in in_process(*options, "--gpus", "0").stderr
