@@ -23,15 +23,15 @@ from torch import Tensor, nn
 
 import nextscale
 from nextscale.jobs.media.images import DecodeError, decode, fit
-from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.train.muon import Muon  # torch's, but in fp32, which is much faster on a CPU
+from nextscale.jobs.media.tensors import compute_dtype, mixed_precision, to_tensor
+from nextscale.jobs.train.muon import Muon  # torch's, but it can use fp32, which is much faster on a CPU
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.codebook import initialize_codebook, revive_dead_codes
 from nextscale.model.tokenizer.losses import LossWeights, TokenizerLoss
 from nextscale.model.transformer.config import Passes, TransformerConfig
-from nextscale.model.transformer.layout import IGNORED, ImagePart, PackedBatch, Part, TextPart, pack
+from nextscale.model.transformer.layout import ImagePart, PackedBatch, Part, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
 
 DEVICE = "cuda" if torch.cuda.is_available() else "cpu"
@@ -172,7 +172,7 @@ def new_optimizers(model: NextScaleTransformer) -> list[torch.optim.Optimizer]:
     others = [p for p in model.parameters() if p not in {*matrices, *undecayed}]
     groups = [{"params": others, "weight_decay": 0.05}, {"params": undecayed, "weight_decay": 0.0}]
     adamw = torch.optim.AdamW(groups, betas=(0.9, 0.95), fused=True)
-    return [adamw, Muon(matrices, momentum=0.9, weight_decay=0.05)]
+    return [adamw, Muon(matrices, momentum=0.9, weight_decay=0.05, dtype=compute_dtype(torch.device(DEVICE)))]
 
 
 def train(
@@ -181,7 +181,8 @@ def train(
     """Yield the loss of each step."""
     optimizers = new_optimizers(model)
     for step, batch in zip(range(steps), data, strict=False):
-        report = model(batch.to(DEVICE))
+        with mixed_precision(torch.device(DEVICE)):  # bf16 on a GPU that has it; the weights stay in fp32
+            report = model(batch.to(DEVICE))
         loss = report.loss_sum / report.weight_sum
         update(model, loss, optimizers, rate * rate_share(step, steps))
         yield loss.item()
@@ -191,7 +192,8 @@ def train(
 def code_loss(model: NextScaleTransformer, documents: list[list[Part]]) -> float:
     """Nats per code, unweighted. Only runs with the same tokenizer and scales can be compared by it."""
     batches = (pack(documents[at : at + 16], model.config).to(DEVICE) for at in range(0, len(documents), 16))
-    losses = [model(one).losses_P[one.scale_T[one.targets_T != IGNORED] > 0] for one in batches]
+    with mixed_precision(torch.device(DEVICE)):
+        losses = [model(one).losses_P[one.supervised.codes_C] for one in batches]
     return torch.cat(losses).mean().item()
 
 

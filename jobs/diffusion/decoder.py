@@ -25,7 +25,7 @@ from nextscale.infra.out_of_memory import raise_unless_check_is_off
 from nextscale.jobs.diffusion.backbones import CONDITION_WIDTH, build_backbone
 from nextscale.jobs.diffusion.published import WHERE
 from nextscale.jobs.diffusion.settings import BackboneSettings, Denoising
-from nextscale.jobs.media.tensors import mixed_precision
+from nextscale.jobs.media.tensors import compute_dtype, mixed_precision
 from nextscale.jobs.models.load import published_folder
 from nextscale.model.git_lfs import explain_lfs_pointers
 from nextscale.model.scales import ScaleSchedule
@@ -56,17 +56,22 @@ class DiffusionDecoder(nn.Module):
     New weights are initialised from torch's global random generator.
 
     Args:
-        device: the type of device that the decoder will be moved to. For a GPU, the large frozen networks are
-            loaded in bfloat16.
+        device: the type of device that the decoder will be moved to.
+        frozen: the dtype of the large frozen networks. The default is the dtype that the device computes in.
 
     Raises:
         UserError: the backbone is incomplete, or has an unsupported shape.
     """
 
-    def __init__(self, backbone: BackboneSettings, config: DecoderConfig, device: str = "cpu") -> None:
+    def __init__(
+        self,
+        backbone: BackboneSettings,
+        config: DecoderConfig,
+        device: str = "cpu",
+        frozen: torch.dtype | None = None,
+    ) -> None:
         super().__init__()
-        precision = torch.bfloat16 if torch.device(device).type == "cuda" else torch.float32
-        self.backbone = build_backbone(backbone, precision)
+        self.backbone = build_backbone(backbone, frozen or compute_dtype(torch.device(device)))
         self.config, upscale = config, config.upscale
         # If a code cell covers several latent cells, each of them gets its own projection.
         side = max(1, round(config.cell / self.backbone.autoencoder.stride))
@@ -207,10 +212,12 @@ class DiffusionDecoder(nn.Module):
         return decoder.to(device)
 
 
-def outline(backbone: BackboneSettings, config: DecoderConfig, device: str = "cpu") -> DiffusionDecoder:
+def outline(
+    backbone: BackboneSettings, config: DecoderConfig, device: str = "cpu", frozen: torch.dtype | None = None
+) -> DiffusionDecoder:
     """Build a decoder on the `meta` device, without weights, to find problems with a backbone quickly."""
     with torch.device("meta"):
-        return DiffusionDecoder(backbone, config, device)
+        return DiffusionDecoder(backbone, config, device, frozen)
 
 
 def require_memory(decoder: DiffusionDecoder, device: torch.device, *, trains: bool, copies: int = 1) -> None:

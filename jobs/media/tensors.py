@@ -15,6 +15,8 @@ import torch
 from PIL import Image
 from torch import Tensor
 
+from nextscale.infra.precision import choose_precision
+
 
 def to_tensor(images: Sequence[Image.Image]) -> Tensor:
     """Stack RGB images of equal size into a float tensor [B, C, H, W] with values in [-1, 1]."""
@@ -32,12 +34,25 @@ def to_images(images_BCHW: Tensor) -> list[Image.Image]:
     return [Image.fromarray(p) for p in ((pixels_BHWC + 1) * 127.5).round().clip(0, 255).astype(np.uint8)]
 
 
-def mixed_precision(device: torch.device) -> torch.autocast:
-    """Return an autocast context that computes in bfloat16 on GPUs, and has no effect on CPUs.
+def compute_dtype(device: torch.device) -> torch.dtype:
+    """Return the dtype in which a device multiplies matrices: bfloat16 if it is a GPU that has it, else fp32.
 
-    bfloat16 is slow on CPUs. Weights, gradients and the optimizer state stay in float32.
+    On a machine without GPUs, `cuda` stands for a GPU that has bfloat16.
     """
-    return torch.autocast(device.type, torch.bfloat16, enabled=device.type == "cuda")
+    if device.type == "cuda" and not torch.cuda.is_available():
+        return torch.bfloat16
+    capability = torch.cuda.get_device_capability(device) if device.type == "cuda" else None
+    dtype: torch.dtype = getattr(torch, choose_precision(capability))
+    return dtype
+
+
+def mixed_precision(device: torch.device, dtype: torch.dtype | None = None) -> torch.autocast:
+    """Return an autocast context that computes in `dtype`, which is bfloat16 or float32.
+
+    The default is the device's `compute_dtype`. Weights, gradients and the optimizer state stay in float32.
+    """
+    is_mixed = (dtype or compute_dtype(device)) == torch.bfloat16
+    return torch.autocast(device.type, torch.bfloat16, enabled=is_mixed)
 
 
 @contextmanager

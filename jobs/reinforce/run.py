@@ -164,6 +164,7 @@ class _Trainer:
         self._world, self._task = world, task
         self._section = section = task.settings.reinforcement
         dtype, self._multiple = how_to_compute(world.device)
+        dtype = world.agree_on_dtype(dtype)
         self._generator = start_generator(task, world.device, dtype)
         model = self._generator.transformer
         model.model.set_checkpointing(section.gradient_checkpointing)

@@ -1,8 +1,8 @@
 """Update the transformer's weights, with plain PyTorch or with the optimizer sharded by DeepSpeed.
 
 Ranks hold different numbers of tokens, so the loss is normalised by the total token weight over all ranks.
-The gradients then equal those of a single process with all the data. The optimizer works on fp32 weights, and
-GPUs compute in bf16.
+The gradients then equal those of a single process with all the data. The optimizer works on fp32 weights. To
+compute in bf16, DeepSpeed keeps a bf16 copy of the weights, and plain PyTorch uses autocast.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
+from nextscale.jobs.media.tensors import mixed_precision
 from nextscale.jobs.train.deepspeed_setup import (
     MOST_IN_BUCKET,
     import_deepspeed,
@@ -103,14 +104,14 @@ def start_engine(
     """Create the `Engine` that trains a transformer.
 
     Args:
-        model: the transformer, which is moved to the device and to `dtype`. All processes start from rank 0's
-            weights, so the other ranks may pass a model on the meta device.
+        model: the transformer, which is moved to the device. With DeepSpeed, it is also converted to `dtype`.
+            All processes start from rank 0's weights, so the other ranks may pass a model on the meta device.
         world: this process and its peers.
         zero_stage: the ZeRO stage, which shards the optimizer state (1), also the gradients (2), or also the
             weights (3). None trains without DeepSpeed, which is faster for a single process on a CPU.
         weight_decay: the weight decay of matrices.
         batches: the number of micro-batches per process and step.
-        dtype: the dtype that DeepSpeed computes in, fp32 or bf16.
+        dtype: the dtype to compute in, fp32 or bf16. All processes must pass the same.
         new_rate: the learning rate of the weights added for images, relative to that of the other weights.
         offload: whether DeepSpeed keeps and updates the fp32 weights and optimizer state in CPU memory.
         loss: the function to minimise, given the model and a batch. None uses the standard loss on packs.
@@ -124,34 +125,44 @@ def start_engine(
     assert zero_stage is None or not muon
     if weights is None:
         weights = {name: p.data for name, p in model.named_parameters() if world.rank == 0}
-    dtype = torch.float32 if zero_stage is None else dtype
-    allocate(model, world.device, dtype)
-    model.to(world.device, dtype)
+    stored = torch.float32 if zero_stage is None else dtype
+    allocate(model, world.device, stored)
+    model.to(world.device, stored)
     groups = parameter_groups(model, weight_decay, new_rate, embedding_rate, decay_embeddings, muon)
     if zero_stage is None:
-        return _LocalEngine(model, groups, world, loss)
+        return _LocalEngine(model, groups, world, dtype, loss)
     return _ZeroEngine(model, groups, world, zero_stage, batches, dtype, offload, loss, weights)
 
 
 class _LocalEngine:
-    """An engine without DeepSpeed, in which every process trains the whole model in fp32.
+    """An engine without DeepSpeed, in which every process holds the whole model in fp32.
 
     Nothing is sharded, so a single process has no overhead.
     """
 
     def __init__(
-        self, model: NextScaleTransformer, groups: list[dict[str, Any]], world: World, loss: Loss | None
+        self,
+        model: NextScaleTransformer,
+        groups: list[dict[str, Any]],
+        world: World,
+        dtype: torch.dtype,
+        loss: Loss | None,
     ) -> None:
-        self._model, self._world, self._loss = model, world, loss
+        self._model, self._world, self._dtype, self._loss = model, world, dtype, loss
         world.copy_from_first(model.parameters())
-        self._optimizer = AdamWAndMuon(groups)
+        self._optimizer = AdamWAndMuon(groups, dtype)
+
+    def _forward(self, batch: Any) -> Any:
+        # Autocast caches its copies of the weights until the block ends, so the block must not span updates.
+        with mixed_precision(self._world.device, self._dtype):
+            return self._model(batch.to(self._world.device), self._loss)
 
     def update(
         self, batches: Sequence[Any], total_weight: float, rate: float, most_norm: float = math.inf
     ) -> tuple[list[Any], float]:
         reports = []
         for batch in batches:
-            report = self._model(batch.to(self._world.device), self._loss)
+            report = self._forward(batch)
             torch.autograd.backward(report.loss_sum / total_weight)
             reports.append(report)
         trained = _trainable(self._model).values()
@@ -161,18 +172,19 @@ class _LocalEngine:
                 torch.distributed.all_reduce(p.grad)
         # A sum of this many squares is too inexact in fp32, so only the norms of single rows use fp32.
         rows = [torch.linalg.vector_norm(p.grad, dim=-1).flatten() for p in trained if p.grad is not None]
-        norm = torch.linalg.vector_norm(torch.cat(rows), dtype=torch.float64)
+        norm_on_device = torch.linalg.vector_norm(torch.cat(rows), dtype=torch.float64)
+        norm = float(norm_on_device)  # This is the update's only wait for a GPU.
         if norm > GRADIENT_CLIP:
-            nn.utils.clip_grads_with_norm_(trained, GRADIENT_CLIP, norm)
+            nn.utils.clip_grads_with_norm_(trained, GRADIENT_CLIP, norm_on_device)
         set_rates(self._optimizer, rate)
-        if is_sound(float(norm), most_norm):
+        if is_sound(norm, most_norm):
             self._optimizer.step()
         self._model.zero_grad()
-        return reports, float(norm)
+        return reports, norm
 
     @torch.no_grad()
     def measure(self, batches: Sequence[Any]) -> list[Any]:
-        return [self._model(batch.to(self._world.device), self._loss) for batch in batches]
+        return [self._forward(batch) for batch in batches]
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
         for name, parameter in _trainable(self._model).items():
@@ -269,7 +281,8 @@ class _ZeroEngine:
         shapes = {name: parameter.shape for name, parameter in _trainable(model).items()}
         self._frozen = {name: weight for name, weight in weights.items() if name not in shapes}
         sizes = [shape.numel() for shape in shapes.values()]
-        # A single process has no communication to overlap. CPUs, which use fp32, have no second stream.
+        # A single process has no communication to overlap, and CPUs have no second stream. GPUs that compute
+        # in fp32 reduce their gradients as CPUs do.
         overlapped = overlapped_bucket(sizes) if world.size > 1 and dtype != torch.float32 else None
         self._most_norm = math.inf
         guarded = _GuardedAdamW(groups, betas=BETAS, fused=offload or world.device.type == "cuda")

@@ -57,15 +57,16 @@ def set_rates(optimizer: Any, rate: float) -> None:
 class AdamWAndMuon:
     """An optimizer that updates each group from `parameter_groups` with either AdamW or Muon.
 
-    The state of both is saved and restored in the form of AdamW's two moments.
+    The state of both is saved and restored in the form of AdamW's two moments. Muon orthogonalises its
+    updates in `dtype`.
     """
 
-    def __init__(self, groups: list[dict[str, Any]]) -> None:
+    def __init__(self, groups: list[dict[str, Any]], dtype: torch.dtype = torch.float32) -> None:
         self._optimizers: list[torch.optim.Optimizer] = []
         if by_adamw := [group for group in groups if not group[_BY_MUON]]:
             self._optimizers.append(torch.optim.AdamW(by_adamw, betas=BETAS, fused=True))
         if by_muon := [group for group in groups if group[_BY_MUON]]:
-            self._optimizers.append(Muon(by_muon, momentum=BETAS[0]))
+            self._optimizers.append(Muon(by_muon, momentum=BETAS[0], dtype=dtype))
         self.param_groups = [group for one in self._optimizers for group in one.param_groups]
         self._owners = {
             p: one for one in self._optimizers for group in one.param_groups for p in group["params"]

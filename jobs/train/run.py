@@ -25,7 +25,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.compat.legacy_trainings import continues_first_release
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.formats.token_readers import PackReader
-from nextscale.jobs.media.tensors import computing_on
+from nextscale.jobs.media.tensors import compute_dtype, computing_on
 from nextscale.jobs.pack.records import FAMILIES
 from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.train.ceiling import LossCeiling
@@ -67,7 +67,6 @@ from nextscale.jobs.train.start import first_checkpoint, start_model
 from nextscale.jobs.train.world import Ending, PastMetrics, Samples, SharedError, World
 from nextscale.model.hub import PIN
 from nextscale.model.transformer.experts import load_figures
-from nextscale.model.transformer.layout import IGNORED
 from nextscale.model.transformer.lora import SCALE, is_lora
 from nextscale.model.transformer.loss import LossReport
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -165,7 +164,7 @@ def train(world: World, task: Task[TrainSettings]) -> Ending:
 
 def how_to_compute(device: torch.device) -> tuple[torch.dtype, int | None]:
     """Return the compute dtype for a device, and the multiple to pad batch lengths to (None: no padding)."""
-    return (torch.bfloat16, PADDED_TO) if device.type == "cuda" else (torch.float32, None)
+    return compute_dtype(device), PADDED_TO if device.type == "cuda" else None
 
 
 class _Trainer:
@@ -207,7 +206,7 @@ class _Trainer:
             zero_stage,
             stage.weight_decay,
             self._order.share,
-            dtype,
+            world.agree_on_dtype(dtype),
             new_rate,
             stage.offload_optimizer,
             decay_embeddings=stage.decay_embeddings,
@@ -303,17 +302,17 @@ class _Trainer:
         groups = self.model.config.max_scales + 1  # group 0 is text
         sums_NFS = torch.zeros(2, len(FAMILIES), groups, dtype=torch.float64)  # losses, then tokens
         total = torch.zeros(4, dtype=torch.float64)  # weighted loss, weight, positions, FLOPs
-        for batch, report in zip(batches, reports, strict=True):
+        for batch, report in zip(batches, _copy_to_cpu(reports), strict=True):
             packed, weight = batch.packed, float(report.weight_sum)
             if not weight:
                 continue
-            supervised = packed.targets_T != IGNORED
+            supervised = packed.supervised.places_P
             family_D = torch.tensor([FAMILIES.index(family) for family in batch.families])
             group_P = family_D[packed.document_T[supervised]] * groups + packed.scale_T[supervised]
-            losses_P = report.losses_P.double().cpu()
+            losses_P = report.losses_P.double()
             for sums_FS, values_P in zip(sums_NFS, (losses_P, torch.ones_like(losses_P)), strict=True):
                 sums_FS.view(-1).index_add_(0, group_P, values_P)
-            loss = float(report.loss_sum.detach())
+            loss = float(report.loss_sum)
             total += torch.tensor([loss, weight, packed.spans[-1][1], batch.flops], dtype=torch.float64)
         return _mean_losses(self._world.sum(sums_NFS), self._world.sum(total))
 
@@ -390,6 +389,13 @@ def _read_earlier_metrics(start_from: str | None) -> list[Row]:
     run, steps = training_of(start_from)
     table = measurements(run) if run else None
     return to_rows(table)[: max(steps, default=None)] if table else []
+
+
+def _copy_to_cpu(reports: Sequence[LossReport]) -> list[LossReport]:
+    """Copy the losses of all reports to the CPU in one transfer, because each transfer waits for the GPU."""
+    rows = [torch.cat([one.loss_sum[None], one.weight_sum[None], one.losses_P]).detach() for one in reports]
+    copies = torch.split(torch.cat(rows).cpu(), [len(row) for row in rows])
+    return [LossReport(row[0], row[1], row[2:]) for row in copies]
 
 
 def _mean_losses(sums_NFS: Tensor, total: Tensor) -> Row:

@@ -129,8 +129,8 @@ class Stage(Section):
     optimizer: Literal["adamw", "muon"] = Field(default="adamw", exclude_if=lambda name: name == "adamw")
     """The optimizer. `muon` updates the decoder's matrices with Muon, and all other weights with AdamW.
 
-    Muon is meant for small models: every worker holds all weights and computes in fp32, regardless of
-    `zero_stage` and `offload_optimizer`.
+    Muon is meant for small models: every worker holds all weights in fp32, regardless of `zero_stage` and
+    `offload_optimizer`.
     """
     warmup_steps: int = Field(default=20, ge=0)
     """The number of steps of linear learning rate warm-up."""

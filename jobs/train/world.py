@@ -92,9 +92,10 @@ class World:
 
     def sum(self, values: Tensor) -> Tensor:
         """Return the sum of `values` over all processes, as a CPU tensor."""
+        if self.size == 1:  # A trip to a GPU and back would wait for the GPU twice.
+            return values.to("cpu", copy=True)
         total = values.to(self.device, copy=True)
-        if self.size > 1:
-            dist.all_reduce(total)
+        dist.all_reduce(total)
         return total.cpu()
 
     def copy_from_first(self, tensors: Iterable[Tensor]) -> None:
@@ -106,6 +107,13 @@ class World:
     def all(self, flag: bool) -> bool:
         """Return whether `flag` is true in all processes."""
         return int(self.sum(torch.tensor(int(flag)))) == self.size
+
+    def agree_on_dtype(self, own: torch.dtype) -> torch.dtype:
+        """Return the dtype that all processes compute in: their `own`, or fp32 if any of them needs fp32.
+
+        Processes on different GPU models must exchange tensors of one dtype, and make the same updates.
+        """
+        return own if self.all(own != torch.float32) else torch.float32
 
     def from_first(self, value: T) -> T:
         """Broadcast rank 0's `value`, and return it in every process."""

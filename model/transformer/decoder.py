@@ -19,6 +19,7 @@ from torch import Tensor, nn
 from torch.nn.functional import silu
 from torch.utils.checkpoint import checkpoint
 
+from nextscale.model.autocast import cast_for_autocast
 from nextscale.model.transformer.adapter import AdaptedLinear, adapted
 from nextscale.model.transformer.attention import Attend
 from nextscale.model.transformer.config import TransformerConfig
@@ -42,11 +43,18 @@ def _linear(config: TransformerConfig, inputs: int, outputs: int, bias: bool = T
 
 
 class _RMSNorm(nn.RMSNorm):
+    """An RMSNorm that computes in the dtype of its weight, and returns autocast's dtype if autocast is on.
+
+    Autocast alone would return fp32. Queries, keys, experts and the loss take their dtype from a norm's
+    result, so they would all stay in fp32.
+    """
+
     def forward(self, x: Tensor) -> Tensor:
+        x = x.to(self.weight.dtype)
         result: Tensor = (
             Normalisation.apply(x, self.weight, self.eps) if trains_on_cpu(x) else super().forward(x)
         )
-        return result
+        return cast_for_autocast(result)
 
 
 class SelfAttention(nn.Module):

@@ -13,6 +13,7 @@ from __future__ import annotations
 import torch
 from torch import Tensor, nn
 
+from nextscale.model.autocast import suspend_autocast
 from nextscale.model.transformer.config import TransformerConfig
 
 BALANCE_WEIGHT = 0.1
@@ -54,7 +55,8 @@ class Experts(nn.Module):
         The probabilities are in fp32.
         """
         # In bf16, close scores would be equal, and the first expert would win them all.
-        scores_TX = x_TE.float() @ self.gate.weight.float().T
+        with suspend_autocast(x_TE):
+            scores_TX = x_TE.float() @ self.gate.weight.float().T
         routing_TKA = scores_TX.view(len(x_TE), self.slices, -1).softmax(2)
         best_TK, choice_TK = routing_TKA.max(2)
         chosen_TK = choice_TK + routing_TKA.shape[2] * torch.arange(self.slices, device=x_TE.device)
@@ -62,7 +64,12 @@ class Experts(nn.Module):
         # Make one row per choice. transformers would repeat rows by indexing, whose gradient is not
         # deterministic with several threads.
         rows_RE = x_TE[:, None].expand(-1, self.slices, -1).flatten(0, 1)
-        results_RE = self.experts(rows_RE, chosen_TK.view(-1, 1), weights_TK.view(-1, 1).to(x_TE.dtype))
+        inputs = rows_RE, chosen_TK.view(-1, 1), weights_TK.view(-1, 1).to(x_TE.dtype)
+        if self.gate.weight.dtype == x_TE.dtype:
+            results_RE = self.experts(*inputs)
+        else:  # Autocast does not cover grouped products, which would compute in the weights' fp32.
+            cast = {name: weight.to(x_TE.dtype) for name, weight in self.experts.named_parameters()}
+            results_RE = torch.func.functional_call(self.experts, cast, inputs)
         result_TE = results_RE.unflatten(0, (-1, self.slices)).sum(1)
         # With a frozen router, the balance loss would distort the layer's inputs instead.
         return result_TE, routing_TKA if self.gate.weight.requires_grad else routing_TKA.detach()

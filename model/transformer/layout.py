@@ -13,16 +13,17 @@ A *step* is a set of positions that attend to one another: a text token or a blo
 each pass of a predicted block is a step, so steps do not grow monotonically within a block. *Time* is the
 RoPE position of text, which an image advances by its number of scales plus two.
 
-Shapes: T positions of a pack, I images of one schedule, N tokens of an image, M positions of an image.
+Shapes: T positions of a pack, I images of one schedule, N tokens of an image, M positions of an image,
+P supervised positions, X those that predict text, C those that predict codes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import pairwise
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -105,10 +106,19 @@ class ImageGroup:
 
     def to(self, device: torch.device | str) -> ImageGroup:
         """Return a copy of the group with its tensors on another device."""
-        source = self.source and (self.source[0], self.source[1].to(device))
-        return replace(
-            self, inputs_IN=self.inputs_IN.to(device), places_IM=self.places_IM.to(device), source=source
-        )
+        source = self.source and (self.source[0], _move(self.source[1], device))
+        inputs_IN, places_IM = _move(self.inputs_IN, device), _move(self.places_IM, device)
+        return replace(self, inputs_IN=inputs_IN, places_IM=places_IM, source=source)
+
+
+class SupervisedPositions(NamedTuple):
+    """The positions of a pack that have a target, and their split into text and image codes."""
+
+    places_P: Tensor
+    text_X: Tensor
+    """The indices into `places_P` of the positions that predict a text token or `<boi>`."""
+    codes_C: Tensor
+    """The indices into `places_P` of the positions that predict an image code."""
 
 
 @dataclass(frozen=True)
@@ -131,10 +141,30 @@ class PackedBatch:
     images: tuple[ImageGroup, ...]
     spans: tuple[tuple[int, int], ...]
 
+    @cached_property
+    def supervised(self) -> SupervisedPositions:
+        """The positions that have a target."""
+        places_P = (self.targets_T != IGNORED).nonzero().squeeze(1)
+        is_code_P = self.scale_T[places_P] > 0
+        return SupervisedPositions(
+            places_P, (~is_code_P).nonzero().squeeze(1), is_code_P.nonzero().squeeze(1)
+        )
+
     def to(self, device: torch.device | str) -> PackedBatch:
-        """Return a copy of the batch with its tensors on another device."""
-        tensors: dict[str, Any] = {k: v.to(device) for k, v in vars(self).items() if isinstance(v, Tensor)}
-        return replace(self, images=tuple(g.to(device) for g in self.images), **tensors)
+        """Return a copy of the batch with its tensors on another device. The CPU does not wait for a GPU."""
+        tensors: dict[str, Any] = {
+            k: _move(v, device) for k, v in vars(self).items() if isinstance(v, Tensor)
+        }
+        moved = replace(self, images=tuple(g.to(device) for g in self.images), **tensors)
+        if moved.targets_T.is_cuda:
+            # Fill the copy's cache from here, because `nonzero` on a GPU makes the CPU wait for its result.
+            vars(moved)["supervised"] = SupervisedPositions(*(_move(one, device) for one in self.supervised))
+        return moved
+
+
+def _move(tensor: Tensor, device: torch.device | str) -> Tensor:
+    """Copy a tensor to a device. Only a copy to a CUDA device is safe to use without waiting for it."""
+    return tensor.to(device, non_blocking=torch.device(device).type == "cuda")
 
 
 def allowed(document_T: Tensor, step_T: Tensor) -> Tensor:

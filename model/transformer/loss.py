@@ -21,6 +21,8 @@ import torch
 from torch import Tensor, nn
 from torch.autograd.function import once_differentiable
 
+from nextscale.model.autocast import suspend_autocast
+
 MAX_LOGITS = 2**24
 """The maximum number of logits in memory at once on a CPU: 64 MiB in fp32."""
 MAX_LOGITS_GPU = 2**28
@@ -83,6 +85,8 @@ def weighted_loss(
 ) -> LossReport:
     """Compute the weighted cross-entropy of the supervised positions, in chunks to limit memory use.
 
+    The heads are multiplied in the dtype of the hidden states, with or without autocast.
+
     Args:
         targets_P: the target of each position, as a row index that runs consecutively across the heads.
         heads: the output heads, which share one softmax.
@@ -93,8 +97,9 @@ def weighted_loss(
     def loss(hidden_PE: Tensor, *heads_VE: Tensor) -> Any:
         *others_VE, last_VE = heads_VE
         used_VE = [*others_VE, last_VE if rows == slice(None) else last_VE[rows]]
-        parts_VE = [part_VE for head_VE in used_VE for part_VE in _split_aligned(head_VE)]
-        return _WeightedCrossEntropy.apply(hidden_PE, targets_P, weights_P, learning, *parts_VE)
+        parts_VE = [part_VE for head_VE in used_VE for part_VE in _split_aligned(head_VE.to(hidden_PE.dtype))]
+        with suspend_autocast(hidden_PE):
+            return _WeightedCrossEntropy.apply(hidden_PE, targets_P, weights_P, learning, *parts_VE)
 
     loss_sum, losses_P = _call_with_gathered_weights(heads, hidden_PE, loss)
     return LossReport(loss_sum, weights_P.sum(), losses_P)

@@ -24,7 +24,7 @@ from nextscale.model.transformer.cpu_training import in_loss
 from nextscale.model.transformer.decoder import Decoder
 from nextscale.model.transformer.experts import BALANCE_WEIGHT, balance, upcycled
 from nextscale.model.transformer.extra_inputs import ExtraInputs
-from nextscale.model.transformer.layout import IGNORED, PADDING, PackedBatch
+from nextscale.model.transformer.layout import PADDING, PackedBatch
 from nextscale.model.transformer.lora import add_factors, merge_lora
 from nextscale.model.transformer.loss import LossReport, OutputHead, weighted_loss
 from nextscale.model.transformer.passes import PassInputs
@@ -85,41 +85,39 @@ class NextScaleTransformer(nn.Module):
         process has which packs. The value of the loss stays the cross-entropy, as for a dense model.
         """
         routings: list[Tensor] = []
-        supervised_P = (batch.targets_T != IGNORED).nonzero().squeeze(1)
         with in_loss():
-            hidden_PE = self._hidden_as_in_generation(batch, supervised_P, routings.append)
-        report = self._cross_entropy(hidden_PE, supervised_P, batch)
+            hidden_PE = self._hidden_as_in_generation(batch, batch.supervised.places_P, routings.append)
+        report = self._cross_entropy(hidden_PE, batch)
         if not routings:
             return report
         uneven, loads_LX = balance(torch.stack(routings), batch.document_T != PADDING)
         pull = BALANCE_WEIGHT * report.weight_sum * (uneven - uneven.detach())
         return replace(report, loss_sum=report.loss_sum + pull, loads_LX=loads_LX)
 
-    def _cross_entropy(self, hidden_PE: Tensor, supervised_P: Tensor, batch: PackedBatch) -> LossReport:
+    def _cross_entropy(self, hidden_PE: Tensor, batch: PackedBatch) -> LossReport:
         """Compute the weighted cross-entropy of the supervised positions from their hidden states.
 
         The softmax covers the unified vocabulary. With `separate_heads`, it covers only the codes at image
         positions, and only text and `<boi>` elsewhere.
         """
+        supervised_P, text_rows, code_rows = batch.supervised
         targets_P, weights_P = batch.targets_T[supervised_P], batch.weights_T[supervised_P]
         if not self.config.separate_heads:
             return weighted_loss(hidden_PE, targets_P, weights_P, (self.lm_head, self.visual_head))
 
-        def loss(is_chosen_P: Tensor, labels_P: Tensor, rows: slice, *heads: OutputHead) -> LossReport:
-            chosen = is_chosen_P.nonzero().squeeze(1)
+        def loss(chosen: Tensor, labels_P: Tensor, rows: slice, *heads: OutputHead) -> LossReport:
             return weighted_loss(
                 hidden_PE.index_select(0, chosen), labels_P[chosen], weights_P[chosen], heads, rows
             )
 
         texts, size = self.config.text_vocabulary, self.config.codebook_size
-        is_code_P = batch.scale_T[supervised_P] > 0
         # In the text's softmax, `<boi>` directly follows the text ids.
         text = loss(
-            ~is_code_P, targets_P.clamp_max(texts), slice(size, size + 1), self.lm_head, self.visual_head
+            text_rows, targets_P.clamp_max(texts), slice(size, size + 1), self.lm_head, self.visual_head
         )
-        codes = loss(is_code_P, targets_P - texts, slice(size), self.visual_head)
+        codes = loss(code_rows, targets_P - texts, slice(size), self.visual_head)
         losses_P = text.losses_P.new_empty(len(supervised_P))
-        losses_P[~is_code_P], losses_P[is_code_P] = text.losses_P, codes.losses_P
+        losses_P[text_rows], losses_P[code_rows] = text.losses_P, codes.losses_P
         return LossReport(text.loss_sum + codes.loss_sum, text.weight_sum + codes.weight_sum, losses_P)
 
     def _hidden_as_in_generation(

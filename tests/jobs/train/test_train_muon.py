@@ -18,6 +18,15 @@ def test_an_update_has_nearly_equal_singular_values(shape: tuple[int, int]) -> N
     assert torch.linalg.svdvals(matrix).max() > 10 * torch.linalg.svdvals(matrix).min()
 
 
+@pytest.mark.parametrize("shape", [(64, 64), (176, 64), (64, 176)])
+def test_bf16_keeps_singular_values_bounded_for_a_gradient_of_low_rank(shape: tuple[int, int]) -> None:
+    torch.manual_seed(0)
+    matrix = torch.randn(shape[0], 2) @ torch.randn(2, shape[1]) + 1e-3 * torch.randn(shape)
+    update = orthogonal(matrix, torch.bfloat16)
+    assert update.dtype == torch.bfloat16
+    assert 0.6 < torch.linalg.svdvals(update.float())[1] <= torch.linalg.svdvals(update.float())[0] < 1.3
+
+
 def test_it_is_torchs_own_but_for_rounding() -> None:
     torch.manual_seed(0)
     mine = nn.Linear(24, 40, bias=False)

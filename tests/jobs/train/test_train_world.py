@@ -103,3 +103,22 @@ def test_each_tensor_is_read_by_one_process_and_reaches_all(tmp_path: Path) -> N
     (first, found), (second, others) = run_two(PROCESS, tmp_path)
     assert (first, second) == (["e", "c", "a"], ["b", "d"])
     assert found == others == {name: [[float(number)] * 2] * number for number, name in enumerate("abcde")}
+
+
+DTYPES = """
+import json, sys
+import torch
+import torch.distributed as dist
+from nextscale.jobs.train.world import World
+
+rank, folder = int(sys.argv[1]), sys.argv[2]
+dist.init_process_group("gloo", init_method=f"file://{folder}/store", rank=rank, world_size=2)
+world = World(rank, 2, torch.device("cpu"), print)
+own = [torch.bfloat16, torch.float32 if rank else torch.bfloat16]
+print(json.dumps([str(world.agree_on_dtype(dtype)) for dtype in own]))
+"""
+
+
+@pytest.mark.integration
+def test_one_process_without_bf16_makes_all_compute_in_fp32(tmp_path: Path) -> None:
+    assert run_two(DTYPES, tmp_path) == [["torch.bfloat16", "torch.float32"]] * 2
