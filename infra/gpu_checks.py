@@ -5,18 +5,20 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-from nextscale.infra.errors import UserError
 from nextscale.infra.machines import Machine
+from nextscale.infra.precision import choose_precision
 
 
-def require_bf16(machines: Sequence[Machine]) -> None:
-    """Raise a `UserError` if any GPU of the machines lacks bfloat16, which training on GPUs needs."""
-    for machine in machines:
-        for gpu in machine.gpus:
-            if not gpu.has_bf16:
-                what = f"its {gpu.name} has no bfloat16, which training needs (Ampere or later)"
-                fix = "Exclude this GPU with CUDA_VISIBLE_DEVICES, or set `device: cpu`"
-                raise UserError(what, f"node {machine.address}", fix)
+def describe_missing_bf16(machines: Sequence[Machine]) -> str | None:
+    """Return a warning if a GPU of the machines lacks bfloat16, and otherwise None."""
+    gpus = [gpu for machine in machines for gpu in machine.gpus]
+    old = [gpu for gpu in gpus if choose_precision(gpu.capability) == "float32"]
+    if not old:
+        return None
+    others = ", and so do all GPUs that train the transformer with it" if len(old) < len(gpus) else ""
+    return (
+        f"the {old[0].name} has no bfloat16, so it trains in float32{others}. That takes more time and memory"
+    )
 
 
 def describe_mixed_gpus(machines: Sequence[Machine]) -> str | None:

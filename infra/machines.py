@@ -24,6 +24,8 @@ from nextscale.infra.nccl import Transport, nccl_transport
 T = TypeVar("T")
 
 _GIB = 1 << 30
+_OLDEST_COMPILED = (7, 0)
+"""The lowest compute capability for which torch compiles kernels with Triton."""
 _TIMEOUT_SECONDS = 300
 """The time limit in seconds for listing the GPUs.
 
@@ -40,14 +42,6 @@ class Gpu(BaseModel, frozen=True):
     capability: tuple[int, int]
     has_kernels: bool = True
     """Whether the installed torch was built for this GPU. If not, torch lists it but fails to run kernels."""
-
-    @property
-    def has_bf16(self) -> bool:
-        """Whether the GPU supports bfloat16, which needs compute capability 8.0 (Ampere) or more.
-
-        AMD's GPUs report a capability of 9 or more.
-        """
-        return self.capability >= (8, 0)
 
 
 class Machine(BaseModel):
@@ -96,6 +90,16 @@ def gpu_problem(gpus: Sequence[Gpu]) -> SetupProblem | None:
                 what=what.format(gpu.name, *gpu.capability), fix=install_advice(gpu.capability)
             )
     return None if gpus else diagnose_missing_gpu()
+
+
+def old_gpu_problem(gpus: Sequence[Gpu]) -> SetupProblem | None:
+    """Return a problem if a GPU is too old for Triton, which compiles the transformer's training, or None."""
+    for gpu in gpus:
+        if gpu.capability < _OLDEST_COMPILED:
+            what = "the {} has compute capability {}.{}, but Triton needs {}.{} to train the transformer"
+            fix = "Use a T4 or a newer GPU, exclude this one with CUDA_VISIBLE_DEVICES, or set `device: cpu`"
+            return SetupProblem(what=what.format(gpu.name, *gpu.capability, *_OLDEST_COMPILED), fix=fix)
+    return None
 
 
 def this_machine() -> Machine:

@@ -10,6 +10,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
 from nextscale.infra.gpu_setup import SetupProblem
+from nextscale.infra.machines import old_gpu_problem
 from nextscale.infra.out_of_memory import raise_unless_check_is_off
 from nextscale.jobs.recipe import Recipe
 
@@ -37,7 +38,9 @@ def check_gpu_setup_of(project: Project, assets: Sequence[JobAsset]) -> list[str
         where = f"node {machine.address}" if is_cluster(project) else machine.address
         problems = [machine.gpu_problem] if machine.gpu_problem else []
         if machine.gpus or insists:
-            if problems := problems + (machine.compile_problems if compiles else []):
+            if compiles:
+                problems += filter(None, [old_gpu_problem(machine.gpus), *machine.compile_problems])
+            if problems:
                 warnings += _refuse(problems, where)
         elif problems:
             warnings.append(f"warning: a machine's GPUs will stay idle: {_as_error(problems, where)}")

@@ -10,19 +10,17 @@ from typing import Any
 from nextscale.assets.execution.model_check import settings_of
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
-from nextscale.infra.errors import UserError
-from nextscale.infra.gpu_checks import describe_mixed_gpus, require_bf16, transport_report
+from nextscale.infra.gpu_checks import describe_missing_bf16, describe_mixed_gpus, transport_report
 from nextscale.infra.gpu_presence import may_have_gpu
 from nextscale.infra.job import JobSpec
 from nextscale.infra.machines import Machine
-from nextscale.infra.out_of_memory import raise_unless_check_is_off
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.fingerprints.pins import apply_pins
 from nextscale.jobs.preflight.memory import check_memory, fit_job, hardware_of
 
 
 def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | None = None) -> list[str]:
-    """Check that the GPUs have enough memory and bf16 support for the assets' jobs.
+    """Check that the GPUs have enough memory for the assets' jobs, in the precision that they compute in.
 
     Args:
         but: an asset whose memory is not checked here, because `fit_spec_to_gpus` checks it.
@@ -31,7 +29,7 @@ def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | 
         Lines of information and warnings for the user.
 
     Raises:
-        UserError: a job does not fit into memory, or a GPU is unsuitable for training.
+        UserError: a job does not fit into memory.
     """
     assets = [asset for asset in assets if asset.resources.gpus != 0]
     machines = machines_of(project) if assets else []
@@ -40,14 +38,8 @@ def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | 
         return []
     lines, warnings = [], []
     if any(asset.is_training for asset in assets):
-        lines, warnings = transport_report(machines), [describe_mixed_gpus(machines)]
-        try:
-            require_bf16(machines)
-        # The user may override this error: torch can emulate bf16, Muon does not need it, and the job may not
-        # use this GPU.
-        except UserError as problem:
-            raise_unless_check_is_off(problem)
-            warnings.append(str(problem))
+        lines = transport_report(machines)
+        warnings = [describe_mixed_gpus(machines), describe_missing_bf16(machines)]
     jobs = {key: apply_pins(project.home, one) for key, one in settings_of(project, assets).items()}
     jobs.pop(but.key if but else "", None)
     warnings += check_memory(apply_pins(project.home, project.recipe), jobs, hardware)

@@ -72,17 +72,27 @@ class Learner:
 
 @cache
 def transformer_step(
-    learner: Learner, positions: int, checkpointing: bool, dtype: torch.dtype, compiled: bool, scored: int = 0
+    learner: Learner,
+    positions: int,
+    checkpointing: bool,
+    dtype: torch.dtype,
+    compiled: bool,
+    scored: int = 0,
+    autocast: bool = False,
 ) -> int:
     """Return the peak activation bytes of the transformer's forward and backward pass on one pack.
 
     If `scored` is not 0, GRPO's loss is measured instead, which keeps the logits of that many positions.
+    `dtype` is that of the weights. With `autocast`, the result includes the bf16 copies of the weights.
     """
     model, config = learner.build(2, dtype), learner.config
     model.model.set_checkpointing(checkpointing)
     model.model.register_forward_pre_hook(lambda _, inputs: (*inputs[:2], _attend, *inputs[3:]))
     batch = pack([[TextPart([0] * (positions - 1))]], config, positions).to("meta")
-    with count_memory(model, compiled=compiled) as memory:
+    for module in model.modules():
+        if autocast and isinstance(module, nn.RMSNorm):  # The norms cannot see a simulated autocast.
+            module.register_forward_hook(lambda _module, _inputs, result: result.bfloat16())
+    with count_memory(model, autocast=autocast, compiled=compiled) as memory:
         before: list[int] = []
         for layer in model.model.layers:
             layer.register_forward_pre_hook(lambda *_: before.append(memory.now))
@@ -104,12 +114,14 @@ def _attend(_layer: int, *heads: Tensor) -> Tensor:
 
 
 @cache
-def generation_bytes(config: TransformerConfig, schedule: ScaleSchedule, rows: int) -> int:
-    """Return the peak bytes of generating an image in bf16: the KV cache and the finest scale's forward pass.
+def generation_bytes(
+    config: TransformerConfig, schedule: ScaleSchedule, rows: int, dtype: torch.dtype = torch.bfloat16
+) -> int:
+    """Return the peak bytes of generating an image: the KV cache and the finest scale's forward pass.
 
     `rows` is the batch size, which classifier-free guidance doubles.
     """
-    model = Learner(config).build(1)
+    model = Learner(config).build(1, dtype)
     model.config = config  # The KV cache is sized for all layers.
     with count_memory(model) as memory, torch.no_grad():
         session = Session(model, rows, PROMPT_TOKENS + schedule.tokens + 1)
@@ -218,8 +230,8 @@ def count_parameters(network: nn.Module | None) -> int:
 
 
 @cache
-def embedding(width: int, wide: int, layers: int, tokens: int) -> tuple[int, float]:
-    """Return a vision transformer's weight bytes in fp32, and its activation bytes per image under autocast.
+def embedding(width: int, wide: int, layers: int, tokens: int, autocast: bool = True) -> tuple[int, float]:
+    """Return a vision transformer's weight bytes in fp32, and its activation bytes per image.
 
     `wide` is the feed-forward width, and `tokens` is the number of tokens per image.
     """
@@ -227,17 +239,17 @@ def embedding(width: int, wide: int, layers: int, tokens: int) -> tuple[int, flo
     with init_on_meta():
         tower = build_vision_tower(config)
     whole = count_parameters(tower) + (layers - 2) * count_parameters(tower.core.encoder.layers[0])
-    with count_memory(tower, autocast=True) as memory, torch.no_grad():
+    with count_memory(tower, autocast=autocast) as memory, torch.no_grad():
         tower(_images(square([1, _CELLS], config.stride)))
     return 4 * whole, memory.peak * tokens / (_IMAGES * _CELLS**2)
 
 
 @cache
-def training(build: Callable[[], tuple[nn.Module, Callable[[], Tensor]]]) -> int:
-    """Return the peak activation bytes of one training step, under autocast, of the network from `build`."""
+def training(build: Callable[[], tuple[nn.Module, Callable[[], Tensor]]], autocast: bool = True) -> int:
+    """Return the peak activation bytes of one training step of the network from `build`."""
     with torch.device("meta"):
         network, forward = build()
-    with count_memory(network, autocast=True) as memory:
+    with count_memory(network, autocast=autocast) as memory:
         torch.autograd.backward(forward())
     return memory.peak
 
@@ -261,21 +273,22 @@ def diffusion_step(
     stage: StageName,
     learns: bool = False,
     checkpointing: bool = False,
+    dtype: torch.dtype = torch.bfloat16,
 ) -> DiffusionMemory:
     """Measure the diffusion decoder's memory in one training step, or one sampling step if not `learns`.
 
-    For a pretrained backbone, only its configuration is read.
+    `dtype` is the dtype that the GPU computes in. For a pretrained backbone, only its configuration is read.
     """
     from nextscale.jobs.diffusion import decoder as diffusion  # This import needs an optional dependency.
 
     config = diffusion.DecoderConfig(tokenizer.code_features, tokenizer.stride, UPSCALE[stage])
-    decoder = diffusion.outline(backbone, config, "cuda").to("meta")
+    decoder = diffusion.outline(backbone, config, frozen=dtype).to("meta")
     if checkpointing:
         decoder.backbone.network.enable_gradient_checkpointing()
     size = config.upscale * schedule.height, config.upscale * schedule.width
     with count_memory(decoder) as encoding:
         latents_1Lyx = decoder.backbone.autoencoder.encode(torch.empty(1, 3, *size, device="meta"))
-    with count_memory(decoder, autocast=True) as memory, torch.set_grad_enabled(learns):
+    with count_memory(decoder, autocast=dtype != torch.float32) as memory, torch.set_grad_enabled(learns):
         features_1Fhw = torch.empty(1, config.features, *schedule.grids[-1], device="meta")
         condition = decoder.condition(features_1Fhw, latents_1Lyx.shape[2:])
         text = decoder.backbone.read([""])

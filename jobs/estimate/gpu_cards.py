@@ -3,41 +3,54 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.machines import Gpu
+from nextscale.infra.precision import Capability, Precision, choose_precision
 
 
 @dataclass(frozen=True)
 class Card:
-    """A GPU model, with its memory and peak speed."""
+    """A GPU model, with its memory, peak speed and compute capability."""
 
     name: str
     gib: float
     """The memory that CUDA makes available, in GiB. It is a little less than the advertised size."""
     peak_tflops: float | None = None
-    """The peak TFLOP/s of dense bf16 matrix multiplication, or None if it is unknown."""
+    """The peak TFLOP/s of dense matrix multiplication in the card's `precision`, or None if it is unknown."""
+    capability: Capability = (9, 0)
+    """The compute capability. A card that is known only by its memory is assumed to have an H100's."""
+
+    @property
+    def precision(self) -> Precision:
+        """The precision that the card computes in."""
+        return choose_precision(self.capability)
 
     def __str__(self) -> str:
         return f"{self.name} ({self.gib:.1f} GiB)"
 
 
-H100 = Card("H100", 79.1, 989)
+H100 = Card("H100", 79.1, 989, (9, 0))
 """The GPU that is assumed if the actual model is unknown."""
+T4 = Card("T4", 14.6, 8.1, (7, 5))
+"""The GPU whose speed is assumed for an unknown model without bfloat16."""
 
 CARDS = (
-    Card("RTX-3090", 23.6, 71),
-    Card("RTX-4090", 23.5, 165),
-    Card("RTX-5090", 31.3, 209),
-    Card("L4", 22.0, 121),
-    Card("A10G", 22.0, 70),
-    Card("RTX-A6000", 47.4, 155),
-    Card("L40S", 44.4, 362),
-    Card("A100-40", 39.4, 312),
-    Card("A100-80", 79.1, 312),
+    T4,
+    Card("RTX-3090", 23.6, 71, (8, 6)),
+    Card("RTX-4090", 23.5, 165, (8, 9)),
+    Card("RTX-5090", 31.3, 209, (12, 0)),
+    Card("L4", 22.0, 121, (8, 9)),
+    Card("A10G", 22.0, 70, (8, 6)),
+    Card("RTX-A6000", 47.4, 155, (8, 6)),
+    Card("L40S", 44.4, 362, (8, 9)),
+    Card("A100-40", 39.4, 312, (8, 0)),
+    Card("A100-80", 79.1, 312, (8, 0)),
     H100,
-    Card("H200", 139.7, 989),
-    Card("B200", 178.3, 2250),
+    Card("H200", 139.7, 989, (9, 0)),
+    Card("B200", 178.3, 2250, (10, 0)),
 )
 
 GPUS_PER_HOST = 8
@@ -76,5 +89,21 @@ def parse_card(name: str, where: str) -> Card:
     raise UserError(f"unknown GPU type {name[:60]!r}", where, fix)
 
 
+def weakest_card(gpus: Sequence[Gpu]) -> Card:
+    """Describe detected GPUs as one card, with the least memory, speed and compute capability among them."""
+    smallest = min(gpus, key=lambda gpu: gpu.gib)
+    peak = min(filter(None, map(_peak_tflops, gpus)), default=None)
+    return Card(smallest.name, smallest.gib, peak, min(gpu.capability for gpu in gpus))
+
+
+def _peak_tflops(gpu: Gpu) -> float | None:
+    """Look up a detected GPU's speed by the model in its name, such as `A100` in `NVIDIA A100-SXM4-80GB`."""
+    words = re.split(r"[ -]", gpu.name)
+    for card in CARDS:
+        if card.name.removeprefix("RTX-").partition("-")[0] in words:
+            return card.peak_tflops
+    return T4.peak_tflops if choose_precision(gpu.capability) == T4.precision else None
+
+
 def _normalise_name(name: str) -> str:
-    return re.sub(r"nvidia|geforce|rtx|gi?b$|[^a-z0-9]", "", name.lower())
+    return re.sub(r"nvidia|geforce|tesla|rtx|gi?b$|[^a-z0-9]", "", name.lower())

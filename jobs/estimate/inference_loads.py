@@ -73,7 +73,8 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
             # This is an upper bound: each input image is taken to use as much KV cache as a generated one.
             read = 2 * recipe.curation.edit.in_context.examples + 1
             rows = read * rows_per_image(settings.sampling)
-            cache = activations.generation_bytes(setup.transformer, largest_schedule(settings.level), rows)
+            schedule = largest_schedule(settings.level)
+            cache = activations.generation_bytes(setup.transformer, schedule, rows, setup.dtype)
             yield _generation(setup, settings.level, 1, settings.sampling, None, more=cache)
         case DrawSettings():
             benchmark = recipe.benchmarks[key.rpartition("/")[2]]
@@ -93,16 +94,15 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
 
 
 def image_generation_bytes(setup: Setup, schedule: ScaleSchedule, sampling: Sampling, images: int) -> float:
-    """Return the peak bytes of generating a batch of images in bf16, without the transformer's weights.
+    """Return the peak bytes of generating a batch of images, without the transformer's weights.
 
     Images are decoded after the KV cache is freed, so the larger of the two phases counts.
     """
-    codes = activations.generation_bytes(setup.transformer, schedule, images * rows_per_image(sampling))
-    decoded = (
-        tokenizer_inference_bytes("decode", setup.decoder, schedule, min(images, max_decode_batch(schedule)))
-        / 2
-    )
-    return max(codes + 2 * activations.weights(setup.decoder), decoded)
+    rows, size = images * rows_per_image(sampling), setup.dtype.itemsize
+    codes = activations.generation_bytes(setup.transformer, schedule, rows, setup.dtype)
+    at_once = min(images, max_decode_batch(schedule))
+    decoded_in_fp32 = tokenizer_inference_bytes("decode", setup.decoder, schedule, at_once)
+    return max(codes + size * activations.weights(setup.decoder), decoded_in_fp32 * size / 4)
 
 
 def max_decode_batch(schedule: ScaleSchedule) -> int:
@@ -127,7 +127,7 @@ def _generation(
 ) -> Load:
     schedule = largest_schedule(level)
     held = (
-        2 * count_transformer_parameters(Learner(setup.transformer)).whole
+        setup.dtype.itemsize * count_transformer_parameters(Learner(setup.transformer)).whole
         + _diffusion_bytes(setup, refinement, schedule)
         + more
     )
@@ -150,7 +150,7 @@ def _diffusion_bytes(setup: Setup, refinement: Refinement | None, schedule: Scal
     if refinement is None or setup.recipe.diffusion is None:
         return 0
     stage = list(setup.recipe.diffusion.stages)[-1]
-    step = activations.diffusion_step(refinement.backbone, setup.encoder, schedule, stage)
+    step = activations.diffusion_step(refinement.backbone, setup.encoder, schedule, stage, dtype=setup.dtype)
     return step.weights + step.image
 
 
@@ -177,7 +177,7 @@ def _embedding(setup: Setup, settings: EmbedSettings | TopicSettings) -> Load:
     towers = [_tower(setup, settings)]
     if isinstance(settings, EmbedSettings) and settings.embedding.aesthetic.kind == "laion":
         towers.append(_VIT_L)
-    weights, image = zip(*(activations.embedding(*tower) for tower in towers), strict=True)
+    weights, image = zip(*(activations.embedding(*tower, setup.autocast) for tower in towers), strict=True)
 
     def peak(images: int) -> float:
         return float(sum(weights) + images * max(image))

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
+import torch
 from pydantic import BaseModel
 
 from nextscale.infra.section import Section
@@ -78,6 +79,17 @@ class Setup:
 
     recipe: Recipe
     hardware: Hardware
+
+    @property
+    def dtype(self) -> torch.dtype:
+        """The dtype that the GPUs compute in. Generation also keeps its weights in this dtype."""
+        dtype: torch.dtype = getattr(torch, self.hardware.card.precision)
+        return dtype
+
+    @property
+    def autocast(self) -> bool:
+        """Whether networks with fp32 weights run under autocast."""
+        return self.dtype != torch.float32
 
     @cached_property
     def transformer(self) -> TransformerConfig:

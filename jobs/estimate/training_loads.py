@@ -77,6 +77,7 @@ def _stage_load(setup: Setup, settings: TrainSettings) -> Load:
             muon=muon,
             workers=workers,
             batches=math.ceil(stage.packs_per_step / workers),
+            dtype=setup.dtype,
         )
         return setup.of_training(training.peak, workers, *training.host)
 
@@ -103,6 +104,7 @@ def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
     schedule, own = largest_schedule(settings.level), settings.reinforcement
     context = PROMPT_TOKENS + schedule.tokens * isinstance(own.prompts, SceneEdits)
     workers, scored = setup.workers(own.workers), sum(schedule.lengths[: own.scales])
+    size = setup.dtype.itemsize
 
     def need(section: Reinforcement) -> Need:
         images = min(section.pictures_per_batch, section.pictures_per_prompt)
@@ -117,19 +119,20 @@ def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
             batches=math.ceil(own.prompts_per_step / workers) * math.ceil(own.pictures_per_prompt / images),
             compiled=False,
             scored=rows * scored,
+            dtype=setup.dtype,
         )
         weights, peak = (
             count_transformer_parameters(learner),
-            training.peak + 2 * activations.weights(setup.decoder),
+            training.peak + size * activations.weights(setup.decoder),
         )
         if not section.rollout_actors:
             peak = max(
                 peak, training.state + image_generation_bytes(setup, schedule, section.sampling, images)
             )
             peak += _REWARD_BYTES * len(_rewards_with_networks(section, setup.recipe.inference))
-        reference = 2 * weights.whole * bool(section.kl_weight and not rank)
+        reference = size * weights.whole * bool(section.kl_weight and not rank)
         each, first = training.host
-        snapshots = 2 * weights.learning * (section.lag + 1) * bool(section.lag or section.rollout_actors)
+        snapshots = size * weights.learning * (section.lag + 1) * bool(section.lag or section.rollout_actors)
         return setup.of_training(peak + reference, workers, each + snapshots, first)
 
     ways = product((False, True), halves(own.pictures_per_batch))
@@ -140,7 +143,7 @@ def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
 
 def _rollout_load(setup: Setup, settings: ReinforceSettings) -> Load:
     schedule, own = largest_schedule(settings.level), settings.reinforcement
-    model = 2 * count_transformer_parameters(Learner(setup.transformer)).whole
+    model = setup.dtype.itemsize * count_transformer_parameters(Learner(setup.transformer)).whole
     need = setup.of_batches(
         lambda images: model + image_generation_bytes(setup, schedule, own.sampling, images),
         min(own.pictures_per_batch, own.pictures_per_prompt),
@@ -168,6 +171,7 @@ def _tokenizer_load(setup: Setup, settings: TokenizerSettings) -> Load:
             averaged=shared.ema is not None,
             checkpointing=bool(shared.gradient_checkpointing),
             workers=workers,
+            autocast=setup.autocast,
         )
         peaks = [training.peak(one, max(1, n // workers), shared.at_once(n, workers)) for one, n in steps]
         # Each process builds the tokenizer and its teacher, and later holds its shard of a checkpoint.
@@ -185,7 +189,7 @@ def _tokenizer_load(setup: Setup, settings: TokenizerSettings) -> Load:
 def _semantic_load(setup: Setup, settings: SemanticSettings) -> Load:
     step = semantic_step(setup.recipe)
     assert step.build is not None
-    pair = activations.training(step.build) / setup.recipe.tokenizer.semantic.batch_size
+    pair = activations.training(step.build, setup.autocast) / setup.recipe.tokenizer.semantic.batch_size
 
     def need(own: SemanticEncoder) -> Need:
         peak = 16 * step.weights + own.batch_size * pair
@@ -203,7 +207,7 @@ def _diffusion_load(setup: Setup, settings: DiffusionSettings) -> Load:
 
     def need(stage: DiffusionStage) -> Need:
         step = activations.diffusion_step(
-            settings.backbone, setup.encoder, schedule, name, True, stage.gradient_checkpointing
+            settings.backbone, setup.encoder, schedule, name, True, stage.gradient_checkpointing, setup.dtype
         )
         images = min(share, stage.pictures_at_once or share)
         encoding = tokenizer_inference_bytes("encode", setup.encoder, schedule, images)

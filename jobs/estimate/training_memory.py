@@ -71,15 +71,18 @@ class TransformerTraining:
     compiled: bool = True
     scored: int = 0
     """The number of positions whose logits GRPO keeps, or 0 for other trainings."""
+    dtype: torch.dtype = torch.bfloat16
+    """The dtype that the worker computes in."""
 
     @property
     def peak(self) -> float:
         """The peak bytes on the worker's GPU."""
-        dtype = torch.bfloat16 if self.zero_stage else torch.float32
+        stored = self.dtype if self.zero_stage else torch.float32
+        autocast = stored != self.dtype
         step = activations.transformer_step(
-            self.learner, self.positions, self.checkpointing, dtype, self.compiled, self.scored
+            self.learner, self.positions, self.checkpointing, stored, self.compiled, self.scored, autocast
         )
-        is_reduced = self.zero_stage in (2, 3) or (self.zero_stage == 1 and self.workers > 1)
+        is_reduced = self.zero_stage is not None and not self._needs_no_buckets
         update = (
             4
             * count_transformer_parameters(self.learner).learning
@@ -87,6 +90,13 @@ class TransformerTraining:
             * (is_reduced and not self.offload)
         )
         return self.state + max(step, update)
+
+    @property
+    def _needs_no_buckets(self) -> bool:
+        """Whether DeepSpeed chooses its `BF16_Optimizer`, which has no buffers for gradient reduction."""
+        return (
+            self.workers == 1 and self.zero_stage == 1 and self.dtype == torch.bfloat16 and not self.offload
+        )
 
     @property
     def host(self) -> tuple[float, float]:
@@ -107,13 +117,20 @@ class TransformerTraining:
         if self.zero_stage is None:
             return 4 * whole + 12 * learning - 4 * weights.matrices * self.muon
         sharded, bucket = (4 if self.offload else 16) * learning / self.workers, min(learning, MOST_IN_BUCKET)
-        if self.workers > 1:
+        size = self.dtype.itemsize
+        if self.workers > 1 and self.dtype == torch.bfloat16:
             bucket = max(weights.largest, min(learning // 8, bucket))
         if self.zero_stage == 3:
             gathered = min(whole, _MOST_GATHERED + weights.heads)
-            return 2 * whole / self.workers + 2 * gathered + sharded + 14 * bucket
-        if self.workers == 1 and self.zero_stage == 1 and not self.offload:
-            return 2 * whole + sharded  # A single worker needs no buffers for gradient reduction.
+            return size * (whole / self.workers + gathered) + sharded + 14 * bucket
+        if self._needs_no_buckets:
+            return 2 * whole + sharded
+        if self.dtype == torch.float32:
+            # Reduction does not overlap the backward pass, so one bucket is enough, and ZeRO 1 keeps all
+            # gradients until the step ends.
+            return (
+                4 * whole + sharded + 4 * bucket + 4 * learning * (self.zero_stage == 1 and self.workers > 1)
+            )
         # Gradient reduction needs two buckets and a flat copy. ZeRO 2 has them in bf16 with one more copy in
         # fp32, and ZeRO 1 has them all in fp32.
         if self.zero_stage == 2:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import TypeVar
 
 from pydantic import BaseModel
@@ -14,7 +15,7 @@ from pydantic import BaseModel
 from nextscale.infra.errors import UserError
 from nextscale.infra.machines import Machine
 from nextscale.infra.out_of_memory import raise_unless_check_is_off
-from nextscale.jobs.estimate.gpu_cards import H100, Card, Hardware, parse_card
+from nextscale.jobs.estimate.gpu_cards import H100, Hardware, parse_card, weakest_card
 from nextscale.jobs.recipe import Recipe
 
 S = TypeVar("S", bound=BaseModel)
@@ -32,11 +33,11 @@ def hardware_of(recipe: Recipe, machines: Sequence[Machine], is_cluster: bool) -
     named = parse_card(name, CARD_VARIABLE) if name else None
     if hosts := [machine for machine in machines if machine.gpus]:
         gpus = [gpu for host in hosts for gpu in host.gpus]
-        smallest, host = (
-            min(gpus, key=lambda gpu: gpu.gib),
-            min(hosts, key=lambda one: one.gib / len(one.gpus)),
-        )
-        return Hardware(named or Card(smallest.name, smallest.gib), len(gpus), len(host.gpus), host.gib)
+        card, host = weakest_card(gpus), min(hosts, key=lambda one: one.gib / len(one.gpus))
+        if named:  # No name gives bfloat16 to a GPU that lacks it.
+            peak = min(filter(None, (named.peak_tflops, card.peak_tflops)), default=None)
+            card = replace(named, peak_tflops=peak, capability=min(named.capability, card.capability))
+        return Hardware(card, len(gpus), len(host.gpus), host.gib)
     # No GPU is running yet, but an autoscaler may start some.
     if recipe.device == "cuda" and (named or is_cluster):
         return Hardware(named or H100, gpus=0, is_assumed=not named)

@@ -91,17 +91,21 @@ def _software() -> Iterator[Finding]:
 def _gpus() -> Iterator[Finding]:
     from nextscale.infra.errors import UserError
     from nextscale.infra.gpu_setup import SetupProblem, triton_problems
-    from nextscale.infra.machines import gpu_problem, local_gpus
+    from nextscale.infra.machines import gpu_problem, local_gpus, old_gpu_problem
+    from nextscale.infra.precision import choose_precision
 
     try:
         gpus = local_gpus()
-        problem = gpu_problem(gpus)
+        problem = gpu_problem(gpus) or old_gpu_problem(gpus)
     except UserError as error:
         gpus, problem = [], SetupProblem(what=error.what, fix=error.fix)
     if problem:
         yield Finding("cuda", False, False, problem.what, problem.fix)
     else:
-        cards = "; ".join(f"{gpu.name}, {gpu.gib * 1024:.0f} MiB" for gpu in gpus)
+        cards = "; ".join(
+            f"{gpu.name}, {gpu.gib * 1024:.0f} MiB, trains in {choose_precision(gpu.capability)}"
+            for gpu in gpus
+        )
         yield _check(
             "cuda", bool(gpus), False, cards or "no", "optional: everything also runs on CPUs, only slower"
         )

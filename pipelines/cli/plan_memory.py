@@ -33,7 +33,8 @@ class Memory:
             {"asset": fit.name, **asdict(fit.need), "chosen": fit.chosen, "fits": fit.problem is None}
             for fit in self.fits
         ]
-        return asdict(self.hardware) | {"assets": rows, "not_counted": self.unknown}
+        precision = self.hardware.card.precision
+        return asdict(self.hardware) | {"precision": precision, "assets": rows, "not_counted": self.unknown}
 
     def print(self) -> None:
         """Print a table with each asset's GPU and host memory, and the options chosen to make it fit."""
@@ -42,7 +43,7 @@ class Memory:
         hardware = self.hardware
         card = f"{hardware.card}{', assumed; see --card' if hardware.is_assumed else ''}"
         here = min(hardware.gpus, hardware.gpus_per_host)
-        print(f"\nMemory, estimated: {hardware.gpus:,} x {card}; {here} per host")
+        print(f"\nMemory, estimated: {hardware.gpus:,} x {card}; {here} per host; {hardware.card.precision}")
         table = start_table(
             ("asset", "chosen to fit"), ("GiB on\neach GPU", "of the\ncard", "GiB on\neach host")
         )

@@ -7,8 +7,7 @@ import pytest
 import torch
 
 from nextscale.infra import machines, nccl
-from nextscale.infra.errors import UserError
-from nextscale.infra.gpu_checks import describe_mixed_gpus, require_bf16, transport_report
+from nextscale.infra.gpu_checks import describe_missing_bf16, describe_mixed_gpus, transport_report
 from nextscale.infra.launch import InProcessLauncher
 from nextscale.infra.machines import Gpu, Machine
 from nextscale.infra.nccl import Transport, nccl_transport
@@ -90,14 +89,14 @@ def test_the_transport_is_reported_once_for_equal_nodes():
 
 def test_cards_without_bf16_or_of_another_kind_are_named():
     nodes = [machine("a", H100, H100), machine("b", H100)]
-    require_bf16(nodes)
+    assert describe_missing_bf16(nodes) is None
     assert describe_mixed_gpus(nodes) is None
     nodes.append(machine("c", H100, T4))
     assert "4 x NVIDIA H100 (79 GiB) on a and 2 more; 1 x Tesla T4 (15 GiB) on c" in describe_mixed_gpus(
         nodes
     )
-    with pytest.raises(UserError, match=r"node c: its Tesla T4 has no bfloat16.*CUDA_VISIBLE_DEVICES"):
-        require_bf16(nodes)
+    assert "Tesla T4 has no bfloat16, so it trains in float32, and so do all" in describe_missing_bf16(nodes)
+    assert "in float32. That takes" in describe_missing_bf16([machine("colab", T4)])
 
 
 def test_cards_are_those_of_torch(monkeypatch):

@@ -24,6 +24,8 @@ from nextscale.pipelines.workspace.drafting import draft
 
 CARD = Gpu(name="RTX 4090", gib=24, capability=(8, 9))
 PASCAL = Gpu(name="GTX 1080", gib=8, capability=(6, 1), has_kernels=False)
+P100 = Gpu(name="Tesla P100", gib=16, capability=(6, 0))
+T4 = Gpu(name="Tesla T4", gib=14.6, capability=(7, 5))
 AUTO = ("device=auto", "tokens.device=cpu")
 
 
@@ -88,6 +90,11 @@ def doctor(home):
         ({"gpus": [], "smi": "echo Driver/library version mismatch; exit 18"}, "version mismatch", "Reboot"),
         ({"gpus": [], "smi": r"printf '\370 550.1'"}, "driver 550 is too old", "580"),
         ({"gpus": [PASCAL]}, "no kernels for the GTX 1080", "TORCH=cu126"),
+        (
+            {"gpus": [CARD, P100], "cuda": "12.6"},
+            "P100 has compute capability 6.0",
+            "Use a T4 or a newer GPU",
+        ),
         ({"gcc": None}, "C compiler, but there is none", "build-essential"),
         ({"gcc": "exit 1"}, "cannot build a library", "build-essential"),
         ({"headers": False}, "Python.h", "-dev"),
@@ -105,6 +112,21 @@ def test_doctor_and_a_run_name_the_fault_and_its_fix(machine, check, tmp_path, s
 def test_a_machine_on_which_torch_works_passes(machine, check, tmp_path, driver):
     machine(driver=driver)
     assert check() == doctor(tmp_path) == []
+
+
+@pytest.mark.parametrize(("gpu", "precision"), [(T4, "float32"), (CARD, "bfloat16")])
+def test_doctor_names_the_precision_of_a_gpu_that_passes(machine, check, tmp_path, gpu, precision):
+    machine(gpus=[gpu])
+    assert check() == doctor(tmp_path) == []
+    assert (
+        f"trains in {precision}"
+        in CliRunner().invoke(app, ["doctor", "--json", "--home", str(tmp_path)]).stdout
+    )
+
+
+def test_a_gpu_that_is_too_old_for_triton_may_still_extract_tokens(machine, check):
+    machine(gpus=[P100], cuda="12.6")
+    assert check(upto="tokens/") == []
 
 
 def test_a_run_names_all_faults_before_it_makes_anything(machine, tmp_path):

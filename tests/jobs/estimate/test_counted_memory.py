@@ -71,7 +71,7 @@ def train_transformer(training):
     batch = pack(
         [[TextPart([1] * 9), ImagePart(SCHEDULE, codes, codes)]] * (training.positions // 32), how.config
     )
-    engine = start_engine(model, ALONE, None, 0.0, 2, muon=training.muon)
+    engine = start_engine(model, ALONE, training.zero_stage, 0.0, 2, training.dtype, muon=training.muon)
     engine.update([batch], 1.0, 1e-3)  # the first step makes the moments
     engine.update([batch, batch], 1.0, 1e-3)
 
@@ -86,13 +86,15 @@ def train_transformer(training):
         {"frozen": True, "images_learn": False, "rank": 8},
         {"frozen": True, "rank": 8, "targets": ("attention",), "checkpointing": True},
         {"muon": True, "positions": 64},
+        {"muon": True, "dtype": torch.bfloat16},
+        {"muon": True, "dtype": torch.bfloat16, "frozen": True, "images_learn": False, "rank": 8},
         {"config": replace(TRANSFORMER, experts=8, active_experts=2)},
         {"config": replace(TRANSFORMER, text_vocabulary=4096, tie_embeddings=True, layers=1, qk_norm=True)},
     ],
     ids=lambda how: "-".join(how) or "plain",
 )
 def test_the_transformers_training(how):
-    how = {"config": TRANSFORMER, "positions": 256} | how
+    how = {"config": TRANSFORMER, "positions": 256, "dtype": torch.float32} | how
     learner = Learner(**{field.name: how.pop(field.name) for field in fields(Learner) if field.name in how})
     training = TransformerTraining(learner, zero_stage=None, compiled=False, **how)
     assert training.peak / real_peak(lambda: train_transformer(training)) == pytest.approx(1, abs=0.1)
@@ -100,7 +102,9 @@ def test_the_transformers_training(how):
 
 @pytest.mark.integration
 def test_a_step_with_checkpointing_is_not_mistaken_for_one_without():
-    plain = TransformerTraining(Learner(TRANSFORMER), 256, zero_stage=None, compiled=False)
+    plain = TransformerTraining(
+        Learner(TRANSFORMER), 256, zero_stage=None, compiled=False, dtype=torch.float32
+    )
     assert plain.peak / real_peak(lambda: train_transformer(replace(plain, checkpointing=True))) > 1.2
 
 

@@ -22,10 +22,11 @@ from nextscale.infra.launch import InProcessLauncher
 from nextscale.infra.machines import Gpu, Machine
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.estimate.gpu_cards import Hardware, parse_card
+from nextscale.jobs.estimate.gpu_cards import Card, Hardware, parse_card
 from nextscale.jobs.estimate.memory_fit import Fitter
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.generation.device import job_device
+from nextscale.jobs.preflight.memory import hardware_of
 from nextscale.pipelines.api.announcements import describe_training_caveats
 from nextscale.pipelines.api.build import build
 from nextscale.pipelines.cli.plan import plan
@@ -178,15 +179,51 @@ def test_main_memory_counts(project_of, machine):
         check(project_of("one-gpu", SEVEN))
 
 
-def test_the_smallest_of_mixed_cards_counts_and_one_without_bf16_is_refused(project_of, machine, monkeypatch):
+def test_the_smallest_of_mixed_cards_counts(project_of, machine):
     machine(*[80] * 7, 40)
     assert any("the GPUs differ" in line for line in check(project_of("one-node")))
     assert told(project_of("one-node"), "training/pretrain_256")[1].stage.gradient_checkpointing
+
+
+@pytest.mark.integration
+def test_a_card_without_bf16_is_checked_in_fp32(project_of, machine):
+    project = project_of("one-gpu", "stages.pretrain_256.gradient_checkpointing=true")
+    machine(16, capability=(8, 0))
+    assert not any("bfloat16" in line for line in check(project))
+    machine(16, capability=(7, 5))
+    with pytest.raises(UserError, match=r"^training/\w+: needs about .* It fits in .* with --set [^\n]*$"):
+        check(project)
     machine(32, capability=(7, 0))
-    with pytest.raises(UserError, match="no bfloat16"):
-        check(project_of("one-gpu"))
-    monkeypatch.setenv("NEXTSCALE_MEMORY_CHECK", "off")
-    assert any("no bfloat16" in line for line in check(project_of("one-gpu")))
+    assert any("trains in float32" in line for line in check(project))
+
+
+@pytest.mark.integration
+def test_jobs_need_more_memory_in_fp32(project_of):
+    project = project_of("paper-7b")
+    on_gpus = settings_of(project, [one for one in job_assets(project.recipe) if one.resources.gpus != 0])
+    fitters = [Fitter(project.recipe, Hardware(Card("huge", 1e4, None, one), 8)) for one in ((8, 0), (7, 5))]
+    for key in ("tokenizer/joint", "training/sft", "training/rl", "evaluation/sft/fixed_prompts"):
+        half, full = (fitter.fit(key, on_gpus[key])[1][0].need.gpu for fitter in fitters)
+        assert 1.15 * half < full < 2.1 * half, key
+
+
+@pytest.mark.parametrize(
+    ("gpus", "named", "expected"),
+    [
+        ([("Tesla T4", 14.7, (7, 5))], None, (14.7, 8.1, "float32")),
+        ([("NVIDIA A100-SXM4-80GB", 79, (8, 0))], None, (79, 312, "bfloat16")),
+        ([("NVIDIA L40S", 44, (8, 9))], None, (44, 362, "bfloat16")),
+        ([("NVIDIA A2", 15, (8, 6))], None, (15, None, "bfloat16")),
+        ([("NVIDIA L4", 22, (8, 9)), ("Tesla V100-SXM2-32GB", 32, (7, 0))], None, (22, 8.1, "float32")),
+        ([("Tesla T4", 14.7, (7, 5))], "8", (8, 8.1, "float32")),
+        ([], "Tesla T4", (14.6, 8.1, "float32")),
+    ],
+)
+def test_the_weakest_card_sets_memory_speed_and_precision(project_of, monkeypatch, gpus, named, expected):
+    monkeypatch.setenv("NEXTSCALE_CARD", named or "")
+    found = [Gpu(name=name, gib=gib, capability=capability) for name, gib, capability in gpus]
+    card = hardware_of(project_of("one-gpu").recipe, [Machine(address="a", gib=64, gpus=found)], False).card
+    assert (card.gib, card.peak_tflops, card.precision) == expected
 
 
 @pytest.mark.integration
