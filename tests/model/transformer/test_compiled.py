@@ -143,12 +143,13 @@ def scaled(norm: nn.RMSNorm, x_TE: Tensor) -> Tensor:
 @torch.inference_mode()
 def test_models_of_other_widths_do_not_use_up_the_versions_that_torch_keeps() -> None:
     """Each model's pieces are counted alone. Counted together, too many are an error, not silently slow."""
-    narrow, wide = nn.RMSNorm(4), nn.RMSNorm(5)
-    with torch._dynamo.config.patch(recompile_limit=1):
-        for norm in (narrow, wide):
+    narrow, middle, wide = nn.RMSNorm(4), nn.RMSNorm(6), nn.RMSNorm(5)
+    with torch._dynamo.config.patch(recompile_limit=1):  # which allows a piece two versions
+        for norm in (narrow, middle, wide):
             assert compiled_for_any_length(scaled)(norm, torch.ones(3, *norm.normalized_shape)).all()
         together = compiled_for_any_length(scaled)
         together(narrow, torch.ones(3, 4))
+        together(middle, torch.ones(3, 6))
         with pytest.raises(FailOnRecompileLimitHit):
             together(wide, torch.ones(3, 5))
 
