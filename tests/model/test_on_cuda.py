@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, TypeVar
 
 import pytest
@@ -147,6 +148,19 @@ def test_extra_inputs_and_separate_heads_have_the_loss_that_they_have_on_the_cpu
     expected = model(batch).losses_P
     with pretend_cuda():
         assert distance(on_gpu(model).bfloat16()(batch.to("cuda")).losses_P, expected) < 0.05
+
+
+def test_the_loss_of_a_pack_never_waits_for_the_gpu() -> None:
+    """This covers the batch's upload and its block mask."""
+    model = make_model(**EXTRAS)
+    batch = pack([[image(WIDE, loss=False), text(3), image(WIDE, 1)]], model.config)
+    with pretend_cuda() as waits:
+        model = on_gpu(model)
+        waits.clear()
+        model(batch.to("cuda"))
+        assert not waits
+        model(replace(batch.to("cuda")))  # A copy has to find its supervised positions on the GPU.
+        assert waits
 
 
 class Products(TorchDispatchMode):

@@ -2,24 +2,30 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Any
 
+import pyarrow.parquet as pq
 import pytest
 import torch
+from tests.model.pretend_gpu import CUDA, pretend_gpu
 
 from nextscale.assets.training import assets
 from nextscale.jobs.formats.token_readers import PackReader
+from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.train import run
 from nextscale.jobs.train.engine import zero_config
 from nextscale.jobs.train.harness import place_workers
 from nextscale.jobs.train.loader import PackLoader, PackOrder
 from nextscale.jobs.train.loop import task_of
+from nextscale.jobs.train.publish import METRICS
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.jobs.train.settings import HOW_IT_RUNS, Stage
-from nextscale.jobs.train.world import World
+from nextscale.jobs.train.world import ALONE, World
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.pipelines.project import load_recipe
+from nextscale.pipelines.workspace.drafting import SHIPPED
 
 NAME = "pretrain_256"
 WORKERS = 8
@@ -108,3 +114,26 @@ def test_batches_have_few_lengths(packs_folder: str) -> None:
     loader = PackLoader(reader, 0, config, 0.1, 0.0, multiple)
     batches = [batch for step in range(4) for batch in loader.batches(order.slots(step, 0))]
     assert {len(batch.packed.tokens_T) for batch in batches} == {1024}
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("capability", "packs", "in_bf16"), [((8, 9), 1, True), ((7, 5), 2, False)])
+def test_a_step_of_photos_waits_for_the_gpu_twice_and_has_the_losses_of_a_cpu(
+    capability: tuple[int, int], packs: int, in_bf16: bool, make_spec: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It waits for the gradient's norm and for the losses. The last step also saves the model."""
+    sizes = "model.sizes={hidden: 32, layers: 1, heads: 1, kv_heads: 1, intermediate: 32}"
+    model = read_recipe(str(SHIPPED / "photos.yaml"), [sizes, "model.passes=16"]).model
+    settings = {"optimizer": "muon", "steps": 4, "checkpoint_every": 4, "packs_per_step": packs}
+    specs, waits = [make_spec(name, model=model, **settings) for name in ("cpu", "gpu")], []
+    monkeypatch.setattr(run, "spare_cores", lambda: 0)
+    monkeypatch.setattr(run, "PADDED_TO", 64)
+    assert run.train(ALONE, task_of(specs[0])) is None
+    with pretend_gpu(capability=capability) as gpu:
+        world = World(0, 1, CUDA, lambda *_: waits.append(gpu.waits.copy()))
+        assert run.train(world, task_of(specs[1])) is None
+    for before, after in pairwise(waits[:3]):
+        assert (after - before).total() == 2, after - before
+    expected, found = (pq.read_table(f"{spec.output}/{METRICS}")["loss"].to_pylist() for spec in specs)
+    assert found == pytest.approx(expected, rel=0.01)
+    assert (found != pytest.approx(expected, rel=2e-6)) == in_bf16

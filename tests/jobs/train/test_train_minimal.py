@@ -10,9 +10,11 @@ import pyarrow.parquet as pq
 import pytest
 import torch
 import yaml
+from documents import image, text
 from examples import train_minimal as minimal
 from PIL import Image
 from tests.model.pretend_cuda import pretend_cuda
+from tests.model.pretend_gpu import pretend_gpu
 
 import nextscale
 from nextscale.jobs.formats.token_readers import PackReader
@@ -23,6 +25,7 @@ from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.publish import METRICS
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.world import ALONE
+from nextscale.model.transformer.layout import pack
 
 PAGE = (Path(__file__).parents[3] / "docs/transformer.md").read_text().split("# Move it to a recipe")[1]
 SMALL = ("--scales", "1", "2", "--tokenizer-steps=2", "--layers=1", "--heads=1", "--batch=4")
@@ -124,3 +127,19 @@ def test_its_forward_passes_stay_on_a_gpu(images, tmp_path, monkeypatch):
     with pretend_cuda(), torch.no_grad(), pytest.raises(SystemExit, match="trained"):
         run(images, tmp_path / "out", "--steps=1")
     assert devices == ["cuda"] * 3
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("capability", "dtype"), [((8, 6), torch.bfloat16), ((7, 5), torch.float32)])
+def test_it_trains_fp32_weights_in_the_precision_of_the_gpu(capability, dtype, tokenizer_folder, monkeypatch):
+    tokenizer, seen = load_tokenizer(tokenizer_folder), []
+    documents = [[text(3), image()]] * 2
+    monkeypatch.setattr(minimal, "DEVICE", "cuda")
+    with pretend_gpu(capability=capability):
+        model = minimal.new_transformer(tokenizer, layers=1, heads=1)
+        model.model.layers[0].self_attn.register_forward_hook(lambda *call: seen.extend(call[2]))
+        first, second = minimal.train(model, [pack(documents, model.config)] * 2, 2, 1e-2)
+        minimal.code_loss(model, documents)
+    assert second < first
+    assert [one.dtype for one in seen] == [dtype] * 9
+    assert {weight.dtype for weight in model.parameters()} == {torch.float32}

@@ -3,13 +3,12 @@
 import copy
 from collections import defaultdict
 from dataclasses import replace
-from unittest.mock import patch
 
 import numpy as np
 import pytest
 import torch
 from documents import CODES, CONFIG, SMALL, WIDE, image, make_model, text
-from tests.model.pretend_cuda import pretend_cuda
+from tests.model.pretend_gpu import pretend_gpu
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from nextscale.jobs.media.tensors import mixed_precision
@@ -179,9 +178,9 @@ def test_compiled_layers_give_attention_bf16_and_learn_as_plain_ones(options, at
     ("capability", "dtype"), [((7, 0), FP32), ((7, 5), FP32), ((8, 0), BF16), ((12, 0), BF16)]
 )
 def test_a_gpu_computes_in_bf16_only_if_it_has_it_natively(capability, dtype):
-    """As a real T4 does, the pretend GPU always claims to support bf16."""
     gpu = torch.device("cuda")
-    with pretend_cuda(), patch("torch.cuda.get_device_capability", return_value=capability):
+    with pretend_gpu(capability=capability):
+        assert torch.cuda.is_bf16_supported()  # also on a T4, through emulation
         assert how_to_compute(gpu)[0] == dtype
         with mixed_precision(gpu):
             assert (torch.ones(2, 2, device=gpu) @ torch.ones(2, 2, device=gpu)).dtype == dtype
