@@ -11,6 +11,7 @@ from typing import get_args
 import numpy as np
 import pytest
 import torch
+import torch.distributed as dist
 from tests.model.tokenizer import var_reference
 
 from nextscale.jobs.estimate import activations
@@ -97,6 +98,17 @@ def test_the_transformers_training(how):
     how = {"config": TRANSFORMER, "positions": 256, "dtype": torch.float32} | how
     learner = Learner(**{field.name: how.pop(field.name) for field in fields(Learner) if field.name in how})
     training = TransformerTraining(learner, zero_stage=None, compiled=False, **how)
+    assert training.peak / real_peak(lambda: train_transformer(training)) == pytest.approx(1, abs=0.1)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("zero_stage", "positions"), [(1, 32), (1, 256), (2, 256)])
+def test_deepspeed_in_fp32_as_on_a_t4(zero_stage, positions):
+    if not dist.is_initialized():  # DeepSpeed keeps the group for the life of the process.
+        dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
+    training = TransformerTraining(
+        Learner(TRANSFORMER), positions, zero_stage=zero_stage, compiled=False, dtype=torch.float32
+    )
     assert training.peak / real_peak(lambda: train_transformer(training)) == pytest.approx(1, abs=0.1)
 
 

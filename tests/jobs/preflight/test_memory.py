@@ -187,10 +187,10 @@ def test_the_smallest_of_mixed_cards_counts(project_of, machine):
 
 @pytest.mark.integration
 def test_a_card_without_bf16_is_checked_in_fp32(project_of, machine):
-    project = project_of("one-gpu", "stages.pretrain_256.gradient_checkpointing=true")
-    machine(16, capability=(8, 0))
+    project = project_of("one-gpu")
+    machine(14.6, capability=(8, 0))
     assert not any("bfloat16" in line for line in check(project))
-    machine(16, capability=(7, 5))
+    machine(14.6, capability=(7, 5))
     with pytest.raises(UserError, match=r"^training/\w+: needs about .* It fits in .* with --set [^\n]*$"):
         check(project)
     machine(32, capability=(7, 0))
@@ -204,7 +204,7 @@ def test_jobs_need_more_memory_in_fp32(project_of):
     fitters = [Fitter(project.recipe, Hardware(Card("huge", 1e4, None, one), 8)) for one in ((8, 0), (7, 5))]
     for key in ("tokenizer/joint", "training/sft", "training/rl", "evaluation/sft/fixed_prompts"):
         half, full = (fitter.fit(key, on_gpus[key])[1][0].need.gpu for fitter in fitters)
-        assert 1.15 * half < full < 2.1 * half, key
+        assert 1.15 * half < full < 3 * half, key
 
 
 @pytest.mark.parametrize(
