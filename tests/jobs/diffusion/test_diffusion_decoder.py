@@ -24,6 +24,7 @@ from tests.jobs.diffusion.published_backbones import (
     tiny_unet,
 )
 from tests.model.pretend_cuda import pretend_cuda
+from tests.model.pretend_gpu import PretendGpu
 from torch import Tensor
 
 from nextscale.infra.errors import UserError
@@ -275,6 +276,15 @@ def test_frozen_parts_in_bfloat16_pass_gradients_to_weights_in_float32(
     assert {weight.grad.dtype for weight in decoder.learning().values()} == {torch.float32}
     frozen = {weight.dtype for weight in network.parameters() if not weight.requires_grad}
     assert frozen == ({torch.bfloat16} if kind == "flux" else set())
+
+
+@pytest.mark.parametrize(("capability", "dtype"), [((7, 5), torch.float32), ((8, 0), torch.bfloat16)])
+def test_frozen_parts_have_the_dtype_that_the_gpu_computes_in(
+    backbones: Backbones, capability: tuple[int, int], dtype: torch.dtype
+) -> None:
+    with PretendGpu(capability=capability).installed():
+        network = outline(backbones["flux"], CONFIG, "cuda").backbone.network
+    assert {weight.dtype for weight in network.parameters() if not weight.requires_grad} == {dtype}
 
 
 def copied(backbone: Any, folder: Path) -> Any:

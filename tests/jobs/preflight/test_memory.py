@@ -326,3 +326,14 @@ def test_plan_needs_neither_gpus_nor_the_hub(name, tmp_path, capsys):
     assert rows["evaluation/pretrain_256/fixed_prompts"]["fits"]
     assert not rows["training/pretrain_256"]["fits"]
     assert any(line.startswith("training/pretrain_256: needs") for line in found["warnings"])
+
+
+@pytest.mark.integration
+def test_a_plan_on_a_t4_counts_time_and_memory_in_fp32(tmp_path, capsys, monkeypatch):
+    gpus = [Gpu(name="Tesla T4", gib=14.6, capability=(7, 5))]
+    monkeypatch.setattr("nextscale.infra.machines.local_gpus", lambda: gpus)
+    plan("one-gpu", ["expected.t2i.count=1e5"], str(tmp_path), as_json=True)
+    found = json.loads(capsys.readouterr().out)
+    assert found["memory"]["precision"] == "float32"
+    assert found["cluster"]["tflops"] == pytest.approx(0.4 * 8.1, rel=0.1)
+    assert any("more than the Tesla T4" in line and "--set" in line for line in found["warnings"])
