@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.estimate.gpu_cards import H100, Card
 from nextscale.jobs.estimate.rates import Rates
 from nextscale.jobs.estimate.work import Work
 from nextscale.jobs.vlm.settings import TransformersModel
@@ -48,6 +49,16 @@ class Estimate:
     seconds: float
     money: float
     note: str
+
+
+def assume_tflops(card: Card | None) -> float:
+    """Return the TFLOP/s that a GPU is assumed to train at: an H100's, scaled by the two cards' peak speeds.
+
+    A card's peak speed is that of the precision it trains in. An unknown card counts as an H100.
+    """
+    if not (card and card.peak_tflops and H100.peak_tflops):
+        return ASSUMED_TFLOPS
+    return float(f"{ASSUMED_TFLOPS * card.peak_tflops / H100.peak_tflops:.3g}")
 
 
 def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:

@@ -16,7 +16,7 @@ import typer
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILY_SPECS
 from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
-from nextscale.pipelines.cli.plan_memory import Memory, hardware_for, plan_memory
+from nextscale.pipelines.cli.plan_memory import hardware_for, plan_memory
 from nextscale.pipelines.workspace.work_estimate import recipe_work as recipe_work
 
 if TYPE_CHECKING:
@@ -120,7 +120,7 @@ def plan(
     has_gpu = None if named is None and gpus is None else gpus != 0
     workspace, guesses = _draft_workspace(home, recipe, settings or [], fit, has_gpu)
     with Console(stderr=True).status("listing the sources and timing the networks"):
-        from nextscale.jobs.estimate.hours import Cluster, estimate
+        from nextscale.jobs.estimate.hours import Cluster, assume_tflops, estimate
         from nextscale.jobs.estimate.rates import RATES, Rates
         from nextscale.jobs.fingerprints.pins import apply_pins
 
@@ -131,7 +131,8 @@ def plan(
         cpus, gpus = _resolve_cluster_size(works, cpus, gpus, least_gpus=int(named is not None))
         if gpus and any(work.step.gpus != 0 for work in works):
             memory, works = plan_memory(planned, works, hardware_for(planned, named, gpus))
-        cluster = Cluster(cpus, gpus, tflops or _assumed_tflops(memory), cpu_price, gpu_price, runs)
+        speed = tflops or assume_tflops(memory.hardware.card if memory else None)
+        cluster = Cluster(cpus, gpus, speed, cpu_price, gpu_price, runs)
         rows, took = [estimate(work, cluster, rates) for work in works], _read_actual_seconds(workspace)
         by_run = _estimate_runs(workspace, rows, cluster, rates, memory.hardware if memory else None)
         warnings = [*unchecked, *_warnings(workspace), *(memory.warnings if memory else ()), *guesses]
@@ -240,15 +241,6 @@ def _estimate_runs(
 
 def _total(rows: Sequence[Estimate]) -> dict[str, float]:
     return {name: sum(getattr(row, name) for row in rows) for name in SUMMED}
-
-
-def _assumed_tflops(memory: Memory | None) -> float:
-    """Return the assumed training TFLOP/s of the planned GPU: an H100's, scaled by peak performance."""
-    from nextscale.jobs.estimate.gpu_cards import H100
-    from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS
-
-    peak = memory.hardware.card.peak_tflops if memory else None
-    return round(ASSUMED_TFLOPS * peak / (H100.peak_tflops or peak)) if peak else ASSUMED_TFLOPS
 
 
 def _check_models(workspace: Workspace) -> list[str]:

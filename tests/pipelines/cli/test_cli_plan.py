@@ -13,7 +13,8 @@ from tests.published import DINOV2
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.estimate.hours import Cluster, estimate
+from nextscale.jobs.estimate.gpu_cards import parse_card
+from nextscale.jobs.estimate.hours import Cluster, assume_tflops, estimate
 from nextscale.jobs.estimate.networks import Pass, counted, encoder_pass
 from nextscale.jobs.estimate.rates import Rate, Rates
 from nextscale.jobs.estimate.settings import Records
@@ -149,3 +150,8 @@ def test_a_published_encoder_is_planned_in_its_own_size(published):
     # DINOv2's ViT-S/14 has 21M weights in its layers, and sees 256 patches.
     assert encoder_pass(published(DINOV2)).flops == pytest.approx(2 * 21e6 * 256, rel=0.2)
     assert encoder_pass("./nowhere") is None
+
+
+@pytest.mark.parametrize(("card", "peak"), [("T4", 8.1), ("A100-80", 312), ("24", 989)])
+def test_a_card_is_assumed_to_reach_two_fifths_of_its_peak_in_its_own_precision(card, peak):
+    assert assume_tflops(parse_card(card, "--card")) == pytest.approx(0.4 * peak, rel=0.02)
