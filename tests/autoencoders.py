@@ -20,11 +20,11 @@ KINDS = {
 }
 
 
-def save_autoencoder(folder, kind="kl", seed=0):
+def save_autoencoder(folder, kind="kl", seed=0, **changes):
     """Write one as diffusers does, and return the module."""
     name, sizes = KINDS[kind]
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(seed)
-        autoencoder = getattr(diffusers, name)(**sizes).eval().requires_grad_(False)
+        autoencoder = getattr(diffusers, name)(**sizes | changes).eval().requires_grad_(False)
     autoencoder.save_pretrained(folder)
     return autoencoder
