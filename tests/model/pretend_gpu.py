@@ -240,7 +240,7 @@ class _Operators(TorchDispatchMode):
             if _is_composite(operation):  # In inference mode, torch has not decomposed it yet.
                 with self:
                     return operation._op_dk(_COMPOSITE, *args, **(kwargs or {}))
-            if operation.is_view or operation is aten._unsafe_view.default:
+            if operation.is_view or operation in (aten._unsafe_view.default, aten.detach_.default):
                 return operation(*args, **(kwargs or {}))
             return self._run(operation, args, kwargs or {})
 
