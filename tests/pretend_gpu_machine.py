@@ -78,8 +78,8 @@ class _Machine:
         """Classify the inputs of a module if it is the autoencoder's encoder, and runs on the GPU."""
         if not (isinstance(module, LatentEncoder) and args[0].is_cuda):
             return
-        with torch._C.DisableTorchFunction():  # Read the values without a wait.
-            images = args[0].numpy()
+        with torch._C.DisableTorchFunction(), torch._C._DisableTorchDispatch():  # This must not count.
+            images = args[0].float().numpy()
         mirrors = {hash(image.tobytes()): hash(image[..., ::-1].tobytes()) for image in images}
         self._job.encoder_inputs["padding"] += len(images) - len(mirrors)
         for image, mirror in mirrors.items():

@@ -61,7 +61,7 @@ def main() -> None:
     """Run the recipe up to the end of its training, and write the counts."""
     with tempfile.TemporaryDirectory() as folder, pretend_gpu_machine() as jobs:
         overrides = write_photos_inputs(Path(folder), IMAGES, PIXELS)
-        overrides["stages.pretrain.packing.max_tokens"] = 4096
+        overrides |= {"stages.pretrain.packing.max_tokens": 3072, "evaluation.stages": [], "metrics": None}
         project = nextscale.Project("photos", Path(folder, "home"), overrides, fit=PIXELS)
         outputs = project.build("training/pretrain").outputs
     (images,) = (one.counts.kept for one in outputs if one.asset == EXTRACTIONS[0])

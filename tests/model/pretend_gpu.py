@@ -18,7 +18,7 @@ from __future__ import annotations
 import weakref
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import cache
 from types import SimpleNamespace
@@ -193,7 +193,11 @@ class _Functions(TorchFunctionMode):
             return args[0].detach().clone().requires_grad_(args[0].requires_grad)
         if reads_gpu and name in _AUTOCAST_TO_FP32 and torch.is_autocast_enabled("cuda"):
             args = [x.float() if isinstance(x, Tensor) and x.dtype == torch.bfloat16 else x for x in args]
-        with self._operators.calling(reads_gpu, to_gpu), _autocast_as_on("cuda" if reads_gpu else "cpu"):
+        has_autocast = reads_gpu and (torch.is_autocast_enabled("cuda") or torch.is_autocast_enabled("cpu"))
+        with (
+            self._operators.calling(reads_gpu, to_gpu),
+            _autocast_as_on_gpu() if has_autocast else nullcontext(),
+        ):
             return function(*args, **kwargs)
 
     def _move(self, tensor: Tensor, *args: Any, copy: bool = False, **kwargs: Any) -> Tensor:
@@ -272,11 +276,11 @@ def _is_composite(operation: Any) -> bool:
 
 
 @contextmanager
-def _autocast_as_on(device: str) -> Iterator[None]:
-    """Give the CPU, which does the GPU's arithmetic, the autocast settings of a device."""
+def _autocast_as_on_gpu() -> Iterator[None]:
+    """Give the CPU, which does the GPU's arithmetic, the autocast settings of the GPU."""
     enabled, dtype = torch.is_autocast_enabled("cpu"), torch.get_autocast_dtype("cpu")
-    torch.set_autocast_enabled("cpu", torch.is_autocast_enabled(device))
-    torch.set_autocast_dtype("cpu", torch.get_autocast_dtype(device))
+    torch.set_autocast_enabled("cpu", torch.is_autocast_enabled("cuda"))
+    torch.set_autocast_dtype("cpu", torch.get_autocast_dtype("cuda"))
     try:
         yield
     finally:
