@@ -1,0 +1,1 @@
+"""The tests. Without this file, Python would prefer the package `tests` that torch-fidelity installs."""
