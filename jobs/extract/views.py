@@ -4,7 +4,8 @@ Crops are cut from the features of one larger image, so each costs only its quan
 applied to the features, because mirrored latents of Stable Diffusion's autoencoder decode to smears. They
 therefore cost a second encoder pass.
 
-Shapes: B batch, V views, C codebook width, H W pixels, h w cells, N tokens of an image.
+Shapes: B batch, V views, M crops that are quantised together, F flips, C codebook width, H W pixels,
+y x offsets of a crop, h w cells of a crop, N tokens of an image.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import replace
-from itertools import product
+from itertools import cycle, islice, product
 
 import torch
 from PIL import Image
@@ -25,6 +26,12 @@ from nextscale.model.tokenizer import Correction, ImageTokenizer
 from nextscale.model.tokenizer.tokenizer import draw_ranks
 
 _SIDES = re.compile(r"\b(left|right)", re.IGNORECASE)
+
+GPU_CROP_VALUES = 2**23
+"""The maximum number of feature values in the crops that a GPU quantises together: 32 MiB in float32.
+
+The quantiser needs about ten times that memory. The views of one image are never split.
+"""
 
 
 def views_of(document: Document, views: Views | None) -> Views | None:
@@ -76,22 +83,36 @@ def encode_views(
     are fewer of them than views. Each view has its own self-correction; see `encode_corrected`.
     """
     flips = [images_BCHW, images_BCHW.flip(-1)] if views.flip else [images_BCHW]
-    features = [tokenizer.features(one_BCHW) for one_BCHW in flips]
+    features = torch.stack([tokenizer.features(one_BCHW) for one_BCHW in flips])
     rows, columns = schedule.grids[-1]
-    spare_rows, spare_columns = features[0].shape[2] - rows, features[0].shape[3] - columns
-    centre = (0, spare_rows // 2, spare_columns // 2)
-    others = [
-        one for one in product(*map(range, (len(flips), spare_rows + 1, spare_columns + 1))) if one != centre
-    ]
+    crops_FBCyxhw = features.unfold(3, rows, 1).unfold(4, columns, 1)
+    _, count, width, tops, lefts, _, _ = crops_FBCyxhw.shape
+    # A CPU quantises each image alone, because a larger batch would round differently and be no faster.
+    together = 1 if images_BCHW.is_cpu else max(1, GPU_CROP_VALUES // (views.count * width * rows * columns))
     targets, inputs = [], []
-    for image, generator in enumerate(generators):
-        places = [centre, *(others[one] for one in torch.randperm(len(others), generator=generator).tolist())]
-        chosen = (places[view % len(places)] for view in range(views.count))
-        crops_VChw = torch.stack(
-            [features[flip][image, :, top : top + rows, left : left + columns] for flip, top, left in chosen]
-        )
-        ranks_VN = draw_ranks(schedule, correction, [generator] * views.count)
-        quantized = tokenizer.quantizer(crops_VChw, schedule.grids, ranks_VN)
+    for start in range(0, count, together):
+        images = range(start, min(count, start + together))
+        places = [
+            (image, *place)
+            for image in images
+            for place in _choose_crops(len(flips), tops, lefts, views.count, generators[image])
+        ]
+        image_M, flip_M, top_M, left_M = torch.tensor(places).to(images_BCHW.device, non_blocking=True).T
+        crops_MChw = crops_FBCyxhw[flip_M, image_M, :, top_M, left_M].contiguous()
+        by_view = [generators[image] for image, *_ in places]
+        ranks_MN = draw_ranks(schedule, correction, by_view) if correction.probability else None
+        quantized = tokenizer.quantizer(crops_MChw, schedule.grids, ranks_MN)
         targets.append(torch.cat(quantized.nearest, dim=1))
         inputs.append(torch.cat(quantized.chosen, dim=1))
-    return torch.stack(targets), torch.stack(inputs)
+    shape = (count, views.count, schedule.tokens)
+    return torch.cat(targets).view(shape), torch.cat(inputs).view(shape)
+
+
+def _choose_crops(
+    flips: int, tops: int, lefts: int, count: int, generator: torch.Generator
+) -> list[tuple[int, ...]]:
+    """Choose the (flip, top, left) of each of an image's `count` views, from the numbers of choices."""
+    centre = (0, (tops - 1) // 2, (lefts - 1) // 2)
+    others = [one for one in product(range(flips), range(tops), range(lefts)) if one != centre]
+    order = torch.randperm(len(others), generator=generator).tolist()
+    return list(islice(cycle([centre, *(others[one] for one in order)]), count))

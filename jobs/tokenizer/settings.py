@@ -14,6 +14,11 @@ from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.semantic.settings import SemanticEncoder
 from nextscale.model.scales import ScaleSchedule, level_schedules
 
+LATENTS = "latents-1"
+"""The folder in a home's `cache/` that holds the latents of a published autoencoder."""
+GPU_LATENTS = f"{LATENTS}/gpu"
+"""The folder in a home's `cache/` that holds the latents that a GPU has computed."""
+
 
 class Level(Section):
     """A resolution level: the scale schedules that its images are bucketed into."""

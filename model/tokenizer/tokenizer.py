@@ -55,15 +55,14 @@ def draw_ranks(
     Returns ranks [B, N], where 0 is the nearest code and 1 the second nearest. Each image uses only its own
     CPU generator, so that its codes are the same in every batch.
     """
-    tokens, ranks = schedule.tokens, []
+    chances, ranks = [], []
     for generator in generators:
-        image_chance = torch.rand(1, generator=generator)
-        token_chance_N = torch.rand(tokens, generator=generator)
-        ranks_N = torch.randint(correction.top_k, (tokens,), generator=generator)
-        sampled_N = (token_chance_N < correction.share) & (image_chance < correction.probability)
-        sampled_N[schedule.starts[-1] :] = False
-        ranks.append(torch.where(sampled_N, ranks_N, 0))
-    return torch.stack(ranks)
+        chances.append(torch.rand(1 + schedule.tokens, generator=generator))  # the image's, then its tokens'
+        ranks.append(torch.randint(correction.top_k, (schedule.tokens,), generator=generator))
+    image_chance_B1, token_chance_BN = torch.stack(chances).tensor_split([1], dim=1)
+    sampled_BN = (token_chance_BN < correction.share) & (image_chance_B1 < correction.probability)
+    sampled_BN[:, schedule.starts[-1] :] = False
+    return torch.where(sampled_BN, torch.stack(ranks), 0)
 
 
 class ImageTokenizer(nn.Module):

@@ -46,6 +46,7 @@ def clean(
     The command keeps every output that the current recipe uses. It also keeps every model that you do not
     name, with its tokenizer, its evaluations, the models that it started from, and the data that `trace`
     needs. A model that `nextscale label --pin` has pinned is never removed, and neither are its checkpoints.
+    Of the caches, only the latents that a GPU has computed are removed.
 
     A removed model no longer appears in any record's lineage, even if you have exported it. If the command is
     interrupted, run it again.

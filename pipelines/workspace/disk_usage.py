@@ -16,6 +16,7 @@ from nextscale.infra.manifest import MANIFEST
 from nextscale.infra.permissions import explain_denied_writes
 from nextscale.jobs.fingerprints.places import map_places
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.tokenizer.settings import GPU_LATENTS
 from nextscale.jobs.train.progress import running_trainings
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.workspace.home import Workspace
@@ -47,7 +48,10 @@ class Usage:
 
 
 def usage_of(home: str) -> Usage:
-    """Measure the disk usage of all outputs in a home, finished or not, by listing every file."""
+    """Measure the disk usage of all outputs in a home, finished or not, by listing every file.
+
+    The latents that a GPU has cached count as one more output, which nothing needs.
+    """
     usage = Usage(Counter(), Counter())
     for area in AREAS:
         for file in storage.list_files(storage.join(home, area)):
@@ -55,6 +59,8 @@ def usage_of(home: str) -> Usage:
                 sizes = usage.checkpoints if found["part"] else usage.outputs
                 sizes[storage.join(home, found[0].rstrip("/"))] += file.bytes
                 usage.outputs[storage.join(home, found["output"])] += 0
+    if files := storage.list_files(latents := storage.join(home, "cache", GPU_LATENTS)):
+        usage.outputs[latents] = sum(file.bytes for file in files)
     return usage
 
 
