@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import inspect
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -22,14 +22,14 @@ import numpy as np
 import torch
 import transformers
 from PIL import Image
-from tests.autoencoders import save_autoencoder
-from tests.model.pretend_gpu import CUDA, PretendGpu
-from torch.nn.modules.module import register_module_forward_pre_hook
 
 from nextscale.infra.launch import InProcessLauncher
 from nextscale.infra.machines import Gpu
+from nextscale.jobs.extract.codes import PictureEncoder
 from nextscale.jobs.runtime import units
 from nextscale.model.tokenizer.autoencoder import LatentEncoder
+from tests.autoencoders import save_autoencoder
+from tests.model.pretend_gpu import CUDA, PretendGpu
 
 
 @dataclass
@@ -43,6 +43,10 @@ class JobCounts:
     """The waits of each training step. The first step's waits include those of loading the model."""
     encoder_inputs: Counter[str] = field(default_factory=Counter)
     """The inputs of the autoencoder: `images`, their `mirror_images`, and the `padding` of batches."""
+    in_batches: Counter[str] = field(default_factory=Counter)
+    """The `gpu_operators`, `cpu_operators` and `waits` of extraction, without loading and previews."""
+    in_encoder: Counter[str] = field(default_factory=Counter)
+    """The same three totals within the autoencoder's encoder."""
     reserved_after: int = 0
     """The bytes of GPU memory that this process still held after the job."""
 
@@ -74,12 +78,26 @@ class _Machine:
 
         return loop(replace(world, device=CUDA, tell=tell), task)
 
-    def count_encoder_inputs(self, module: torch.nn.Module, args: Any) -> None:
-        """Classify the inputs of a module if it is the autoencoder's encoder, and runs on the GPU."""
-        if not (isinstance(module, LatentEncoder) and args[0].is_cuda):
-            return
+    def count_within(self, part: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        """Wrap a method, so that its operators and waits are added to the field `part` of `JobCounts`."""
+
+        def total() -> Counter[str]:
+            job = self._job
+            operators = {"gpu_operators": job.operators.total(), "cpu_operators": job.cpu_operators.total()}
+            return Counter(operators, waits=job.waits.total())
+
+        def counted(owner: Any, *arguments: Any) -> Any:
+            if isinstance(owner, LatentEncoder) and arguments[0].is_cuda:
+                self._classify_encoder_inputs(arguments[0])
+            before, result = total(), method(owner, *arguments)
+            getattr(self._job, part).update(total() - before)
+            return result
+
+        return counted
+
+    def _classify_encoder_inputs(self, images_BCHW: torch.Tensor) -> None:
         with torch._C.DisableTorchFunction(), torch._C._DisableTorchDispatch():  # This must not count.
-            images = args[0].float().numpy()
+            images = images_BCHW.float().numpy()
         mirrors = {hash(image.tobytes()): hash(image[..., ::-1].tobytes()) for image in images}
         self._job.encoder_inputs["padding"] += len(images) - len(mirrors)
         for image, mirror in mirrors.items():
@@ -104,6 +122,10 @@ def pretend_gpu_machine(**card: Any) -> Iterator[dict[str, JobCounts]]:
         "infra.machines.local_gpus": lambda: listed,
         "infra.machines.triton_problems": dict,
         "assets.execution.memory_check.may_have_gpu": lambda: True,
+        "model.tokenizer.autoencoder.LatentEncoder.forward": machine.count_within(
+            "in_encoder", LatentEncoder.forward
+        ),
+        "jobs.extract.codes.PictureEncoder.encode": machine.count_within("in_batches", PictureEncoder.encode),
         "jobs.runtime.units._outcomes": _run_units,
         "jobs.runtime.units._start_ahead": lambda _module: None,
         "jobs.train.harness._run_on_ray": machine.run_training,
@@ -112,7 +134,6 @@ def pretend_gpu_machine(**card: Any) -> Iterator[dict[str, JobCounts]]:
     with ExitStack() as stack:
         for name, replacement in replacements.items():
             stack.enter_context(patch(f"nextscale.{name}", replacement))
-        stack.enter_context(register_module_forward_pre_hook(machine.count_encoder_inputs))
         stack.enter_context(gpu.installed())
         yield machine.jobs
 

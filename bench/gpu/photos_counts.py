@@ -7,7 +7,8 @@ Muon. The data is one full shard of random images. The autoencoder has the layer
 fewer channels, which changes no count of operators. The transformer and its packs are small.
 
 An operator is a call of ATen that computes something, so views and allocations do not count. A wait is a
-host synchronisation. These are counts of calls, and not timings.
+host synchronisation. The counts per image add up both families, and leave out what a job does only once:
+loading the tokenizer, and decoding a preview. These are counts of calls, and not timings.
 """
 
 from __future__ import annotations
@@ -32,11 +33,8 @@ def summarise(jobs: Mapping[str, JobCounts], images: int) -> dict[str, Any]:
     """Return the benchmark's metrics, given the counts of each job and the number of curated images."""
     extraction = {
         key: {name: jobs[key].encoder_inputs[name] for name in ENCODER_INPUTS}
-        | {
-            "gpu_operators": jobs[key].operators.total(),
-            "cpu_operators": jobs[key].cpu_operators.total(),
-            "waits": jobs[key].waits.total(),
-        }
+        | {name: jobs[key].in_batches[name] for name in ("gpu_operators", "cpu_operators", "waits")}
+        | {"gpu_operators_in_encoder": jobs[key].in_encoder["gpu_operators"]}
         for key in EXTRACTIONS
     }
     totals = {name: sum(one[name] for one in extraction.values()) for name in extraction[EXTRACTIONS[0]]}
@@ -46,6 +44,11 @@ def summarise(jobs: Mapping[str, JobCounts], images: int) -> dict[str, Any]:
         "images": images,
         "extraction": extraction,
         "extraction_per_image": {name: round(total / images, 2) for name, total in totals.items()},
+        "extraction_with_loading_and_previews": {
+            "gpu_operators": sum(jobs[key].operators.total() for key in EXTRACTIONS),
+            "cpu_operators": sum(jobs[key].cpu_operators.total() for key in EXTRACTIONS),
+            "waits": sum(jobs[key].waits.total() for key in EXTRACTIONS),
+        },
         "other_encoder_inputs": {
             key: one.encoder_inputs.total()
             for key, one in jobs.items()
