@@ -10,7 +10,8 @@ Shapes: B batch, H W pixels.
 from __future__ import annotations
 
 from torch import Tensor
-from torch.nn.functional import adaptive_avg_pool2d
+
+from nextscale.model.portable_ops import resize_by_area
 
 FOR_PHOTOS = "flowers-v2"
 """The name of the shipped model whose tokenizer suits any photograph."""
@@ -26,7 +27,7 @@ _SIDE = 16
 
 def thumbnail_psnr(original_BCHW: Tensor, decoded_BCHW: Tensor) -> Tensor:
     """Return the PSNR [B] in decibels between images in [-1, 1], after shrinking both to 16x16 pixels."""
-    errors_B = adaptive_avg_pool2d(original_BCHW - decoded_BCHW, _SIDE).square().mean(dim=(1, 2, 3))
+    errors_B = resize_by_area(original_BCHW - decoded_BCHW, (_SIDE, _SIDE)).square().mean(dim=(1, 2, 3))
     return 10 * (4 / errors_B).log10()
 
 

@@ -13,8 +13,9 @@ from __future__ import annotations
 
 import torch
 from torch import Tensor
-from torch.nn.functional import interpolate, pad
+from torch.nn.functional import pad
 
+from nextscale.model.portable_ops import resize_by_area
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer.quantizer import full_float32, nearest_codes, ranking_rows, shrink
 from nextscale.model.tokenizer.tokenizer import ImageTokenizer
@@ -38,7 +39,7 @@ class Inpainting:
         self._codebook_VC = tokenizer.codebook()
         device = self._codebook_VC.device
         self._features_1Chw = tokenizer.features(image_1CHW.to(device)).float()
-        self._mask_11hw = interpolate(mask_HW[None, None].float(), schedule.grids[-1], mode="area").to(device)
+        self._mask_11hw = resize_by_area(mask_HW[None, None].float(), schedule.grids[-1]).to(device)
         weights_C = torch.ones_like(self._codebook_VC[0])
         weights_C[tokenizer.config.semantic_width :] = tokenizer.config.pixel_distance_weight
         self._rows_VK = ranking_rows(self._codebook_VC, weights_C)

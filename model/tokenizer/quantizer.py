@@ -26,6 +26,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
+from nextscale.model.portable_ops import resize_by_area
 from nextscale.model.residual_convolutions import convolve, filter_width
 from nextscale.model.scales import Grid
 from nextscale.model.tokenizer.config import TokenizerConfig
@@ -239,7 +240,7 @@ def unit(vectors: Tensor) -> Tensor:
 
 def shrink(features_BChw: Tensor, grid: Grid) -> Tensor:
     """Downsample a feature map to a coarser grid by averaging, and flatten it to vectors [B, n, C]."""
-    return functional.interpolate(features_BChw, size=grid, mode="area").flatten(2).transpose(1, 2)
+    return resize_by_area(features_BChw, grid).flatten(2).transpose(1, 2)
 
 
 def enlarge(vectors_BnC: Tensor, grid: Grid, size: Grid) -> Tensor:

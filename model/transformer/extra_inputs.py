@@ -15,8 +15,9 @@ from collections.abc import Sequence
 
 import torch
 from torch import Tensor, nn
-from torch.nn.functional import embedding, interpolate, pad, unfold
+from torch.nn.functional import embedding, pad, unfold
 
+from nextscale.model.portable_ops import resize_by_area
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import PackedBatch
 
@@ -110,7 +111,7 @@ def source_features(source_ICHW: Tensor, so_far_ICHW: Tensor) -> Tensor:
     It holds the source minus the image so far, and the source's differences within each 3 x 3 window. The
     source may have any grid, and is pooled to the grid of `so_far_ICHW`.
     """
-    pooled_ICHW = interpolate(source_ICHW, so_far_ICHW.shape[2:], mode="area")
+    pooled_ICHW = resize_by_area(source_ICHW, so_far_ICHW.shape[2:])
     return torch.cat([(pooled_ICHW - so_far_ICHW).flatten(2).mT, _contrasts(pooled_ICHW)], dim=2)
 
 

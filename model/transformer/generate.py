@@ -23,6 +23,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.adapter import adapted
 from nextscale.model.transformer.attention import without_cudnn_attention
@@ -347,13 +348,13 @@ def _draw_passes(
                 if scale == 1:
                     _read_adapted(coarse, writers)
                 states = _guided_states(coarse, writers, schedule, scale, sampling, own)
-        uniforms_BP = uniforms_BL[:, cells].to(session.device, non_blocking=True)
+        uniforms_BP = copy_to_device(uniforms_BL[:, cells], session.device)
         drawn = draw_scale(session.model, states, uniforms_BP, temperature, sampling, is_scored)
         codes_BL[:, cells] = _copy_ids_to_cpu(drawn.codes_BL, drawn.finite, f"at scale {scale}")
         logits += [] if drawn.logits_BLV is None else [drawn.logits_BLV]
     if len(logits) <= 1:
         return codes_BL, logits[0] if logits else None
-    order_L = torch.from_numpy(np.argsort(np.concatenate(passes))).to(session.device, non_blocking=True)
+    order_L = copy_to_device(torch.from_numpy(np.argsort(np.concatenate(passes))), session.device)
     return codes_BL, torch.cat(logits, dim=1)[:, order_L]
 
 
@@ -458,7 +459,7 @@ def _guided_states(
 
 def _add_last_scale(session: Session, images: Sequence[UnfinishedImage]) -> None:
     """Add the last generated scale to each image's running sum of features, once for all its rows."""
-    codes_BN = torch.stack([image.codes_N for image in images]).to(session.device, non_blocking=True)
+    codes_BN = copy_to_device(torch.stack([image.codes_N for image in images]), session.device)
     added_BCHW = session.model.visual.contribution(codes_BN, images[0].schedule, images[0].scale - 1)
     for image, added_CHW in zip(images, added_BCHW, strict=True):
         image.sum_CHW = added_CHW if image.sum_CHW is None else image.sum_CHW + added_CHW

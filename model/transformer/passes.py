@@ -31,6 +31,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.functional import unfold
 
+from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import Grid
 from nextscale.model.transformer.config import TransformerConfig
 
@@ -105,7 +106,7 @@ class PassInputs(nn.Sequential):
         """
         images, codes, height, width = own_ICHW.shape
         is_earlier_KM, pass_MF = (
-            torch.from_numpy(array).to(own_ICHW.device, non_blocking=True)
+            copy_to_device(torch.from_numpy(array), own_ICHW.device)
             for array in _describe_passes((height, width), self._most_passes)
         )
         windows_ICKM = torch.unflatten(

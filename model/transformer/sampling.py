@@ -11,6 +11,7 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
+from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.transformer.sampling_options import OPTIONS
 from nextscale.model.transformer.sampling_options import Branch as Branch
 from nextscale.model.transformer.sampling_options import SamplingOptions as SamplingOptions
@@ -55,7 +56,7 @@ def draw(
 
 def _uniforms(generators: Sequence[torch.Generator], length: int, device: torch.device) -> Tensor:
     """Return uniform random numbers [B, L] in [0, 1), generated on the CPU to be the same on any device."""
-    return torch.stack([torch.rand(length, generator=g) for g in generators]).to(device, non_blocking=True)
+    return copy_to_device(torch.stack([torch.rand(length, generator=g) for g in generators]), device)
 
 
 def _pick(logits_BLV: Tensor, uniforms_BL: Tensor, temperature: float, top_k: int, top_p: float) -> Tensor:

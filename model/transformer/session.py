@@ -15,6 +15,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.attention import PackedAttention
 from nextscale.model.transformer.chunks import row_chunks
@@ -104,16 +105,14 @@ class Session:
         This does nothing unless the model has the extra input `source`.
         """
         if "source" in self.model.config.extra_inputs:
-            codes_1N = torch.tensor(np.asarray(image.inputs, np.int64))[None].to(
-                self.device, non_blocking=True
-            )
+            codes_1N = copy_to_device(torch.tensor(np.asarray(image.inputs, np.int64))[None], self.device)
             self._sources[row] = self.model.visual.summed(codes_1N, image.schedule)[0]
 
     def append_text(self, rows: Sequence[int], ids: Sequence[int]) -> Tensor:
         """Append one text token to each row, and return the new hidden states [B, E]."""
         for row, one in zip(rows, ids, strict=True):
             self._texts[row].append(one)
-        ids_BQ = torch.tensor(ids)[:, None].to(self.device, non_blocking=True)
+        ids_BQ = copy_to_device(torch.tensor(ids)[:, None], self.device)
         return self._append_token(rows, self.model.model.embed_tokens(ids_BQ))
 
     def scale_logits(
@@ -149,7 +148,7 @@ class Session:
         if codes_BN.shape[1] < sum(schedule.lengths[:scale]):
             raise ValueError(f"scale {scale} is predicted in passes, so its states depend on its own codes")
         states = [self.pass_states(rows, codes_BN, schedule, scale, cells, sum_BCHW) for cells in passes]
-        order_Q = torch.from_numpy(np.argsort(np.concatenate(passes))).to(self.device, non_blocking=True)
+        order_Q = copy_to_device(torch.from_numpy(np.argsort(np.concatenate(passes))), self.device)
         return torch.cat(states, dim=1)[:, order_Q]
 
     def pass_states(
@@ -170,8 +169,8 @@ class Session:
                 passes are read.
             cells: the cells of the pass, from `list_pass_cells`; None for a scale with a single pass.
         """
-        codes_BN, sources = codes_BN.to(self.device, non_blocking=True), [self._sources.get(r) for r in rows]
-        cells_Q = None if cells is None else torch.from_numpy(cells).to(self.device, non_blocking=True)
+        codes_BN, sources = copy_to_device(codes_BN, self.device), [self._sources.get(r) for r in rows]
+        cells_Q = None if cells is None else copy_to_device(torch.from_numpy(cells), self.device)
         inputs_BQE = self.model.visual.block(codes_BN, schedule, scale, sources, sum_BCHW, cells_Q)
         if scale == 1:
             self._begin(rows)
@@ -186,13 +185,13 @@ class Session:
         """Return the mean embedding [B, E] of each row's text so far, or zeros for a row without text."""
         texts = [self._texts[row] for row in rows]
         ids_T = torch.tensor([one for text in texts for one in text], dtype=torch.int64)
-        embedded_TE = self.model.model.embed_tokens(ids_T.to(self.device, non_blocking=True))
+        embedded_TE = self.model.model.embed_tokens(copy_to_device(ids_T, self.device))
         pieces = torch.split(embedded_TE, list(map(len, texts)))
         return torch.stack([piece.sum(0) / max(1, len(piece)) for piece in pieces])
 
     def read_images(self, rows: Sequence[int], codes_BN: Tensor, schedule: ScaleSchedule) -> Tensor:
         """Append a whole image to each row as a context image, and return the last hidden states [B, E]."""
-        codes_BN = codes_BN.to(self.device, non_blocking=True)
+        codes_BN = copy_to_device(codes_BN, self.device)
         begin_BQE = self.model.visual.block(codes_BN, schedule, 1)
         self._extend(rows, begin_BQE, [text_positions(self._times[row], 1) for row in rows])
         mode = self.model.config.context_mode
@@ -233,7 +232,7 @@ class Session:
 
         def one_pass(chunk: slice) -> Tensor:
             positions_T3 = torch.from_numpy(np.concatenate(positions[chunk]))
-            rotation = rotations(positions_T3.to(self.device, non_blocking=True), self.model.config)
+            rotation = rotations(copy_to_device(positions_T3, self.device), self.model.config)
             attend = self._cache.extend(rows[chunk], inputs_BQE.shape[1])
             inputs_TE = inputs_BQE[chunk].flatten(0, 1).to(self.dtype)
             hidden_TE: Tensor = self.model.model(inputs_TE, rotation, attend)

@@ -16,6 +16,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.functional import gelu, interpolate, pad
 
+from nextscale.model.portable_ops import copy_to_device, resize_by_area
 from nextscale.model.residual_convolutions import convolve, filter_width
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
@@ -127,7 +128,7 @@ class VisualEmbedding(nn.Module):
         for scale in range(1 + behind, last + 1):
             grid, source_IMF = schedule.grids[scale - 1], None
             if needs_sums:
-                features_ICHW = interpolate(torch.stack(added[: scale - behind]).sum(0), grid, mode="area")
+                features_ICHW = resize_by_area(torch.stack(added[: scale - behind]).sum(0), grid)
             # Only predicted images have a source, so the sum covers coarser scales.
             if source_ICHW is not None:
                 source_IMF = source_features(source_ICHW, features_ICHW)
@@ -162,7 +163,7 @@ class VisualEmbedding(nn.Module):
         if self.accumulated or has_source:
             if sum_ICHW is None:
                 sum_ICHW = _sum(self.codebook(codes_IN), self._filters(), schedule, scale - 1)
-            features_ICHW = interpolate(sum_ICHW, grid, mode="area")
+            features_ICHW = resize_by_area(sum_ICHW, grid)
         source_IMF = optional_source_features(sources, features_ICHW) if has_source else None
         if not self.accumulated:
             features_ICHW = _resample(_on_grid(self.codebook(codes_IN), schedule, scale - 1), grid)
@@ -244,8 +245,8 @@ class VisualEmbedding(nn.Module):
         scales_L = torch.tensor([scale - 1 for scale, _ in labels], dtype=torch.int64)
         counts = [sinusoid(count, self.scale.embedding_dim) for _, count in labels]
         counts_LE = torch.stack(counts) if counts else torch.empty(0, self.scale.embedding_dim)
-        scales_L = scales_L.to(weight.device, non_blocking=True)
-        counts_LE = counts_LE.to(weight.device, weight.dtype, non_blocking=True)
+        scales_L = copy_to_device(scales_L, weight.device)
+        counts_LE = copy_to_device(counts_LE.to(weight.dtype), weight.device)
         embedded: Tensor = self.scale(scales_L) + self.scale_count(counts_LE)
         return embedded
 

@@ -12,6 +12,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
@@ -246,7 +247,7 @@ class Writer:
         scored = self.image.log_probabilities
         if self.image.scale <= self.request.scored_scales:
             assert logits_LV is not None
-            codes_L1 = codes_L[:, None].to(logits_LV.device, non_blocking=True)
+            codes_L1 = copy_to_device(codes_L[:, None], logits_LV.device)
             # Greedy decoding is top-1 sampling at a temperature of 1.
             scored.append((logits_LV / (temperature or 1.0)).log_softmax(-1).gather(-1, codes_L1)[:, 0])
         self.image.codes_N = torch.cat([self.image.codes_N, codes_L])
