@@ -9,24 +9,23 @@ import torch
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.models.load import require_device
 
 _DTYPES = {"bfloat16": torch.bfloat16, "float16": torch.float16, "float32": torch.float32}
 
 
 def choose_device(name: str | torch.device | None) -> torch.device:
-    """Return the named torch device. Without a name, return a GPU if there is one, and otherwise the CPU.
+    """Return the named torch device. Without a name, return a CUDA GPU if there is one, else the CPU.
 
     Raises:
         UserError: the device does not exist, or cannot be used.
     """
     if name is None:
         return torch.device("cuda" if torch.cuda.is_available() else "cpu")
-    try:
-        return torch.empty(0, device=name).device
-    # The type of the exception depends on which backend this build of torch lacks.
-    except (RuntimeError, AssertionError, ImportError) as error:
-        what = f"{str(name)!r} cannot be used ({str(error).splitlines()[0][:200]})"
-        raise UserError(what, "device", "Use `cpu`, or a GPU of this machine") from error
+    device = require_device(name)
+    if device.type == "meta":
+        raise UserError("'meta' cannot be used: its tensors have no values", "device", "Use cpu")
+    return device
 
 
 def job_device(spec: JobSpec[Any]) -> str | None:

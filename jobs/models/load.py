@@ -24,6 +24,7 @@ from nextscale.jobs.models.node_cache import REBUILD as REBUILD
 from nextscale.jobs.models.node_cache import cached_copy, damaged, temporary_copy
 from nextscale.jobs.models.resolve import find_export, text_tokenizer_of
 from nextscale.jobs.models.settings import Model
+from nextscale.model.devices import find_device
 from nextscale.model.folder_format import FORMAT
 from nextscale.model.hub import UnavailableError, local_folder
 from nextscale.model.text import TextTokenizer, begin_id_of, load_text_tokenizer, without_added_markers
@@ -116,6 +117,18 @@ def tokenizer_config(output: str) -> TokenizerConfig:
         return TokenizerConfig.load(folder)
 
 
+def require_device(name: str | torch.device) -> torch.device:
+    """Return the named torch device, after checking that this machine has it.
+
+    Raises:
+        UserError: the device does not exist, or cannot be used.
+    """
+    try:
+        return find_device(name)
+    except UnavailableError as error:
+        raise UserError(error.what, "device", error.fix) from error
+
+
 def load_tokenizer(
     name: str, device: str | torch.device = "cpu", dtype: torch.dtype = torch.float32
 ) -> ImageTokenizer:
@@ -126,8 +139,9 @@ def load_tokenizer(
         dtype: the dtype of the tokenizer's networks. The quantiser always uses fp32.
 
     Raises:
-        UserError: the tokenizer does not exist, or its files are damaged.
+        UserError: the tokenizer does not exist, its files are damaged, or the device cannot be used.
     """
+    device = require_device(device)
     with published_folder(name) as folder, _report_damage(name):
         return ImageTokenizer.from_pretrained(_download_model(folder), device, dtype).eval()
 
@@ -141,8 +155,9 @@ def load_transformer(
         name: a finished `training/<stage>` output, a folder with a model, or a Hugging Face name.
 
     Raises:
-        UserError: the model does not exist, or its files are damaged.
+        UserError: the model does not exist, its files are damaged, or the device cannot be used.
     """
+    device = require_device(device)
     with published_folder(name) as folder, _report_damage(name):
         return NextScaleTransformer.from_pretrained(_download_model(folder), device, dtype).eval()
 

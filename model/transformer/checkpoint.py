@@ -18,6 +18,7 @@ from safetensors import SafetensorError, safe_open
 from safetensors.torch import save_file
 from torch import Tensor, nn
 
+from nextscale.model.devices import find_device
 from nextscale.model.git_lfs import explain_lfs_pointers
 from nextscale.model.meta_init import allocate
 from nextscale.model.transformer.config import TransformerConfig, write_atomically
@@ -98,8 +99,9 @@ def load_weights(
     `exact` keep their own dtype.
 
     Raises:
-        ValueError: a file is missing or damaged, or names or shapes differ.
+        ValueError: a file is missing or damaged, names or shapes differ, or the device cannot be used.
     """
+    device = find_device(device)
     stored = list_tensors(weight_files(in_folder(folder), str(folder)))
     check_tensors(stored, _tensors(module), str(folder))
     for part in exact:

@@ -33,12 +33,19 @@ def load(
         stage: the training stage whose model to load from the home. Default: the last trained stage.
         step: the checkpoint to load, which also works while the stage trains. Give a step; several steps to
             average, as in `"400+500"`; or `"best"` for the lowest held-out loss.
-        device: the torch device. Default: a GPU if there is one.
+        device: the torch device, such as `cpu`, `cuda:1` or `mps`. Default: a CUDA GPU if there is one.
         dtype: `bfloat16`, `float16` or `float32`. Default: bfloat16 on a GPU that supports it, else float32.
 
     Raises:
-        UserError: there is no such model, its files are damaged, or it does not fit the device.
+        UserError: there is no such model or device, the model's files are damaged, or it does not fit the
+            device.
     """
+    if device is not None or dtype is not None:
+        # Finding a model may download it, so a wrong device or dtype is reported first.
+        from nextscale.jobs.generation.device import choose_device, choose_dtype
+
+        device = choose_device(device)
+        dtype = None if dtype is None else choose_dtype(dtype, device)
     name, place = (None if one is None else os.fspath(one) for one in (model, home))
     trained = find_model(name, place, stage, None if step is None else str(step)).trained
 

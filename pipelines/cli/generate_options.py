@@ -85,7 +85,7 @@ Refine = Annotated[bool, Option("--refine", help="Decode with the diffusion deco
 MaxText = Annotated[int, Option(min=1, help="Maximum number of text tokens.")]
 MaxImages = Annotated[int, Option(min=1, help="Maximum number of images with --interleaved.")]
 Device = Annotated[
-    str | None, Option(help="Torch device, such as cpu or cuda:1. Default: a GPU if there is one.")
+    str | None, Option(help="Torch device, such as cpu, cuda:1 or mps. Default: a CUDA GPU if there is one.")
 ]
 Dtype = Annotated[
     str | None,
