@@ -7,6 +7,7 @@ Shapes: B images, N codes of an image.
 
 from __future__ import annotations
 
+import copy
 import zlib
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -24,11 +25,12 @@ from nextscale.jobs.encoders.encoder import load_encoder
 from nextscale.jobs.extract.codes import AS_IT_IS, PictureEncoder
 from nextscale.jobs.extract.prepare import Picture
 from nextscale.jobs.generation.model import Model
-from nextscale.jobs.media.tensors import to_tensor
+from nextscale.jobs.media.tensors import compute_dtype, to_tensor
 from nextscale.jobs.models.load import load_text
 from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.model.scales import ScaleSchedule, square
+from nextscale.model.tokenizer import Correction, ImageTokenizer
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack
 from nextscale.model.transformer.sampling import SamplingOptions
 from nextscale.model.transformer.scoring import code_log_probabilities
@@ -66,9 +68,18 @@ class Check:
     """The minimum agreement that passes the check, keyed by the name of each dtype to test."""
 
     def __call__(self, device: str) -> dict[str, Any]:
-        """Run the computation on the device in each dtype; return its agreement with the CPU and `passed`."""
+        """Run the computation on the device in each dtype; return its agreement with the CPU and `passed`.
+
+        bf16 is left out on a GPU that lacks it, such as a T4.
+        """
         wanted, figures = self.compute("cpu", torch.float32), {}
         for dtype, least in self.least.items():
+            if (
+                dtype == "bfloat16"
+                and device == "cuda"
+                and compute_dtype(torch.device(device)) == torch.float32
+            ):
+                continue
             agreement = self.compare(self.compute(device, getattr(torch, dtype)).cpu(), wanted)
             figures[dtype] = {"agreement": round(agreement, 5), "least": least}
         passed = all(one["agreement"] >= one["least"] for one in figures.values())
@@ -76,7 +87,7 @@ class Check:
 
 
 @cache
-def _examples() -> tuple[list[Image.Image], ScaleSchedule, Tensor]:
+def generate_examples() -> tuple[list[Image.Image], ScaleSchedule, Tensor]:
     """Generate an image for each prompt on the CPU; return the images, their schedule and codes [B, N]."""
     model, schedule = _model("cpu", torch.float32), square((1, 2, 3, 4, 6, 8), 8)
     images = [model.generate(prompt, seed=0)[0] for prompt in PROMPTS]
@@ -98,7 +109,7 @@ def _prompts(model: Model) -> list[list[TextPart]]:
 
 def _embedding(device: str, dtype: torch.dtype) -> Tensor:
     encoder = load_encoder("builtin/semantic", runner=_runner(device, dtype))
-    return torch.cat([encoder.images(_examples()[0]), encoder.texts(PROMPTS)])
+    return torch.cat([encoder.images(generate_examples()[0]), encoder.texts(PROMPTS)])
 
 
 def _extraction(device: str, dtype: torch.dtype) -> Tensor:
@@ -107,23 +118,35 @@ def _extraction(device: str, dtype: torch.dtype) -> Tensor:
     Comparing codes would be too strict: one different code changes the codes of all later scales, but hardly
     changes the image.
     """
-    (images, schedule, _), reference = _examples(), _model("cpu", torch.float32).tokenizer
-    tokenizer, runner = _model("cpu", torch.float32).tokenizer, _runner(device, dtype)
-    encoder = PictureEncoder(
-        tokenizer, AS_IT_IS, "cuda" if runner.on_gpu else "cpu", lambda _: len(images), runner
+    (images, schedule, _), tokenizer = generate_examples(), _model("cpu", torch.float32).tokenizer
+    pictures = [Picture(schedule, np.array(one), False) for one in images]
+    return tokenizer.decode(
+        extract_codes(copy.deepcopy(tokenizer), pictures, AS_IT_IS, device, dtype), schedule
     )
-    found = encoder.encode([Picture(schedule, np.array(one), False) for one in images], range(len(images)))
-    targets = []
-    for codes, _ in found:
+
+
+def extract_codes(
+    tokenizer: ImageTokenizer,
+    pictures: list[Picture],
+    correction: Correction,
+    device: str,
+    dtype: torch.dtype,
+) -> Tensor:
+    """Encode images in one batch as extraction does, and return the input codes [B, N] of all their views."""
+    runner = _runner(device, dtype)
+    encoder = PictureEncoder(
+        tokenizer, correction, "cuda" if runner.on_gpu else "cpu", lambda _: len(pictures), runner
+    )
+    inputs = []
+    for codes, _ in encoder.encode(pictures, range(len(pictures))):
         if isinstance(codes, Exception):
             raise codes
-        targets.append(codes.targets)
-    codes_BN = torch.from_numpy(np.stack(targets).astype(np.int64))
-    return reference.decode(codes_BN, schedule)
+        inputs.append(codes.inputs)
+    return torch.from_numpy(np.vstack(inputs).astype(np.int64))
 
 
 def _decoding(device: str, dtype: torch.dtype) -> Tensor:
-    _, schedule, codes_BN = _examples()
+    _, schedule, codes_BN = generate_examples()
     return _model(device, dtype).tokenizer.decode(codes_BN.to(device), schedule)
 
 
@@ -132,7 +155,7 @@ def _gradients(device: str, dtype: torch.dtype) -> Tensor:
 
     On a GPU, a padded pack goes through compiled, checkpointed layers and FlexAttention, as in real training.
     """
-    (_, schedule, codes_BN), model = _examples(), _model(device, dtype)
+    (_, schedule, codes_BN), model = generate_examples(), _model(device, dtype)
     transformer = model.transformer.train().requires_grad_()
     transformer.model.set_checkpointing(True)
     transformer.model.set_compilation(device == "cuda")
@@ -151,7 +174,7 @@ def _gradients(device: str, dtype: torch.dtype) -> Tensor:
 @torch.no_grad()
 def _probabilities(device: str, dtype: torch.dtype) -> Tensor:
     """Return the code probabilities for the example images, computed as GRPO does when it scores samples."""
-    (_, schedule, codes_BN), model = _examples(), _model(device, dtype)
+    (_, schedule, codes_BN), model = generate_examples(), _model(device, dtype)
     multiple, sampling = how_to_compute(torch.device(device))[1] or 1, SamplingOptions(top_k=0, top_p=1)
     arguments = model.transformer, _prompts(model), codes_BN.numpy(), schedule, sampling
     return code_log_probabilities(*arguments, multiple=multiple).exp()
@@ -165,13 +188,13 @@ def _generation(device: str, dtype: torch.dtype) -> Tensor:
 def _editing(device: str, dtype: torch.dtype) -> Tensor:
     model = _model(device, dtype)
     return to_tensor(
-        [model.edit(image, "Make the background black.", top_k=1)[0] for image in _examples()[0]]
+        [model.edit(image, "Make the background black.", top_k=1)[0] for image in generate_examples()[0]]
     )
 
 
 def _description(device: str, dtype: torch.dtype) -> Tensor:
     model = _model(device, dtype)
-    texts = (model.describe(image, text_temperature=0.01).encode() for image in _examples()[0])
+    texts = (model.describe(image, text_temperature=0.01).encode() for image in generate_examples()[0])
     return torch.tensor([zlib.crc32(text) for text in texts])
 
 

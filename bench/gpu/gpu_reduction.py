@@ -19,6 +19,7 @@ import torch.distributed as dist
 from torch.multiprocessing.spawn import spawn
 
 from bench.training import train_step
+from nextscale.jobs.media.tensors import compute_dtype
 from nextscale.jobs.train.engine import original_linear, start_engine
 from nextscale.jobs.train.world import World
 from nextscale.model.transformer.config import TransformerConfig
@@ -71,9 +72,11 @@ def _worker(rank: int, device: str, folder: str) -> None:
         (plain(batch.to(place)).loss_sum / weight).backward()
     wanted = float(torch.nn.utils.get_total_norm([p.grad for p in plain.parameters() if p.grad is not None]))
     world, own, checks = World(rank, WORKERS, place, print), batches[rank::WORKERS], {}
+    # The dry run on a CPU takes the path of a GPU with bf16.
+    dtype = world.agree_on_dtype(compute_dtype(place)) if on_gpu else torch.bfloat16
     for stage in (1, 2, 3):
         with original_linear():
-            engine = start_engine(copy.deepcopy(model), world, stage, 0, len(own), torch.bfloat16)
+            engine = start_engine(copy.deepcopy(model), world, stage, 0, len(own), dtype)
             # A race may not show in every step, so repeat the step. At a learning rate of 0, every step has
             # the same gradient.
             errors = [abs(engine.update(own, weight, 0)[1] / wanted - 1) for _ in range(20 if on_gpu else 1)]

@@ -20,17 +20,18 @@ import torch.distributed as dist
 
 from bench.harness import timed
 from bench.training import train_step
+from nextscale.infra.machines import local_gpus
 from nextscale.infra.nccl import nccl_transport
 from nextscale.jobs.estimate.activations import Learner, generation_bytes, tokenizer_inference_bytes, weights
-from nextscale.jobs.estimate.gpu_cards import CARDS
+from nextscale.jobs.estimate.gpu_cards import weakest_card
 from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS
 from nextscale.jobs.estimate.loads import USABLE
 from nextscale.jobs.estimate.training_memory import TransformerTraining, count_transformer_parameters
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generation.device import tokenizer_dtype
 from nextscale.jobs.generation.generator import Ask, Generator
+from nextscale.jobs.media.tensors import compute_dtype
 from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.run import how_to_compute
 from nextscale.jobs.train.world import World
 from nextscale.model.memory import GIB
 from nextscale.model.meta_init import allocate, init_on_meta
@@ -53,9 +54,12 @@ def training(device: str) -> dict[str, Any]:
     Each step has two packs, and uses gradient checkpointing.
     """
     work = train_step.GPU if device == "cuda" else train_step.CPU
+    dtype = compute_dtype(torch.device(device))
 
     def planned(config: TransformerConfig) -> float:
-        return TransformerTraining(Learner(config), work.length, checkpointing=True, batches=2).peak
+        return TransformerTraining(
+            Learner(config), work.length, checkpointing=True, batches=2, dtype=dtype
+        ).peak
 
     config, place = _largest(device, planned), torch.device("cuda:0" if device == "cuda" else device)
     packs = train_step.fill(train_step.documents(work), work.length)[:2]
@@ -72,14 +76,12 @@ def training(device: str) -> dict[str, Any]:
             model = NextScaleTransformer(config).train().cpu()
         model.model.set_checkpointing(True)
         model.model.set_compilation(device == "cuda")
-        engine = start_engine(
-            model, World(0, 1, place, print), 1, 0.1, len(batches), how_to_compute(place)[0]
-        )
+        engine = start_engine(model, World(0, 1, place, print), 1, 0.1, len(batches), dtype)
         weight, norms = sum(float(batch.weights_T.sum()) for batch in batches), []
         seconds, peak = _measure(lambda: norms.append(engine.update(batches, weight, 1e-5)[1]), device)
         dist.destroy_process_group()
     tflops = 3 * sum(document_flops(one, config) for documents in packs for one in documents) / seconds / 1e12
-    most = _peak_tflops() if device == "cuda" else None
+    most = weakest_card(local_gpus()).peak_tflops if device == "cuda" else None
     return {
         "passed": all(0 < norm < float("inf") for norm in norms),
         "model": {"hidden": config.hidden, "layers": config.layers, "positions": work.length},
@@ -96,7 +98,7 @@ def generation(device: str) -> dict[str, Any]:
 
     On a GPU, the image is 1024x1024.
     """
-    on_gpu = device == "cuda"
+    on_gpu, dtype = device == "cuda", compute_dtype(torch.device(device))
     schedules = table14(18) if on_gpu else (square((1, 2, 4), 16),)
     schedule, sizes = (
         nearest(schedules, 1, 1),
@@ -104,16 +106,14 @@ def generation(device: str) -> dict[str, Any]:
     )
 
     def planned(config: TransformerConfig) -> float:
-        codes = generation_bytes(config, schedule, rows=2) + 2 * weights(sizes)
-        return 2 * count_transformer_parameters(Learner(config)).whole + max(
-            codes, tokenizer_inference_bytes("decode", sizes, schedule, 1) / 2
-        )
+        codes = generation_bytes(config, schedule, rows=2, dtype=dtype) + dtype.itemsize * weights(sizes)
+        decoding = tokenizer_inference_bytes("decode", sizes, schedule, 1) * dtype.itemsize / 4
+        return dtype.itemsize * count_transformer_parameters(Learner(config)).whole + max(codes, decoding)
 
     with torch.device(device):
         tokenizer = ImageTokenizer(sizes).eval()
     codebook = tokenizer.codebook()
     config = replace(_largest(device, planned), codebook_size=len(codebook), codebook_width=codebook.shape[1])
-    dtype = how_to_compute(torch.device(device))[0]
     for part in tokenizer.children():
         part.to(torch.float32 if part is tokenizer.quantizer else tokenizer_dtype(dtype))
     with init_on_meta():
@@ -161,10 +161,3 @@ def _measure(call: Callable[[], object], device: str) -> tuple[float, float | No
         torch.cuda.reset_peak_memory_stats()
     seconds = statistics.median(timed(call, device) for _ in range(ROUNDS))
     return seconds, round(torch.cuda.max_memory_allocated() / GIB, 2) if device == "cuda" else None
-
-
-def _peak_tflops() -> float | None:
-    words = set(re.split("[ -]", torch.cuda.get_device_name()))
-    return next(
-        (card.peak_tflops for card in CARDS if card.name.removeprefix("RTX-").split("-")[0] in words), None
-    )

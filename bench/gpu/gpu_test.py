@@ -2,8 +2,8 @@
 
     make gpu-test
 
-The script compares every network's results with the CPU's, and runs a small recipe on both devices. It also
-measures speed and memory beside the estimates of `nextscale plan`. Each group of checks runs in its own
+The script compares every network's results with the CPU's, and runs two small recipes on both devices. It
+also measures speed and memory beside the estimates of `nextscale plan`. Each group of checks runs in its own
 process, so a crash in one does not stop the others. See docs/gpus.md.
 """
 
@@ -16,6 +16,7 @@ import os
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -27,7 +28,8 @@ from bench.harness import RESULTS, write_result
 from nextscale.infra.machines import local_gpus
 
 RECIPE = Path(__file__).with_suffix(".yaml")
-PARTS = ("networks", "training", "reduction", "generation", "pipeline")
+PHOTOS_RECIPE = RECIPE.with_name("gpu_photos.yaml")
+PARTS = ("networks", "training", "reduction", "generation", "pipeline", "photos-networks", "photos-pipeline")
 PACKAGES = ["torch", "deepspeed", "ray", "transformers"]
 LOSS_TOLERANCE = 0.1
 """The maximum relative difference between the final losses on the CPU and on the device.
@@ -101,18 +103,24 @@ def run_part(part: str, device: str) -> dict[str, Any]:
     """Run one group of checks in this process, and return their results by name."""
     if part == "pipeline":
         return pipeline(device)
+    if part == "photos-pipeline":
+        from bench.gpu.gpu_photos import save_random_autoencoder
+
+        with TemporaryDirectory() as folder:
+            save_random_autoencoder(Path(folder))
+            return pipeline(device, PHOTOS_RECIPE, "pretrain", [f"tokenizer.autoencoder={folder}"])
     if part == "reduction":
         from bench.gpu.gpu_reduction import reduction
 
         return reduction(device)
-    if part != "networks":
+    if part in ("training", "generation"):
         from bench.gpu import gpu_speed
 
         return {"speed": getattr(gpu_speed, part)(device)}
-    from bench.gpu.gpu_agreement import CHECKS
+    from bench.gpu import gpu_agreement, gpu_photos
 
     found = {}
-    for name, check in CHECKS.items():
+    for name, check in (gpu_agreement if part == "networks" else gpu_photos).CHECKS.items():
         try:
             found[name] = check(device)
         except Exception as error:
@@ -120,8 +128,10 @@ def run_part(part: str, device: str) -> dict[str, Any]:
     return found
 
 
-def pipeline(device: str) -> dict[str, Any]:
-    """Run the test recipe on the CPU and on the device concurrently, and compare record counts and losses."""
+def pipeline(
+    device: str, recipe: Path = RECIPE, stage: str = "sft", overrides: Sequence[str] = ()
+) -> dict[str, Any]:
+    """Run a recipe on the CPU and the device concurrently, and compare record counts and a stage's loss."""
     environment = {name: value for name, value in os.environ.items() if name != "RAY_ADDRESS"}
     with TemporaryDirectory() as folder:
         runs = []
@@ -130,24 +140,26 @@ def pipeline(device: str) -> dict[str, Any]:
                 str(Path(sys.executable).with_name("nextscale")),
                 "run",
                 "--json",
-                f"--recipe={RECIPE}",
+                f"--recipe={recipe}",
+                *(f"--set={override}" for override in overrides),
             ]
             command += [f"--home={folder}/{number}", f"--set=device={kind}", f"--set=tokens.device={kind}"]
             with open(f"{folder}/{number}.json", "w") as out, open(f"{folder}/{number}.log", "w") as log:
                 runs.append(subprocess.Popen(command, stdout=out, stderr=log, env=environment))
         if failed := [number for number, run in enumerate(runs) if run.wait()]:
             return {"run": failure(Path(folder, f"{failed[0]}.log").read_text())}
-        return compare_runs(*(json.loads(Path(folder, f"{number}.json").read_text()) for number in (0, 1)))
+        wanted, found = (json.loads(Path(folder, f"{number}.json").read_text()) for number in (0, 1))
+        return compare_runs(wanted, found, stage)
 
 
-def compare_runs(wanted: dict[str, Any], found: dict[str, Any]) -> dict[str, Any]:
+def compare_runs(wanted: dict[str, Any], found: dict[str, Any], stage: str = "sft") -> dict[str, Any]:
     """Check that two outputs of `nextscale run --json` have equal record counts and similar final losses."""
     counts = [{one["asset"]: one["counts"]["kept"] for one in run["assets"]} for run in (wanted, found)]
     other = sorted({asset for asset, _ in counts[0].items() ^ counts[1].items()})
     checks = {
         "records": {"passed": found["conserved"] and not other, "assets": len(counts[1]), "differ": other}
     }
-    cpu, own = (run["losses"]["training/sft"]["last"]["loss"] for run in (wanted, found))
+    cpu, own = (run["losses"][f"training/{stage}"]["last"]["loss"] for run in (wanted, found))
     checks["loss"] = {"passed": math.isclose(own, cpu, rel_tol=LOSS_TOLERANCE), "loss": own, "on_cpu": cpu}
     return checks
 

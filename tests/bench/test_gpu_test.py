@@ -6,14 +6,18 @@ import sys
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
+import torch
 from tests.model.pretend_cuda import pretend_cuda
 
-from bench.gpu.gpu_agreement import CHECKS
+from bench.gpu import gpu_agreement, gpu_photos
 from bench.gpu.gpu_test import compare_runs
 
 ROOT = Path(__file__).parents[2]
+
+CHECKS = gpu_agreement.CHECKS | gpu_photos.CHECKS
 
 pytestmark = pytest.mark.chaos
 
@@ -31,20 +35,35 @@ def test_without_a_gpu_it_says_so_in_one_line():
     assert done.stderr.count("\n") == 1
 
 
-def test_the_networks_agree_on_a_pretended_gpu_and_mixed_up_results_do_not():
-    for name, check in CHECKS.items():
+@pytest.mark.parametrize("name", CHECKS)
+def test_a_network_agrees_on_a_pretended_gpu_and_mixed_up_results_do_not(name):
+    check, has_backward = CHECKS[name], name in ("gradients", "Muon with passes")
 
-        def pretended(device, dtype, compute=check.compute, backward=name == "gradients"):
-            is_pretended = device == "cuda" and not backward
-            with pretend_cuda() if is_pretended else nullcontext():
-                return compute("cuda" if is_pretended else "cpu", dtype).cpu()
+    def pretended(device, dtype):
+        is_pretended = device == "cuda" and not has_backward
+        with pretend_cuda() if is_pretended else nullcontext():
+            return check.compute("cuda" if is_pretended else "cpu", dtype).cpu()
 
-        def mixed_up(device, dtype, compute=check.compute):
-            return compute("cpu", dtype).roll(int(device == "cuda"), 0)
+    def mixed_up(device, dtype):
+        return check.compute("cpu", dtype).roll(int(device == "cuda"), 0)
 
-        assert replace(check, compute=pretended)("cuda")["passed"], name
-        loosest = {"float32": min(check.least.values())}
-        assert not replace(check, compute=mixed_up, least=loosest)("cuda")["passed"], name
+    assert replace(check, compute=pretended)("cuda")["passed"]
+    loosest = {"float32": min(check.least.values())}
+    assert not replace(check, compute=mixed_up, least=loosest)("cuda")["passed"]
+
+
+def test_muon_fails_its_check_without_autocast(monkeypatch):
+    monkeypatch.setattr("nextscale.jobs.train.engine.mixed_precision", lambda *_: nullcontext())
+    with pytest.raises(AssertionError, match=r"multiplied in \{torch.float32\}"):
+        CHECKS["Muon with passes"].compute("cpu", torch.bfloat16)
+
+
+@pytest.mark.parametrize("name", ["decoding", "views"])
+def test_a_t4_is_checked_in_fp32_alone(name):
+    with pretend_cuda(), patch("torch.cuda.get_device_capability", return_value=(7, 5)):
+        found = CHECKS[name]("cuda")
+    assert found["passed"]
+    assert found.keys() == {"passed", "measure", "float32"}
 
 
 def test_runs_that_differ_fail():
@@ -59,7 +78,7 @@ def test_runs_that_differ_fail():
     assert passed(made(4, float("nan"))) == [False, False]
 
 
-@pytest.mark.parametrize("part", ["training", "reduction", "generation", "pipeline"])
+@pytest.mark.parametrize("part", ["training", "reduction", "generation", "pipeline", "photos-pipeline"])
 def test_a_rehearsal_passes(part):
     done = run("--device", "cpu", "--only", part)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,0 +1,176 @@
+"""Check that the networks of the recipe `photos` give the same results on a device as on the CPU in fp32.
+
+The transformer is that of the shipped model `flowers-v2`, which predicts each scale in passes. Its
+autoencoder would need a download, so a small one with random weights replaces it. `gpu_test.py` runs these
+checks.
+
+Shapes: B images, N codes of an image, C channels, H W pixels, h w cells of the finest grid.
+"""
+
+from __future__ import annotations
+
+import copy
+import importlib
+from functools import cache
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from bench.gpu.gpu_agreement import Check, closeness, cosine, extract_codes, generate_examples, same
+from nextscale.jobs.extract.prepare import Picture
+from nextscale.jobs.extract.settings import Views
+from nextscale.jobs.extract.views import canvas
+from nextscale.jobs.media.tensors import to_tensor
+from nextscale.jobs.models.load import load_text, load_transformer
+from nextscale.jobs.models.resolve import require_export
+from nextscale.jobs.train.engine import start_engine
+from nextscale.jobs.train.run import how_to_compute
+from nextscale.jobs.train.world import World
+from nextscale.model.scales import square
+from nextscale.model.tokenizer import Correction, ImageTokenizer
+from nextscale.model.tokenizer.autoencoder import config_for, load_networks
+from nextscale.model.tokenizer.codebook import initialize_codebook
+from nextscale.model.transformer.generate import generate_indices
+from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack
+from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sampling import SamplingOptions
+from nextscale.model.transformer.session import Session
+
+PROMPTS = ("a red rose", "a yellow tulip", "a white daisy", "a sunflower against a blue sky")
+SCHEDULE = square((1, 2, 3, 4, 6, 8, 16), 8)
+_MUON_STEPS = 2
+
+
+def save_random_autoencoder(folder: Path) -> None:
+    """Write a small autoencoder with random weights, and with the architecture of Stable Diffusion's."""
+    with torch.random.fork_rng(devices=[]):
+        torch.manual_seed(0)
+        autoencoder = importlib.import_module("diffusers").AutoencoderKL(
+            block_out_channels=(16, 16, 32, 32),
+            down_block_types=["DownEncoderBlock2D"] * 4,
+            up_block_types=["UpDecoderBlock2D"] * 4,
+            norm_num_groups=4,
+        )
+    autoencoder.save_pretrained(folder)
+
+
+@cache
+def _fit_tokenizer() -> ImageTokenizer:
+    """Build a tokenizer from the random autoencoder, and fit its codebook to the example images."""
+    images, schedule, _ = generate_examples()
+    with TemporaryDirectory() as folder:
+        save_random_autoencoder(Path(folder))
+        tokenizer = ImageTokenizer(config_for(folder, codebook_size=128)).eval()
+        load_networks(tokenizer, folder)
+    initialize_codebook(tokenizer, to_tensor(images), schedule, torch.Generator().manual_seed(0), damped=True)
+    return tokenizer
+
+
+def _subtract_mean(maps_BCHW: Tensor) -> Tensor:
+    """Subtract each channel's mean, which in a random network's output would hide all other differences."""
+    return maps_BCHW - maps_BCHW.mean(dim=(2, 3), keepdim=True)
+
+
+@torch.no_grad()
+def _reconstruct_images(device: str, dtype: torch.dtype) -> Tensor:
+    """Encode the example images with the autoencoder, and decode them without quantising."""
+    (images, schedule, _), tokenizer = generate_examples(), copy.deepcopy(_fit_tokenizer()).to(device, dtype)
+    return _subtract_mean(tokenizer.reconstruct(tokenizer.features(to_tensor(images).to(device)), schedule))
+
+
+@torch.no_grad()
+def _extract_views(device: str, dtype: torch.dtype) -> Tensor:
+    """Extract crops and flips with self-correction, and return the features that their codes sum to."""
+    (images, schedule, _), tokenizer, views = generate_examples(), _fit_tokenizer(), Views(count=6, crop=0.75)
+    large = canvas(schedule, views)
+    pictures = [
+        Picture(schedule, np.array(one.resize((large.width, large.height))), True, views=views)
+        for one in images
+    ]
+    codes_BN = extract_codes(copy.deepcopy(tokenizer), pictures, Correction(0.5, 0.5, 8), device, dtype)
+    return _subtract_mean(tokenizer.quantizer.features(codes_BN, schedule.grids))
+
+
+def _load_transformer(device: str, dtype: torch.dtype) -> NextScaleTransformer:
+    model = load_transformer(require_export("flowers-v2").trained.transformer, device, dtype)
+    assert model.config.passes > 1
+    return model
+
+
+def _encode_prompts() -> list[list[int]]:
+    text = load_text(require_export("flowers-v2").trained.text_tokenizer)
+    return [list(text.encode(prompt)) for prompt in PROMPTS]
+
+
+@cache
+def _sample_codes() -> Tensor:
+    """Sample the codes [B, N] of an image for each prompt, on the CPU."""
+    model, seeds = _load_transformer("cpu", torch.float32), range(len(PROMPTS))
+    return generate_indices(model, _encode_prompts(), SCHEDULE, SamplingOptions(guidance=1), seeds)
+
+
+def _generate_in_passes(device: str, dtype: torch.dtype) -> Tensor:
+    model, greedy = _load_transformer(device, dtype), SamplingOptions(guidance=2, top_k=1)
+    return generate_indices(model, _encode_prompts(), SCHEDULE, greedy, range(len(PROMPTS)))
+
+
+@torch.no_grad()
+def _predict_in_passes(device: str, dtype: torch.dtype) -> Tensor:
+    """Feed given codes through the key-value cache pass by pass, and return each cell's code probabilities.
+
+    Unlike sampled codes, the probabilities can be compared in bf16, because no difference is fed back.
+    """
+    prompts, rows = _encode_prompts(), range(len(PROMPTS))
+    session = Session(
+        _load_transformer(device, dtype), len(rows), max(map(len, prompts)) + SCHEDULE.tokens + 2
+    )
+    session.read(rows, [[TextPart(prompt, False)] for prompt in prompts])
+    scales = range(1, len(SCHEDULE.grids) + 1)
+    logits = [session.scale_logits(rows, _sample_codes(), SCHEDULE, scale) for scale in scales]
+    return torch.cat(logits, dim=1).float().softmax(-1)
+
+
+def _train_with_muon(device: str, dtype: torch.dtype) -> Tensor:
+    """Train with Muon as `photos` does, and return the change of the layers' and the passes' weights.
+
+    On a GPU, the layers are compiled, and FlexAttention applies the mask of the passes.
+
+    Raises:
+        AssertionError: the model did not multiply in `dtype`, or its weights did not stay in fp32.
+    """
+    model, place = _load_transformer("cpu", torch.float32).train().requires_grad_(), torch.device(device)
+    model.model.set_compilation(device == "cuda")
+    documents: list[list[Part]] = [
+        [TextPart(prompt, False), ImagePart(SCHEDULE, codes_N, codes_N)]
+        for prompt, codes_N in zip(_encode_prompts(), _sample_codes().numpy(), strict=True)
+    ]
+    batch = pack(documents, model.config, how_to_compute(place)[1])
+    products: set[torch.dtype] = set()
+    model.visual.connect.register_forward_hook(lambda _layer, _inputs, result: products.add(result.dtype))
+
+    def flatten_weights() -> Tensor:
+        names = ("model.layers.", "visual.passes.")
+        return torch.cat(
+            [w.detach().cpu().flatten() for n, w in model.named_parameters() if n.startswith(names)]
+        )
+
+    before = flatten_weights()
+    engine = start_engine(model, World(0, 1, place, print), None, 0.0, 1, dtype, muon=True)
+    for _ in range(_MUON_STEPS):
+        engine.update([batch], float(batch.weights_T.sum()), 1e-3)
+    assert products == {dtype}, f"the model multiplied in {products}, and not in {dtype}"
+    assert {weight.dtype for weight in model.parameters()} == {torch.float32}, "the weights are not in fp32"
+    return flatten_weights() - before
+
+
+CHECKS = {
+    "autoencoder": Check(_reconstruct_images, closeness, {"float32": 0.99, "bfloat16": 0.9}),
+    "views": Check(_extract_views, cosine, {"float32": 0.9, "bfloat16": 0.9}),
+    "Muon with passes": Check(_train_with_muon, closeness, {"float32": 0.95, "bfloat16": 0.7}),
+    "probabilities of passes": Check(_predict_in_passes, closeness, {"float32": 0.99, "bfloat16": 0.9}),
+    # One different code changes the rest of its image, so one of the four images may differ.
+    "generation in passes": Check(_generate_in_passes, same, {"float32": 0.75}),
+}
