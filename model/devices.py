@@ -23,15 +23,17 @@ def find_device(name: str | torch.device) -> torch.device:
         raise _build_error(name, "torch finds no CUDA GPU, and `nextscale doctor` gives the reason")
     if device.type == "cuda" and device.index and device.index >= torch.cuda.device_count():
         raise _build_error(name, "this machine has no GPU of that number")
-    if device.type == "mps" and not torch.backends.mps.is_available():
-        raise _build_error(name, "it needs a Mac with Apple silicon")
     try:
         return torch.empty(0, device=device).device
     # The type of the exception depends on which backend this build of torch lacks.
     except (RuntimeError, AssertionError, ImportError) as error:
-        is_missing = device.type not in ("cuda", "mps")
-        reason = "this build of torch does not support it" if is_missing else str(error).splitlines()[0][:200]
-        raise _build_error(name, reason) from error
+        reasons = {
+            "cuda": str(error).partition("\n")[0][:200],
+            "mps": "it needs a Mac with Apple silicon and a recent macOS",
+        }
+        raise _build_error(
+            name, reasons.get(device.type, "this build of torch does not support it")
+        ) from error
 
 
 def _build_error(name: str | torch.device, reason: str) -> UnavailableError:

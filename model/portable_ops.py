@@ -25,10 +25,10 @@ def resize_by_area(features_BCHW: Tensor, size: Sequence[int]) -> Tensor:
     return functional.interpolate(features_BCHW, tuple(size), mode="area")
 
 
-def copy_to_device(tensor: Tensor, device: torch.device) -> Tensor:
-    """Copy a CPU tensor to a device, without waiting for a CUDA device to finish its queued work.
+def copy_to_device(tensor: Tensor, device: torch.device | str) -> Tensor:
+    """Copy a tensor to a device, without waiting for a CUDA device to finish its queued work.
 
     The copy blocks on other devices. On MPS, an asynchronous copy can read a temporary tensor after that
     tensor was freed, and silently give wrong values (https://github.com/pytorch/pytorch/issues/189690).
     """
-    return tensor.to(device, non_blocking=device.type == "cuda")
+    return tensor.to(device, non_blocking=torch.device(device).type == "cuda")

@@ -62,12 +62,14 @@ def choose_dtype(name: str | torch.dtype | None, device: torch.device) -> torch.
     return dtype
 
 
-def tokenizer_dtype(transformer: torch.dtype) -> torch.dtype:
+def tokenizer_dtype(transformer: torch.dtype, device: torch.device | None = None) -> torch.dtype:
     """Return the dtype for the image tokenizer: the transformer's dtype, except that fp16 becomes fp32.
 
-    A VQGAN that overflows in fp16 would decode black images.
+    A VQGAN that overflows in fp16 would decode black images. On MPS the tokenizer always uses fp32, because
+    torch lists transposed convolutions in bf16 as failing there.
     """
-    return torch.float32 if transformer == torch.float16 else transformer
+    is_on_mps = device is not None and device.type == "mps"
+    return torch.float32 if transformer == torch.float16 or is_on_mps else transformer
 
 
 def memory_advice(device: torch.device, dtype: torch.dtype) -> str:

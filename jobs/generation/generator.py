@@ -130,7 +130,7 @@ class Generator:
 
         def load() -> tuple[NextScaleTransformer, ImageTokenizer]:
             transformer = load_transformer(checkpoint, device, dtype)
-            return transformer, load_tokenizer(tokenizer, device, tokenizer_dtype(dtype))
+            return transformer, load_tokenizer(tokenizer, device, tokenizer_dtype(dtype, device))
 
         transformer, image_tokenizer = within_memory(
             load, "load the model", device, memory_advice(device, dtype)

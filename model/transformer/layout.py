@@ -30,6 +30,7 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
+from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
 from nextscale.model.transformer.passes import assign_passes
@@ -106,8 +107,8 @@ class ImageGroup:
 
     def to(self, device: torch.device | str) -> ImageGroup:
         """Return a copy of the group with its tensors on another device."""
-        source = self.source and (self.source[0], _move(self.source[1], device))
-        inputs_IN, places_IM = _move(self.inputs_IN, device), _move(self.places_IM, device)
+        source = self.source and (self.source[0], copy_to_device(self.source[1], device))
+        inputs_IN, places_IM = copy_to_device(self.inputs_IN, device), copy_to_device(self.places_IM, device)
         return replace(self, inputs_IN=inputs_IN, places_IM=places_IM, source=source)
 
 
@@ -153,18 +154,15 @@ class PackedBatch:
     def to(self, device: torch.device | str) -> PackedBatch:
         """Return a copy of the batch with its tensors on another device. The CPU does not wait for a GPU."""
         tensors: dict[str, Any] = {
-            k: _move(v, device) for k, v in vars(self).items() if isinstance(v, Tensor)
+            k: copy_to_device(v, device) for k, v in vars(self).items() if isinstance(v, Tensor)
         }
         moved = replace(self, images=tuple(g.to(device) for g in self.images), **tensors)
         if moved.targets_T.is_cuda:
             # Fill the copy's cache from here, because `nonzero` on a GPU makes the CPU wait for its result.
-            vars(moved)["supervised"] = SupervisedPositions(*(_move(one, device) for one in self.supervised))
+            vars(moved)["supervised"] = SupervisedPositions(
+                *(copy_to_device(one, device) for one in self.supervised)
+            )
         return moved
-
-
-def _move(tensor: Tensor, device: torch.device | str) -> Tensor:
-    """Copy a tensor to a device. Only a copy to a CUDA device is safe to use without waiting for it."""
-    return tensor.to(device, non_blocking=torch.device(device).type == "cuda")
 
 
 def allowed(document_T: Tensor, step_T: Tensor) -> Tensor:

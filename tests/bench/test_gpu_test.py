@@ -11,6 +11,7 @@ from unittest.mock import patch
 import pytest
 import torch
 from tests.model.pretend_cuda import pretend_cuda
+from tests.model.pretend_gpu import pretend_gpu
 
 from bench.gpu import gpu_agreement, gpu_photos
 from bench.gpu.gpu_test import compare_runs
@@ -40,9 +41,9 @@ def test_a_network_agrees_on_a_pretended_gpu_and_mixed_up_results_do_not(name):
     check, has_backward = CHECKS[name], name in ("gradients", "Muon with passes")
 
     def pretended(device, dtype):
-        is_pretended = device == "cuda" and not has_backward
-        with pretend_cuda() if is_pretended else nullcontext():
-            return check.compute("cuda" if is_pretended else "cpu", dtype).cpu()
+        pretend = pretend_gpu if has_backward else pretend_cuda
+        with pretend() if device == "cuda" else nullcontext():
+            return check.compute(device, dtype).cpu()
 
     def mixed_up(device, dtype):
         return check.compute("cpu", dtype).roll(int(device == "cuda"), 0)

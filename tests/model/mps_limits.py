@@ -18,7 +18,8 @@ aten = torch.ops.aten
 _FAILURE_LISTS = r"(UNIMPLEMENTED|UNDEFINED|ON_MPS|MACOS_BEFORE_[\d_]+)_XFAILLIST|SKIPLIST"
 _LISTED_FOR_OTHER_USES = {
     "to",  # torch's test converts to float64.
-    "nn.functional.scaled_dot_product_attention",  # torch's test compares random dropout.
+    "nn.functional.scaled_dot_product_attention",  # torch's tests of both compare random dropout.
+    "nn.functional.multi_head_attention_forward",
 }
 _MPS_KEYS = r"\b(MPS|CompositeExplicitAutograd(NonFunctional)?|CompositeImplicitAutograd)\b"
 

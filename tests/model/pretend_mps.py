@@ -4,20 +4,23 @@
         nextscale.load("builtin", device="mps").generate("a red circle")
     assert not problems
 
-The code takes the branches that it takes on a Mac. `problems` collects the operations that mix devices, or
-that `mps_limits.py` rules out. Faults in Apple's kernels can only be found on a real Mac.
+The code takes the branches that it takes on a Mac. Mixing devices raises an error, and `problems` collects
+the operations that `mps_limits.py` rules out. Faults in Apple's kernels can only be found on a real Mac.
+
+Write `to("mps:0")`, because without an index, `to` asks the borrowed device guard and moves to `meta`.
 """
 
 import ctypes
 from contextlib import contextmanager
 from pathlib import Path
-from unittest.mock import patch
 
 import pytest
 import torch
+from tests.model.cuda_rules import find_tensors, refuse_mixed_devices
 from tests.model.mps_limits import find_function_problems, find_operator_problems
-from tests.model.pretend_cuda import _COPY, _INDEX, _mapped, _tensors
+from tests.model.pretend_cuda import _mapped
 from torch import Tensor
+from torch.nn.functional import multi_head_attention_forward, scaled_dot_product_attention
 from torch.overrides import TorchFunctionMode, resolve_name
 from torch.utils._python_dispatch import TorchDispatchMode, return_and_correct_aliasing
 
@@ -40,8 +43,12 @@ class MpsTensor(Tensor):
         raise RuntimeError(f"{operator}: outside of pretend_mps() there is no MPS device")
 
 
+def _is_on_mps(tensor):
+    return isinstance(tensor, MpsTensor)
+
+
 def _select_on_mps(*values):
-    return [one for one in _tensors(values) if isinstance(one, MpsTensor)]
+    return [one for one in find_tensors(values) if _is_on_mps(one)]
 
 
 class _Operators(TorchDispatchMode):
@@ -54,22 +61,17 @@ class _Operators(TorchDispatchMode):
     def __torch_dispatch__(self, operator, _types, args=(), kwargs=None):
         kwargs = dict(kwargs or {})
         inputs = _select_on_mps(args, kwargs)
-        writes_mps = (
-            isinstance(args[0], MpsTensor) if operator is torch.ops.aten.copy_.default else bool(inputs)
-        )
+        writes_mps = _is_on_mps(args[0]) if operator is torch.ops.aten.copy_.default else bool(inputs)
         if kwargs.get("device") is not None:
             writes_mps = torch.device(kwargs["device"]).type == "mps"
             kwargs["device"] = torch.device("cpu") if writes_mps else kwargs["device"]
+        refuse_mixed_devices(operator, args, kwargs, _is_on_mps, to_gpu=False)
         plain_args, plain_kwargs = _mapped(lambda x: getattr(x, "on_cpu", x), (args, kwargs))
         result = operator(*plain_args, **plain_kwargs)
         if writes_mps:
             result = _mapped(MpsTensor, result)
         if on_mps := inputs + _select_on_mps(result):
             self.problems.update(find_operator_problems(operator, args, kwargs, on_mps))
-        # Only copies, indices and single numbers may come from the CPU.
-        operands = () if operator in _COPY else (args[0], args[2:]) if operator in _INDEX else (args, kwargs)
-        if inputs and any(one.ndim and not isinstance(one, MpsTensor) for one in _tensors(operands)):
-            self.problems.add(f"{operator}: tensors of two devices")
         return (
             return_and_correct_aliasing(operator, args, kwargs, result) if inputs and writes_mps else result
         )
@@ -87,6 +89,11 @@ class _Functions(TorchFunctionMode):
         if inputs := _select_on_mps(args, kwargs):
             name = (resolve_name(function) or "").removeprefix("torch.").removeprefix("Tensor.")
             self.problems.update(find_function_problems(name, kwargs, inputs[0].dtype))
+        if inputs and function in (scaled_dot_product_attention, multi_head_attention_forward):
+            # Only a build for macOS can select MPS's own attention kernel.
+            refuse_mixed_devices(function, args, kwargs, _is_on_mps, to_gpu=False)
+            plain_args, plain_kwargs = _mapped(Tensor.cpu, (args, kwargs))
+            return _mapped(lambda x: x.to(inputs[0].device), function(*plain_args, **plain_kwargs))
         return function(*args, **kwargs)
 
 
@@ -107,7 +114,7 @@ def _borrow_device_guard():
 
 @contextmanager
 def pretend_mps():
-    """Make `mps` available, and yield the set of problems."""
+    """Allow tensors on `mps`, and yield the set of problems."""
     if torch.backends.mps.is_built():
         pytest.skip("this build of torch has a real MPS backend")
     problems, lifts = set(), torch._C._only_lift_cpu_tensors()
@@ -117,7 +124,6 @@ def pretend_mps():
     try:
         with (
             _borrow_device_guard(),
-            patch("torch.backends.mps.is_available", return_value=True),
             _Operators(problems),
             _Functions(problems),
         ):

@@ -29,7 +29,6 @@ MISTAKES = {
     "a generator of the CPU": lambda x: torch.multinomial(x[0, 0], 1, generator=torch.Generator()),
     "an asynchronous copy": lambda x: torch.ones(3).to(x.device, non_blocking=True),
     "more than four dimensions": lambda x: functional.pad(x[None], (0, 0, 0, 0, 1, 0)),
-    "tensors of two devices": lambda x: x + torch.ones(8),
 }
 
 
@@ -43,13 +42,18 @@ def test_operations_that_fail_on_mps_are_noticed(problem):
     assert any(problem in one for one in problems), problems
 
 
+def test_mixed_devices_are_noticed():
+    with pretend_mps(), pytest.raises(RuntimeError, match="same device"):
+        torch.ones(3, device="mps") + torch.ones(3)
+
+
 @pytest.mark.parametrize("size", [(3, 3), (6, 5), (4, 8), (1, 1), (12, 7)], ids=str)
 def test_resizing_by_area_has_the_bytes_of_torchs_pooling(size):
     features = torch.randn(2, 4, 8, 16, generator=torch.Generator().manual_seed(0))
     expected = functional.adaptive_avg_pool2d(features, size)
     assert resize_by_area(features, size).equal(expected)
     with pretend_mps() as problems:
-        found = resize_by_area(features.to("mps"), size)
+        found = resize_by_area(features.to("mps:0"), size)
         assert found.is_mps
         assert found.cpu().equal(expected)
     assert not problems
@@ -84,11 +88,13 @@ def test_documents_are_generated_as_on_the_cpu(name):
     model = make_model(**ARCHITECTURES[name])
     expected = generate_ids(model)
     with pretend_mps() as problems:
-        assert generate_ids(copy.deepcopy(model).to("mps")) == expected
+        assert generate_ids(copy.deepcopy(model).to("mps:0")) == expected
     assert not problems
 
 
-@pytest.mark.parametrize("sizes", [{"vision": "siglip2"}, {"vision": "siglip", "vision_patch": 14}], ids=str)
+@pytest.mark.parametrize(
+    "sizes", [{"vision": "siglip2"}, {"vision": "siglip", "vision_resized_patch": 14}], ids=str
+)
 def test_a_tokenizer_resizes_images_and_position_embeddings(sizes):
     schedule = square([1, 2, 3, 4], cell=16)
     tokenizer, images = (
@@ -97,7 +103,7 @@ def test_a_tokenizer_resizes_images_and_position_embeddings(sizes):
     )
     expected = tokenizer.code_features(tokenizer.encode(images, schedule), schedule)
     with pretend_mps() as problems:
-        tokenizer.to("mps")
-        found = tokenizer.code_features(tokenizer.encode(images.to("mps"), schedule), schedule).cpu()
+        tokenizer.to("mps:0")
+        found = tokenizer.code_features(tokenizer.encode(images.to("mps:0"), schedule), schedule).cpu()
     assert not problems
     torch.testing.assert_close(found, expected, atol=1e-4, rtol=0)

@@ -25,15 +25,15 @@ REASONS = {
     ),
     **dict.fromkeys(["cuda", "cuda:7"], "torch finds no CUDA GPU, and `nextscale doctor` gives the reason"),
     **dict.fromkeys(["xla", "xpu", "hip", "mkldnn"], "this build of torch does not support it"),
-    "mps": "it needs a Mac with Apple silicon",
+    "mps": "it needs a Mac with Apple silicon and a recent macOS",
     "meta": "its tensors have no values",
 }
 
 
 @pytest.fixture(autouse=True)
-def _without_gpus(monkeypatch):
-    monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
-    monkeypatch.setattr(torch.backends.mps, "is_available", lambda: False)
+def _require_no_gpu():
+    if torch.cuda.is_available() or torch.backends.mps.is_available():
+        pytest.skip("the expected messages are those of a machine without a GPU")
 
 
 @pytest.mark.parametrize("name", REASONS)

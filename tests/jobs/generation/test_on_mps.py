@@ -1,6 +1,7 @@
 """The shipped models on a simulated Apple GPU use only operators that MPS has, and give the CPU's results."""
 
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -11,9 +12,8 @@ from tests.model.pretend_mps import pretend_mps
 
 import nextscale
 from nextscale.jobs.fingerprints.shipped_models import shipped_models
-from nextscale.jobs.models.load import tokenizer_config
 from nextscale.jobs.models.resolve import require_export
-from nextscale.model.tokenizer import ImageTokenizer
+from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.autoencoder import config_for
 
 pytestmark = pytest.mark.integration
@@ -25,7 +25,7 @@ MASK = Image.linear_gradient("L").resize(IMAGE.size)
 def find_without_download(name, folder):
     """Find a shipped model, and replace a published autoencoder by a small one with random weights."""
     trained = require_export(name).trained
-    config = tokenizer_config(trained.tokenizer)
+    config = TokenizerConfig.load(Path(trained.tokenizer))
     if not config.autoencoder:
         return trained
     save_autoencoder(folder / "vae")
