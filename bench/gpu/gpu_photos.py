@@ -169,7 +169,7 @@ def _train_with_muon(device: str, dtype: torch.dtype) -> Tensor:
 CHECKS = {
     "autoencoder": Check(_reconstruct_images, closeness, {"float32": 0.99, "bfloat16": 0.9}),
     "views": Check(_extract_views, cosine, {"float32": 0.9, "bfloat16": 0.9}),
-    "Muon with passes": Check(_train_with_muon, closeness, {"float32": 0.95, "bfloat16": 0.7}),
+    "Muon with passes": Check(_train_with_muon, closeness, {"float32": 0.95, "bfloat16": 0.8}),
     "probabilities of passes": Check(_predict_in_passes, closeness, {"float32": 0.99, "bfloat16": 0.9}),
     # One different code changes the rest of its image, so one of the four images may differ.
     "generation in passes": Check(_generate_in_passes, same, {"float32": 0.75}),
