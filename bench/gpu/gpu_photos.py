@@ -27,7 +27,7 @@ from nextscale.jobs.media.tensors import to_tensor
 from nextscale.jobs.models.load import load_text, load_transformer
 from nextscale.jobs.models.resolve import require_export
 from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.run import how_to_compute
+from nextscale.jobs.train.run import PADDED_TO
 from nextscale.jobs.train.world import World
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import Correction, ImageTokenizer
@@ -147,7 +147,7 @@ def _train_with_muon(device: str, dtype: torch.dtype) -> Tensor:
         [TextPart(prompt, False), ImagePart(SCHEDULE, codes_N, codes_N)]
         for prompt, codes_N in zip(_encode_prompts(), _sample_codes().numpy(), strict=True)
     ]
-    batch = pack(documents, model.config, how_to_compute(place)[1])
+    batch = pack(documents, model.config, 2 * PADDED_TO if device == "cuda" else None)
     products: set[torch.dtype] = set()
     model.visual.connect.register_forward_hook(lambda _layer, _inputs, result: products.add(result.dtype))
 
