@@ -103,8 +103,7 @@ def waits_beyond_steps(request: Request) -> int:
 def test_the_cpu_waits_once_for_a_scale_or_a_text_id(
     request_: Request, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """There are nine more waits at the start, for the tensors of the context."""
-    assert waits_beyond_steps(request_) <= 9
+    assert waits_beyond_steps(request_) <= 0
     receive = generation._copy_ids_to_cpu
 
     def curious(drawn: Tensor, *others: Any) -> Tensor:
@@ -112,7 +111,7 @@ def test_the_cpu_waits_once_for_a_scale_or_a_text_id(
         return receive(drawn, *others)
 
     monkeypatch.setattr(generation, "_copy_ids_to_cpu", curious)
-    assert waits_beyond_steps(request_) >= 9 + 2
+    assert waits_beyond_steps(request_) >= 2
 
 
 def test_generation_avoids_the_attention_that_plans_for_every_shape() -> None:
