@@ -9,24 +9,23 @@ import torch
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.models.load import require_device
 
 _DTYPES = {"bfloat16": torch.bfloat16, "float16": torch.float16, "float32": torch.float32}
 
 
 def choose_device(name: str | torch.device | None) -> torch.device:
-    """Return the named torch device. Without a name, return a GPU if there is one, and otherwise the CPU.
+    """Return the named torch device. Without a name, return a CUDA GPU if there is one, else the CPU.
 
     Raises:
         UserError: the device does not exist, or cannot be used.
     """
     if name is None:
         return torch.device("cuda" if torch.cuda.is_available() else "cpu")
-    try:
-        return torch.empty(0, device=name).device
-    # The type of the exception depends on which backend this build of torch lacks.
-    except (RuntimeError, AssertionError, ImportError) as error:
-        what = f"{str(name)!r} cannot be used ({str(error).splitlines()[0][:200]})"
-        raise UserError(what, "device", "Use `cpu`, or a GPU of this machine") from error
+    device = require_device(name)
+    if device.type == "meta":
+        raise UserError("'meta' cannot be used: its tensors have no values", "device", "Use cpu")
+    return device
 
 
 def job_device(spec: JobSpec[Any]) -> str | None:
@@ -63,12 +62,14 @@ def choose_dtype(name: str | torch.dtype | None, device: torch.device) -> torch.
     return dtype
 
 
-def tokenizer_dtype(transformer: torch.dtype) -> torch.dtype:
+def tokenizer_dtype(transformer: torch.dtype, device: torch.device | None = None) -> torch.dtype:
     """Return the dtype for the image tokenizer: the transformer's dtype, except that fp16 becomes fp32.
 
-    A VQGAN that overflows in fp16 would decode black images.
+    A VQGAN that overflows in fp16 would decode black images. On MPS the tokenizer always uses fp32, because
+    torch lists transposed convolutions in bf16 as failing there.
     """
-    return torch.float32 if transformer == torch.float16 else transformer
+    is_on_mps = device is not None and device.type == "mps"
+    return torch.float32 if transformer == torch.float16 or is_on_mps else transformer
 
 
 def memory_advice(device: torch.device, dtype: torch.dtype) -> str:
