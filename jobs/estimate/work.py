@@ -313,10 +313,8 @@ class _Flow:
         images, tokens, config = self._pictures(family, level), self._recipe.tokens, self._tokenizer("joint")
         views = tokens.views if images == 1 else None
         passes = documents * images * (2 if views and views.flip else 1)
-        # `understanding/written` uses the images of t2i, whose latents are already cached on a CPU.
-        is_cached = (
-            config.autoencoder and tokens.device == "cpu" and step.inputs[0] == "understanding/written"
-        )
+        # `understanding/written` uses the images of t2i, whose latents are already cached.
+        is_cached = config.autoencoder and step.inputs[0] == "understanding/written"
         is_cached = is_cached and level in self._recipe.levels_of("t2i")
         return 0 if is_cached else passes, tokenizer_pass(
             config, canvas(self._schedule(level), views), "encode"

@@ -24,6 +24,7 @@ from nextscale.jobs.media.images import decode, fit_to
 from nextscale.jobs.media.tensors import computing_on, to_images
 from nextscale.jobs.models.load import load_tokenizer
 from nextscale.jobs.runtime.attempts import Span
+from nextscale.jobs.runtime.prefetch import spare_cores
 from nextscale.jobs.runtime.units import Unit
 
 SAMPLES = 8
@@ -47,7 +48,8 @@ def decoded_back(
     tokenizer = load_tokenizer(plan.tokenizer)
     schedules = {schedule.name: schedule for schedule in plan.schedules()}
     originals, decoded = [], []
-    with computing_on(threads=1):
+    # One thread keeps the bytes of a CPU run the same on every machine. A GPU would idle for a minute.
+    with computing_on(threads=1 if plan.settings.tokens.device == "cpu" else 1 + spare_cores()):
         for original, segment in samples:
             schedule = schedules[segment.schedule]
             views = plan.settings.tokens.views if segment.other_views else None
