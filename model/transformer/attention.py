@@ -2,7 +2,7 @@
 
 The decoder calls attention as `attend(layer, queries, keys, values)` and knows nothing about masks.
 `layout.allowed` defines the mask. CPUs apply it to each document separately, and GPUs use FlexAttention over
-the whole pack.
+the whole pack, with the options of `flex_options.py`.
 
 Shapes: T positions of a pack, L positions of a document, B samples, Q queries, S keys, H heads, G key and
 value heads, D width of a head.
@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import torch
 from torch import Tensor
-from torch.nn.functional import scaled_dot_product_attention
+from torch.nn.functional import pad, scaled_dot_product_attention
 
 from nextscale.model.transformer.cpu_training import trains_on_cpu
+from nextscale.model.transformer.flex_options import choose_kernel_options, padded_head_width
 from nextscale.model.transformer.kernels import compiled_on_gpu
 from nextscale.model.transformer.layout import PADDING, PackedBatch, allowed
 from nextscale.model.transformer.tiled_attention import LONGEST_TILED, Tile, TiledAttention, tiles
@@ -84,7 +85,8 @@ class FlexPackedAttention:
     """An attention function that runs FlexAttention over a whole pack, with one block mask for all layers.
 
     Blocks that are fully masked cost nothing, and no full mask of the pack is ever read. On CPUs it runs
-    uncompiled, for comparison, and has no backward pass.
+    uncompiled, for comparison, and has no backward pass. Heads that are too wide for the GPU's shared memory
+    go through `PackedAttention` instead.
     """
 
     def __init__(self, batch: PackedBatch) -> None:
@@ -92,12 +94,33 @@ class FlexPackedAttention:
 
         self.block_mask = block_mask(batch.document_T, batch.step_T)
         self._flex = compiled_on_gpu(flex_attention, batch.document_T)
+        self._by_document = PackedAttention(batch)
 
-    def __call__(self, _layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
+    def __call__(self, layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
         """Run FlexAttention over the pack, [T, heads, D] -> [T, H, D]. Padding positions get zeros."""
-        q_1HTD, k_1GTD, v_1GTD = (x.transpose(0, 1)[None] for x in (queries, keys, values))
-        mixed_1HTD: Tensor = self._flex(q_1HTD, k_1GTD, v_1GTD, block_mask=self.block_mask, enable_gqa=True)
-        return mixed_1HTD[0].transpose(0, 1)
+        device, width = queries.device, queries.shape[-1]
+        # The options depend on the dtype that the kernels get. Under autocast, normalised queries may be fp32.
+        is_autocast = torch.is_autocast_enabled(device.type)
+        dtype = torch.get_autocast_dtype(device.type) if is_autocast else queries.dtype
+        heads = [x.to(dtype) for x in (queries, keys, values)]
+        padded = padded_head_width(width)
+        options = (
+            choose_kernel_options(padded, dtype, torch.cuda.get_device_capability(device))
+            if queries.is_cuda
+            else {}
+        )
+        if options is None:
+            return self._by_document(layer, *heads)
+        if padded > width:
+            heads = [pad(x, (0, padded - width)) for x in heads]
+        mixed_1HTD: Tensor = self._flex(
+            *(x.transpose(0, 1)[None] for x in heads),
+            block_mask=self.block_mask,
+            scale=width**-0.5,
+            enable_gqa=True,
+            kernel_options=options,
+        )
+        return mixed_1HTD[0].transpose(0, 1)[..., :width]
 
 
 def block_mask(document_T: Tensor, step_T: Tensor) -> BlockMask:
