@@ -99,7 +99,7 @@ class FlexPackedAttention:
     def __call__(self, layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
         """Run FlexAttention over the pack, [T, heads, D] -> [T, H, D]. Padding positions get zeros."""
         device, width = queries.device, queries.shape[-1]
-        # The options depend on the dtype that the kernels get. Under autocast, normalised queries may be fp32.
+        # The options depend on the kernels' dtype. Under autocast, normalised queries may arrive in fp32.
         is_autocast = torch.is_autocast_enabled(device.type)
         dtype = torch.get_autocast_dtype(device.type) if is_autocast else queries.dtype
         heads = [x.to(dtype) for x in (queries, keys, values)]

@@ -1,8 +1,8 @@
 """Choose the options with which FlexAttention's kernels fit into a GPU's shared memory.
 
 A kernel keeps tiles of queries, keys and values in shared memory, so its needs grow with the bytes of one
-head. torch chose its default tiles for data-centre cards, and does not shrink a tile that is too large:
-the kernel then fails at its first launch. `tests/model/kernels` checks these options against each card's limit.
+head. torch chose its default tiles for data-centre cards, and does not shrink a tile that is too large: the
+kernel then fails at its first launch. `tests/model/kernels` checks these options against each card's limit.
 """
 
 from __future__ import annotations

@@ -16,11 +16,16 @@ from unittest.mock import patch
 import torch
 import triton
 from torch._dynamo.device_interface import CudaInterface, caching_worker_device_properties
+from torch._inductor.runtime.hints import DeviceProperties
 from torch._inductor.runtime.triton_heuristics import CachingAutotuner
+from torch._inductor.utils import clear_caches
 from torch._subclasses import FakeTensor, FakeTensorMode
 from torch.utils._python_dispatch import TorchDispatchMode, _disable_current_modes
 from torch.utils._pytree import tree_leaves, tree_map_only
+from triton._C.libtriton import ir, nvidia, passes
 from triton.backends.compiler import GPUTarget
+from triton.backends.nvidia.compiler import get_ptx_version_from_options
+from triton.compiler import ASTSource, make_backend
 
 
 @dataclass(frozen=True)
@@ -52,22 +57,72 @@ class Card:
         )
 
 
-CARDS = {80: Card(80, 108, 2048, 163), 86: Card(86, 82, 1536, 99), 90: Card(90, 132, 2048, 227)}
-"""An A100, an RTX 3090 and an H100."""
+CARDS = {
+    70: Card(70, 80, 2048, 96),  # V100
+    75: Card(75, 40, 1024, 64),  # T4
+    80: Card(80, 108, 2048, 163),  # A100
+    86: Card(86, 82, 1536, 99),  # RTX 3090
+    89: Card(89, 128, 1536, 99),  # RTX 4090
+    90: Card(90, 132, 2048, 227),  # H100
+    100: Card(100, 148, 2048, 227),  # B200
+    120: Card(120, 170, 1536, 99),  # RTX 5090
+}
+
+
+def build_binary(tuner, config):
+    """Compile one of Inductor's kernels to machine code, and return Triton's `CompiledKernel`."""
+    return tuner._precompile_config(config).kernel
+
+
+def allocate_memory(tuner, config):
+    """Compile one of Inductor's kernels only until Triton has allocated its memory, and return the sizes.
+
+    The remaining stages, LLVM and ptxas, take most of the time and do not change the sizes.
+    """
+    meta = tuner._create_compile_meta(config)
+    source = ASTSource(tuner.fn, meta["signature"], meta["constants"], meta["configs"][0])
+    target = GPUTarget("cuda", meta["cc"], 32)
+    backend, context = make_backend(target), ir.context()
+    options = backend.parse_options(tuner._create_compile_options(config, meta))
+    ir.load_dialects(context)
+    backend.load_dialects(context)
+    functions = backend.get_codegen_implementation(options)
+    module = source.make_ir(target, options, functions, backend.get_module_map(), context)
+    module = backend.make_ttgir(backend.make_ttir(module, {}, options, target.arch), {}, options, target.arch)
+    # These are the first passes of the next stage, `make_llir`.
+    manager = ir.pass_manager(context)
+    passes.ttgpuir.add_combine_tensor_select_and_if(manager)
+    passes.ttgpuir.add_allocate_warp_groups(manager, False)
+    passes.convert.add_scf_to_cf(manager)
+    passes.gluon.add_inliner(manager)
+    version = get_ptx_version_from_options(options, target.arch)
+    nvidia.passes.ttgpuir.add_allocate_shared_memory_nv(manager, target.arch, version)
+    nvidia.passes.ttnvgpuir.add_allocate_tensor_memory(manager)
+    manager.run(module, "allocate_memory")
+    return {
+        "name": source.name,
+        "capability": target.arch,
+        "shared": module.get_int_attr("ttg.shared"),
+        "tensor_columns": module.get_int_attr("ttg.tensor_memory_size") or 0,
+    }
 
 
 @contextmanager
-def fake_gpu(library, card, build=True):
+def fake_gpu(library, card, build=build_binary):
     """Tensors on `cuda` are fake, and compiled for a card. Yields a list that collects the built kernels.
 
-    `library` is `one_device.cpp`, compiled.
+    `library` is `one_device.cpp`, compiled. `build(tuner, config)` builds one kernel, and None builds
+    nothing. A process may use several cards, one after the other.
     """
     ctypes.CDLL(library)
+    torch.compiler.reset()
+    clear_caches()
+    DeviceProperties.create.cache_clear()
     kernels, properties = [], card.properties()
 
     def precompile(tuner, *_, **__):
         if build:
-            kernels.extend(tuner._precompile_config(config).kernel for config in tuner.configs)
+            kernels.extend(build(tuner, config) for config in tuner.configs)
 
     guards = "torch._C._dynamo.guards"
     replaced = {
@@ -77,6 +132,8 @@ def fake_gpu(library, card, build=True):
         "torch.cuda._DeviceGuard": lambda _: nullcontext(),
         "torch.cuda.get_device_properties": lambda *_: properties,
         "torch.cuda.get_device_capability": lambda *_: (properties.major, properties.minor),
+        "torch.cuda.is_bf16_supported": lambda **_: True,
+        "torch.cuda.amp.common.amp_definitely_not_available": lambda: False,
         "torch.utils._triton.has_triton": lambda: True,
         "torch._inductor.scheduler.has_triton": lambda: True,
         "torch._inductor.runtime.triton_helpers.set_driver_to_gpu": lambda: None,

@@ -1,4 +1,7 @@
-"""Print how far a GPU's attention, in Triton's interpreter, is from a CPU's. Takes `fake_gpu`'s library.
+"""Print how far a GPU's attention, in Triton's interpreter, is from a CPU's.
+
+Usage: `interpreted_attention.py LIBRARY CAPABILITY DTYPE WIDTH PASSES`. The interpreter computes with NumPy,
+which has no bf16.
 
 Shapes: T positions of a pack, H heads, G key and value heads, D width of a head.
 """
@@ -17,7 +20,7 @@ from nextscale.model.scales import square
 from nextscale.model.transformer.attention import pack_attention
 from nextscale.model.transformer.layout import pack
 
-LENGTH, HEADS, GROUPS, WIDTH = 512, 2, 1, 128
+LENGTH, HEADS, GROUPS = 512, 2, 1
 DOCUMENTS = [[text(40), image(square([1, 2, 4, 8, 14], cell=4))], [text(60)]]
 """With blocks that are whole, partly allowed and forbidden, a border inside one, and one of padding."""
 
@@ -29,12 +32,12 @@ def attend(batch, inputs, upstream_THD):
     return [mixed_THD.detach(), *torch.autograd.grad(mixed_THD, inputs, upstream_THD)]
 
 
-def main(library):
+def main(library, capability, dtype, width, passes):
     torch.manual_seed(0)
-    batch = pack(DOCUMENTS, CONFIG, LENGTH)
-    # The interpreter computes with NumPy, which has no bf16.
-    tensors = [torch.randn(LENGTH, heads, WIDTH).half() for heads in (HEADS, GROUPS, GROUPS, HEADS)]
-    with fake_gpu(library, CARDS[90], build=False), Values() as values:
+    batch = pack(DOCUMENTS, replace(CONFIG, passes=int(passes)), LENGTH)
+    shapes = [(LENGTH, heads, int(width)) for heads in (HEADS, GROUPS, GROUPS, HEADS)]
+    tensors = [torch.randn(shape).to(getattr(torch, dtype)) for shape in shapes]
+    with fake_gpu(library, CARDS[int(capability)], build=None), Values() as values:
         *inputs, upstream_THD = (x.to("cuda") for x in tensors)
         found = [values.of(x) for x in attend(batch.to("cuda"), inputs, upstream_THD)]
 
@@ -50,4 +53,4 @@ def main(library):
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(*sys.argv[1:])

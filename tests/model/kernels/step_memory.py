@@ -43,7 +43,7 @@ def main(library):
     with init_on_meta():
         model = NextScaleTransformer(config)
     model.model.set_compilation(True)
-    with fake_gpu(library, CARDS[90], build=False):
+    with fake_gpu(library, CARDS[90], build=None):
         allocate(model, "cuda", torch.bfloat16)
         for weight in model.parameters():
             weight.register_post_accumulate_grad_hook(free_gradient)

@@ -5,40 +5,12 @@ This shows neither speed, nor what only a device can get wrong. Each program cha
 
 from __future__ import annotations
 
-import json
-import os
-import subprocess
-import sys
-from importlib.util import find_spec
-from pathlib import Path
-
 import pytest
-import torch
 
-pytestmark = [
-    pytest.mark.chaos,
-    pytest.mark.skipif(not find_spec("triton") or not torch.version.cuda, reason="needs torch for CUDA"),
-]
+pytestmark = pytest.mark.chaos
 
-HERE = Path(__file__).parent
 SHARED_KIB = {80: 163, 86: 99, 90: 227}
 """The most shared memory of a block, by compute capability."""
-
-
-@pytest.fixture(scope="module")
-def run(tmp_path_factory):
-    """`run(program, *arguments, **environment)` -> what it prints last, from JSON."""
-    library, installed = tmp_path_factory.mktemp("kernels") / "one_device.so", Path(torch.__file__).parent
-    options = ["-std=c++20", "-shared", "-fPIC", "-I", installed / "include", "-L", installed / "lib"]
-    source = [HERE / "one_device.cpp", "-ltorch_cpu", "-lc10"]
-    subprocess.run([os.environ.get("CXX", "g++"), *options, *source, "-o", library], check=True)
-
-    def call(program, *arguments, **environment):
-        environment |= {"PYTHONPATH": os.pathsep.join(sys.path), "CUDA_VISIBLE_DEVICES": ""}
-        command = [sys.executable, HERE / program, library, *map(str, arguments)]
-        return json.loads(subprocess.check_output(command, env=os.environ | environment).splitlines()[-1])
-
-    return call
 
 
 @pytest.fixture(scope="module")
@@ -71,8 +43,13 @@ def test_a_third_length_of_packs_compiles_nothing(steps):
         assert 0 < first <= second == third
 
 
-def test_attention_kernels_give_the_results_and_gradients_of_the_cpu(run):
-    found = run("interpreted_attention.py", TRITON_INTERPRET="1")
+@pytest.mark.parametrize(
+    "case",
+    [(90, "float16", 128, 1), (86, "float16", 192, 16)],
+    ids=["default tiles", "small tiles, padded heads and passes"],
+)
+def test_attention_kernels_give_the_results_and_gradients_of_the_cpu(run, case):
+    found = run("interpreted_attention.py", *case, TRITON_INTERPRET="1")
     assert sum("tem_fused_flex_attention" in name for name in found["kernels"]) == 2  # forward and backward
     assert all(error < 2e-3 for error in found["same"])
     # Negative controls: causal attention within scales, and attention across documents.

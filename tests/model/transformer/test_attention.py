@@ -6,6 +6,7 @@ import pytest
 import torch
 from documents import CONFIG, SMALL, WIDE, documents, image, make_model, text
 from hypothesis import given, settings
+from tests.model.pretend_cuda import pretend_cuda
 from torch import Tensor
 
 from nextscale.model.transformer.attention import FlexPackedAttention, PackedAttention, block_mask
@@ -35,18 +36,18 @@ def reference(queries: Tensor, keys: Tensor, values: Tensor, mask: Tensor) -> Te
     heads = []
     for head in range(HEADS):
         group = head * GROUPS // HEADS
-        scores = queries[:, head] @ keys[:, group].T / WIDTH**0.5
+        scores = queries[:, head] @ keys[:, group].T / queries.shape[-1] ** 0.5
         chances = scores.masked_fill(~mask, -torch.inf).softmax(-1).nan_to_num()
         heads.append(chances @ values[:, group])
     return torch.stack(heads, dim=1)
 
 
-def random_inputs(count: int) -> tuple[Tensor, Tensor, Tensor]:
+def random_inputs(count: int, width: int = WIDTH) -> tuple[Tensor, Tensor, Tensor]:
     torch.manual_seed(0)
     return (
-        torch.randn(count, HEADS, WIDTH),
-        torch.randn(count, GROUPS, WIDTH),
-        torch.randn(count, GROUPS, WIDTH),
+        torch.randn(count, HEADS, width),
+        torch.randn(count, GROUPS, width),
+        torch.randn(count, GROUPS, width),
     )
 
 
@@ -71,6 +72,18 @@ def test_attention_follows_the_rule(attention: type, found: list[list[Part]]) ->
 @torch.no_grad()
 def test_long_documents_and_padding_follow_the_rule(attention: type) -> None:
     assert_follows_the_rule(attention, pack(LONG, CONFIG, length=600))
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("width", [2, 48, 64, 258])
+@torch.no_grad()
+def test_heads_of_any_width_follow_the_rule_on_a_gpu(width: int) -> None:
+    """The first two widths are padded, and the last is too wide for FlexAttention."""
+    batch = pack([[text(3), image(WIDE)], [image(SMALL), text(2)]], CONFIG, length=60)
+    inputs = random_inputs(60, width)
+    with pretend_cuda():
+        found = FlexPackedAttention(batch.to("cuda"))(0, *(x.to("cuda") for x in inputs)).cpu()
+    torch.testing.assert_close(found, reference(*inputs, may_see(batch)), atol=1e-5, rtol=1e-4)
 
 
 @torch.no_grad()

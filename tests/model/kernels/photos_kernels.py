@@ -1,0 +1,67 @@
+"""Print the kernels that Triton builds for a training step of `photos`.
+
+Usage: `photos_kernels.py LIBRARY CAPABILITY...`. Only the decoder is run, because the embeddings and the loss
+are not compiled.
+
+Shapes: T positions of a pack, E hidden width.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from dataclasses import replace
+
+import numpy as np
+import torch
+from fake_gpu import CARDS, fake_gpu
+
+from nextscale.model.meta_init import allocate, init_on_meta
+from nextscale.model.scales import square
+from nextscale.model.transformer.attention import pack_attention
+from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.decoder import Decoder
+from nextscale.model.transformer.layout import ImagePart, TextPart, pack
+from nextscale.model.transformer.positions import rotations
+from nextscale.pipelines.workspace.fit_photos import _FOR_A_GPU
+
+LENGTH = _FOR_A_GPU["stages.pretrain.packing.max_tokens"]
+CONFIG = replace(
+    TransformerConfig.preset("tiny", text_vocabulary=256, codebook_size=512, codebook_width=16, end_id=0),
+    **_FOR_A_GPU["model.sizes"] | {"layers": 1},  # All layers share their kernels.
+    passes=16,
+)
+TENSOR_CORE_INSTRUCTION = re.compile(r"\b(mma\.sync|wgmma\.mma_async|tcgen05\.mma)\b")
+
+
+def build_step(library, card):
+    """Run a step with fp32 weights, under bf16 autocast if the card has bf16, and describe its kernels."""
+    schedule = square([1, 2, 3, 4, 6, 8, 16, 32], cell=8)
+    codes = np.zeros(schedule.tokens, np.int64)
+    document = [TextPart([1] * 20), ImagePart(schedule, codes, codes)]
+    batch = pack([document] * (LENGTH // (schedule.tokens + 22)), CONFIG, LENGTH)
+    rotation = rotations(batch.positions_T3, CONFIG)
+    with init_on_meta():
+        decoder = Decoder(CONFIG)
+    decoder.set_compilation(True)
+    with fake_gpu(library, card) as kernels:
+        allocate(decoder, "cuda", torch.float32)
+        x_TE = torch.empty(LENGTH, CONFIG.hidden, device="cuda", requires_grad=True)
+        with torch.autocast("cuda", torch.bfloat16, enabled=card.capability >= 80):
+            hidden_TE = decoder(x_TE, [x.to("cuda") for x in rotation], pack_attention(batch.to("cuda")))
+        hidden_TE.sum().backward()
+    return [
+        {
+            "name": kernel.name,
+            "capability": kernel.metadata.target.arch,
+            "shared": kernel.metadata.shared,
+            "is_binary": kernel.asm["cubin"].startswith(b"\x7fELF"),
+            "uses_tensor_cores": bool(TENSOR_CORE_INSTRUCTION.search(kernel.asm["ptx"])),
+        }
+        for kernel in kernels
+    ]
+
+
+if __name__ == "__main__":
+    print(json.dumps([build_step(sys.argv[1], CARDS[int(capability)]) for capability in sys.argv[2:]]))
