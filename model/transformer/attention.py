@@ -19,6 +19,7 @@ import torch
 from torch import Tensor
 from torch.nn.functional import pad, scaled_dot_product_attention
 
+from nextscale.model.autocast import cast_for_autocast
 from nextscale.model.transformer.cpu_training import trains_on_cpu
 from nextscale.model.transformer.flex_options import choose_kernel_options, padded_head_width
 from nextscale.model.transformer.kernels import compiled_on_gpu
@@ -98,14 +99,12 @@ class FlexPackedAttention:
 
     def __call__(self, layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
         """Run FlexAttention over the pack, [T, heads, D] -> [T, H, D]. Padding positions get zeros."""
-        device, width = queries.device, queries.shape[-1]
-        # The options depend on the kernels' dtype. Under autocast, normalised queries may arrive in fp32.
-        is_autocast = torch.is_autocast_enabled(device.type)
-        dtype = torch.get_autocast_dtype(device.type) if is_autocast else queries.dtype
-        heads = [x.to(dtype) for x in (queries, keys, values)]
+        # FlexAttention would cast by itself, but the options depend on the dtype that its kernels get.
+        heads = [cast_for_autocast(x) for x in (queries, keys, values)]
+        width = queries.shape[-1]
         padded = padded_head_width(width)
         options = (
-            choose_kernel_options(padded, dtype, torch.cuda.get_device_capability(device))
+            choose_kernel_options(padded, heads[0].dtype, torch.cuda.get_device_capability(queries.device))
             if queries.is_cuda
             else {}
         )

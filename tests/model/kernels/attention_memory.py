@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 import torch
 from documents import CONFIG, text
-from fake_gpu import CARDS, allocate_memory, fake_gpu
+from fake_gpu import CARDS, allocate_memory, fake_gpu, move_to_gpu
 
 from nextscale.model.transformer import attention
 from nextscale.model.transformer.layout import pack
@@ -38,7 +38,7 @@ def measure_attention(library, capability, dtype, width, heads=(4, 2), lengths=(
     with fake_gpu(library, CARDS[capability], allocate_attention) as kernels, options:
         for batch, length in zip(batches, lengths, strict=True):
             with torch.compiler.set_stance("force_eager"):  # Compiling the block mask would take longest.
-                attend = attention.pack_attention(batch.to("cuda"))
+                attend = attention.pack_attention(move_to_gpu(batch))
             inputs = [
                 torch.empty(
                     length, count, width, dtype=getattr(torch, dtype), device="cuda", requires_grad=True

@@ -5,17 +5,16 @@ from __future__ import annotations
 import json
 import sys
 from dataclasses import replace
-from unittest.mock import patch
 
 import numpy as np
 import torch
-from fake_gpu import CARDS, fake_gpu
+from fake_gpu import CARDS, fake_gpu, move_to_gpu
 from torch._dynamo.utils import counters
 
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import nearest, table14
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.layout import IGNORED, ImagePart, TextPart, pack
+from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
 
 LENGTHS = (31_744, 32_768, 30_720)
@@ -36,15 +35,8 @@ def make_pack(length):
     return pack([document] * (length // (schedule.tokens + 102)), CONFIG, length)
 
 
-def step(model, batch, supervised):
-    """Fake tensors cannot tell which positions are supervised, so it is given how many are."""
-    with patch.object(torch.Tensor, "nonzero", lambda x: x.new_empty(supervised, 1, dtype=torch.int64)):
-        model(batch.to("cuda")).loss_sum.backward()
-
-
 def main(library, capability):
     packs = [make_pack(length) for length in LENGTHS]
-    supervised = [int((batch.targets_T != IGNORED).sum()) for batch in packs]
     with init_on_meta():
         model = NextScaleTransformer(CONFIG)
     model.model.set_compilation(True)
@@ -52,8 +44,8 @@ def main(library, capability):
     graphs = []
     with fake_gpu(library, CARDS[int(capability)]) as kernels:
         allocate(model, "cuda", torch.bfloat16)
-        for batch, count in zip(packs, supervised, strict=True):
-            step(model, batch, count)
+        for batch in packs:
+            model(move_to_gpu(batch)).loss_sum.backward()
             graphs.append(counters["stats"]["unique_graphs"])
     found = [
         {

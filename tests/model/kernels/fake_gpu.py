@@ -177,6 +177,13 @@ def fake_gpu(library, card, build=build_binary):
         yield kernels
 
 
+def move_to_gpu(batch):
+    """Copy a pack to the fake GPU. Its supervised positions are found first, while tensors have values."""
+    with _disable_current_modes():
+        _ = batch.supervised
+    return batch.to("cuda")
+
+
 _LAUNCH = CachingAutotuner.run
 
 

@@ -14,7 +14,7 @@ from dataclasses import replace
 
 import torch
 from documents import CONFIG, image, text
-from fake_gpu import CARDS, Values, fake_gpu
+from fake_gpu import CARDS, Values, fake_gpu, move_to_gpu
 
 from nextscale.model.scales import square
 from nextscale.model.transformer.attention import pack_attention
@@ -39,7 +39,7 @@ def main(library, capability, dtype, width, passes):
     tensors = [torch.randn(shape).to(getattr(torch, dtype)) for shape in shapes]
     with fake_gpu(library, CARDS[int(capability)], build=None), Values() as values:
         *inputs, upstream_THD = (x.to("cuda") for x in tensors)
-        found = [values.of(x) for x in attend(batch.to("cuda"), inputs, upstream_THD)]
+        found = [values.of(x) for x in attend(move_to_gpu(batch), inputs, upstream_THD)]
 
     def errors(batch):
         *inputs, upstream_THD = (x.float() for x in tensors)

@@ -15,7 +15,7 @@ from dataclasses import replace
 
 import numpy as np
 import torch
-from fake_gpu import CARDS, fake_gpu
+from fake_gpu import CARDS, fake_gpu, move_to_gpu
 
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import square
@@ -49,7 +49,7 @@ def build_step(library, card):
         allocate(decoder, "cuda", torch.float32)
         x_TE = torch.empty(LENGTH, CONFIG.hidden, device="cuda", requires_grad=True)
         with torch.autocast("cuda", torch.bfloat16, enabled=card.capability >= 80):
-            hidden_TE = decoder(x_TE, [x.to("cuda") for x in rotation], pack_attention(batch.to("cuda")))
+            hidden_TE = decoder(x_TE, [x.to("cuda") for x in rotation], pack_attention(move_to_gpu(batch)))
         hidden_TE.sum().backward()
     return [
         {

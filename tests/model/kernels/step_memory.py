@@ -7,13 +7,12 @@ import sys
 from dataclasses import replace
 
 import torch
-from compiled_step import CONFIG, make_pack, step
-from fake_gpu import CARDS, fake_gpu
+from compiled_step import CONFIG, make_pack
+from fake_gpu import CARDS, fake_gpu, move_to_gpu
 
 from nextscale.jobs.estimate.activations import Learner, transformer_step
 from nextscale.model.memory import GIB, MemoryCounter
 from nextscale.model.meta_init import allocate, init_on_meta
-from nextscale.model.transformer.layout import IGNORED
 from nextscale.model.transformer.model import NextScaleTransformer
 
 POSITIONS = 32_768
@@ -33,7 +32,6 @@ def free_gradient(weight):
 
 def main(library):
     config, batch, found = replace(CONFIG, layers=6), make_pack(POSITIONS), {}
-    supervised = int((batch.targets_T != IGNORED).sum())
     planned = {
         name: transformer_step(
             Learner(config, frozen), POSITIONS, checkpointing, torch.bfloat16, compiled=True
@@ -55,7 +53,7 @@ def main(library):
             with MemoryCounter("cuda") as memory:
                 memory.add(model.parameters())
                 weights = memory.now
-                step(model, batch, supervised)
+                model(move_to_gpu(batch)).loss_sum.backward()
             found[name] = planned[name] / GIB, (memory.peak - weights) / GIB
     print(json.dumps(found))
 
