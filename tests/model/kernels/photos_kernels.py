@@ -1,7 +1,7 @@
 """Print the kernels that Triton builds for a training step of `photos`.
 
-Usage: `photos_kernels.py LIBRARY CAPABILITY...`. Only the decoder is run, because the embeddings and the loss
-are not compiled.
+Usage: `photos_kernels.py LIBRARY attention|all CAPABILITY...`. `attention` compiles attention and its mask,
+and `all` also the rest of each layer. Only the decoder is run, because training compiles nothing else.
 
 Shapes: T positions of a pack, E hidden width.
 """
@@ -35,7 +35,7 @@ CONFIG = replace(
 TENSOR_CORE_INSTRUCTION = re.compile(r"\b(mma\.sync|wgmma\.mma_async|tcgen05\.mma)\b")
 
 
-def build_step(library, card):
+def build_step(library, card, compile_layers):
     """Run a step with fp32 weights, under bf16 autocast if the card has bf16, and describe its kernels."""
     schedule = square([1, 2, 3, 4, 6, 8, 16, 32], cell=8)
     codes = np.zeros(schedule.tokens, np.int64)
@@ -44,7 +44,7 @@ def build_step(library, card):
     rotation = rotations(batch.positions_T3, CONFIG)
     with init_on_meta():
         decoder = Decoder(CONFIG)
-    decoder.set_compilation(True)
+    decoder.set_compilation(compile_layers)
     with fake_gpu(library, card) as kernels:
         allocate(decoder, "cuda", torch.float32)
         x_TE = torch.empty(LENGTH, CONFIG.hidden, device="cuda", requires_grad=True)
@@ -64,4 +64,5 @@ def build_step(library, card):
 
 
 if __name__ == "__main__":
-    print(json.dumps([build_step(sys.argv[1], CARDS[int(capability)]) for capability in sys.argv[2:]]))
+    library, scope, *capabilities = sys.argv[1:]
+    print(json.dumps([build_step(library, CARDS[int(one)], scope == "all") for one in capabilities]))

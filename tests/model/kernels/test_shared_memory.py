@@ -26,19 +26,24 @@ def assert_fit(kernels, capability):
     assert all(kernel.get("tensor_columns", 0) <= TENSOR_COLUMNS for kernel in kernels)
 
 
-@pytest.fixture(scope="module")
-def photos(run):
-    return dict(zip(PHOTOS_CARDS, run("photos_kernels.py", *PHOTOS_CARDS), strict=True))
+@pytest.fixture(
+    scope="module",
+    params=[
+        pytest.param("attention", marks=pytest.mark.integration),
+        pytest.param("all", marks=pytest.mark.chaos),
+    ],
+)
+def photos(run, request):
+    """The kernels of a training step of `photos`, by compute capability."""
+    return dict(zip(PHOTOS_CARDS, run("photos_kernels.py", request.param, *PHOTOS_CARDS), strict=True))
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("capability", PHOTOS_CARDS)
 def test_the_kernels_of_photos_are_built_for_the_card_and_fit_its_shared_memory(photos, capability):
     assert all(kernel["is_binary"] for kernel in photos[capability])
     assert_fit(photos[capability], capability)
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize(("capability", "expected"), [(86, True), (90, True), (75, False)])
 def test_the_attention_of_photos_uses_tensor_cores_in_bf16_only(photos, capability, expected):
     """The T4 is the negative control: it has tensor cores, but computes in fp32."""
