@@ -35,7 +35,9 @@ def measure_attention(library, capability, dtype, width, heads=(4, 2), lengths=(
     """
     batches = [pack([[text(50)]], CONFIG, length) for length in lengths]
     options = patch.object(attention, "choose_kernel_options", lambda *_: {}) if defaults else nullcontext()
-    with fake_gpu(library, CARDS[capability], allocate_attention) as kernels, options:
+    # Without FlexAttention, torch would ask cuDNN which kernel to use, and the fake GPU has no cuDNN.
+    dense = patch.object(attention, "dot_product_attention", lambda q, k, v, _: q + k.sum() + v.sum())
+    with fake_gpu(library, CARDS[capability], allocate_attention) as kernels, options, dense:
         for batch, length in zip(batches, lengths, strict=True):
             with torch.compiler.set_stance("force_eager"):  # Compiling the block mask would take longest.
                 attend = attention.pack_attention(move_to_gpu(batch))
