@@ -103,11 +103,11 @@ def _on_gpu(*values: Any) -> bool:
 
 
 def _flex_attention(
-    queries: Tensor, keys: Tensor, values: Tensor, block_mask: BlockMask, enable_gqa: bool
+    queries: Tensor, keys: Tensor, values: Tensor, block_mask: BlockMask, kernel_options: Any, **options: Any
 ) -> Tensor:
     """Attention with the full mask, since torch's uncompiled version fails for tensors like these."""
     mask = create_mask(block_mask.mask_mod, None, None, queries.shape[2], keys.shape[2], queries.device)
-    return scaled_dot_product_attention(queries, keys, values, mask, enable_gqa=enable_gqa)
+    return scaled_dot_product_attention(queries, keys, values, mask, **options)
 
 
 @contextmanager
