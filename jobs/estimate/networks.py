@@ -33,7 +33,7 @@ from nextscale.model.tokenizer.losses import PatchDiscriminator
 from nextscale.model.tokenizer.vision import build_vision_tower
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.cost import document_flops
-from nextscale.model.transformer.layout import Part, pack
+from nextscale.model.transformer.layout import Part, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
 
 MOST_TIMED_FLOPS, MOST_TIMED_WEIGHTS = 3e11, 1e8
@@ -105,6 +105,17 @@ def transformer_step(config: TransformerConfig, document: Sequence[Part], copies
         count_transformer_parameters(Learner(config)).whole,
         build,
     )
+
+
+def transformer_call(config: TransformerConfig) -> Pass:
+    """Return the fixed cost of one forward call of the transformer, as that of a call on two text tokens."""
+    document = [TextPart([0, 0])]
+
+    def build() -> tuple[nn.Module, Callable[[], Tensor]]:
+        model, batch = NextScaleTransformer(config).requires_grad_(False), pack([document], config)
+        return model, lambda: model(batch).loss_sum
+
+    return Pass(document_flops(document, config), count_transformer_parameters(Learner(config)).whole, build)
 
 
 @cache

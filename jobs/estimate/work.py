@@ -26,6 +26,7 @@ from nextscale.jobs.estimate.networks import (
     encoder_pass,
     semantic_step,
     tokenizer_pass,
+    transformer_call,
     transformer_step,
 )
 from nextscale.jobs.estimate.rates import Rates
@@ -45,6 +46,7 @@ from nextscale.jobs.vlm.settings import Asked
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
+from nextscale.model.transformer.passes import list_pass_cells
 
 PICTURES: dict[str, int] = {
     spec.name: spec.images for spec in FAMILY_SPECS if spec.images is not None and spec.images != 1
@@ -434,9 +436,18 @@ class _Flow:
         schedule = self._schedule(level)
         refines = getattr(step.settings, "refinement", None)
         decoding = self._refine(pictures, level) if refines else (pictures, self._decode(level))
-        passes = ((pictures * DRAWING, self._pack("t2i", level, 1)), decoding)
+        passes = [(pictures * DRAWING, self._pack("t2i", level, 1)), decoding]
+        # `DRAWING` covers one forward call per scale. This is an upper bound, because a batch shares calls.
+        if more_calls := sum(len(list_pass_cells(grid, self._config.passes)) - 1 for grid in schedule.grids):
+            passes.append((pictures * more_calls, self._call))
         size = 1.5 * pictures * schedule.width * schedule.height  # The images are stored as PNG.
-        return Work(step, records=pictures, tokens=pictures * schedule.tokens, bytes=size, passes=passes)
+        return Work(
+            step, records=pictures, tokens=pictures * schedule.tokens, bytes=size, passes=tuple(passes)
+        )
+
+    @cached_property
+    def _call(self) -> Pass:
+        return transformer_call(self._config)
 
     @cached_property
     def _config(self) -> TransformerConfig:

@@ -162,7 +162,7 @@ def plan(
 
 
 def _draft_workspace(
-    home: str | None, recipe: str | None, settings: list[str], fit: str | None, has_gpu: bool | None
+    home: str | None, recipe: str | None, settings: list[str], fit: str | None, has_gpu: bool | None = None
 ) -> tuple[Workspace, list[str]]:
     """Return the workspace to plan, and a list of warnings.
 

@@ -155,3 +155,17 @@ def test_a_published_encoder_is_planned_in_its_own_size(published):
 @pytest.mark.parametrize(("card", "peak"), [("T4", 8.1), ("A100-80", 312), ("24", 989)])
 def test_a_card_is_assumed_to_reach_two_fifths_of_its_peak_in_its_own_precision(card, peak):
     assert assume_tflops(parse_card(card, "--card")) == pytest.approx(0.4 * peak, rel=0.02)
+
+
+@pytest.mark.integration
+def test_sampling_in_passes_adds_forward_calls_to_each_image():
+    def generation(passes):
+        sources = [f"sources.{family}.count=1" for family in ("t2i", "edit", "video")]
+        works = recipe_work(draft("unused", "demo", [*sources, f"model.passes={passes}"]).recipe, Rates())
+        return next(work for work in works if work.step.job == "evaluate.run")
+
+    plain, work = generation(1), generation(16)
+    *others, (calls, call) = work.passes
+    assert len(others) == len(plain.passes)
+    assert calls / work.records == (1 + 2 + 2 + 4 + 4 + 8) - 6  # The scales have sides 1, 2, 3, 4, 6 and 8.
+    assert call.core_seconds > 0
