@@ -150,7 +150,7 @@ def _diffusion_bytes(setup: Setup, refinement: Refinement | None, schedule: Scal
     if refinement is None or setup.recipe.diffusion is None:
         return 0
     stage = list(setup.recipe.diffusion.stages)[-1]
-    step = activations.diffusion_step(refinement.backbone, setup.encoder, schedule, stage, dtype=setup.dtype)
+    step = activations.diffusion_step(refinement.backbone, setup.encoder, schedule, stage)
     return step.weights + step.image
 
 

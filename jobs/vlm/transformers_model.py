@@ -16,7 +16,7 @@ from transformers import AutoConfig, AutoModelForImageTextToText, AutoProcessor,
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.out_of_memory import explain_out_of_memory
-from nextscale.jobs.media.tensors import compute_dtype, computing_on
+from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.vlm.answer_format import options
 from nextscale.jobs.vlm.answers import Caption
@@ -67,7 +67,7 @@ def count_weights(name: str) -> int:
 
 
 class Model:
-    """A loaded vision-language model with its processor, in bfloat16 on a GPU that has it, else in fp32."""
+    """A loaded vision-language model with its processor, in float32 on a CPU or half precision on a GPU."""
 
     def __init__(self, settings: TransformersModel) -> None:
         self._settings = settings
@@ -75,7 +75,9 @@ class Model:
             fix = "Set it to auto or cpu, or see `nextscale doctor` for the reason"
             raise UserError("torch finds no GPU", "vlm.device", fix)
         self._device = "cuda" if settings.device != "cpu" and torch.cuda.is_available() else "cpu"
-        self._dtype = compute_dtype(torch.device(self._device))
+        self._dtype = torch.float32
+        if self._device == "cuda":
+            self._dtype = torch.bfloat16 if torch.cuda.is_bf16_supported() else torch.float16
         with blame_setting("vlm.model", _FIX):
             self._processor = _load_processor(
                 local_folder(settings.model, weights=False), settings.split_images

@@ -24,7 +24,7 @@ from tests.jobs.diffusion.published_backbones import (
     tiny_unet,
 )
 from tests.model.pretend_cuda import pretend_cuda
-from tests.model.pretend_gpu import PretendGpu
+from tests.model.pretend_gpu import PretendGpu, pretend_gpu
 from torch import Tensor
 
 from nextscale.infra.errors import UserError
@@ -285,6 +285,13 @@ def test_frozen_parts_have_the_dtype_that_the_gpu_computes_in(
     with PretendGpu(capability=capability).installed():
         network = outline(backbones["flux"], CONFIG, "cuda").backbone.network
     assert {weight.dtype for weight in network.parameters() if not weight.requires_grad} == {dtype}
+
+
+def test_a_trained_decoder_keeps_its_frozen_parts_in_bfloat16_on_a_t4(backbones: Backbones, tmp_path) -> None:
+    DiffusionDecoder(backbones["flux"], CONFIG).save(tmp_path)
+    with pretend_gpu(capability=(7, 5)):
+        network = DiffusionDecoder.load(str(tmp_path), backbones["flux"], "cuda").backbone.network
+    assert {weight.dtype for weight in network.parameters() if not weight.requires_grad} == {torch.bfloat16}
 
 
 def copied(backbone: Any, folder: Path) -> Any:
