@@ -151,6 +151,8 @@ class _LocalEngine:
         self._model, self._world, self._dtype, self._loss = model, world, dtype, loss
         world.copy_from_first(model.parameters())
         self._optimizer = AdamWAndMuon(groups, dtype)
+        # Each process computes Muon's updates itself, and different GPU models round them differently.
+        self._replicas_drift = world.size > 1 and world.has_mixed_devices()
 
     def _forward(self, batch: Any) -> Any:
         # Autocast caches its copies of the weights until the block ends, so the block must not span updates.
@@ -179,6 +181,8 @@ class _LocalEngine:
         set_rates(self._optimizer, rate)
         if is_sound(norm, most_norm):
             self._optimizer.step()
+        if self._replicas_drift:
+            self._world.copy_from_first(trained)
         self._model.zero_grad()
         return reports, norm
 
@@ -282,7 +286,7 @@ class _ZeroEngine:
         self._frozen = {name: weight for name, weight in weights.items() if name not in shapes}
         sizes = [shape.numel() for shape in shapes.values()]
         # A single process has no communication to overlap, and CPUs have no second stream. GPUs that compute
-        # in fp32 reduce their gradients as CPUs do.
+        # in fp32 get the same settings as CPUs.
         overlapped = overlapped_bucket(sizes) if world.size > 1 and dtype != torch.float32 else None
         self._most_norm = math.inf
         guarded = _GuardedAdamW(groups, betas=BETAS, fused=offload or world.device.type == "cuda")

@@ -111,9 +111,14 @@ class World:
     def agree_on_dtype(self, own: torch.dtype) -> torch.dtype:
         """Return the dtype that all processes compute in: their `own`, or fp32 if any of them needs fp32.
 
-        Processes on different GPU models must exchange tensors of one dtype, and make the same updates.
+        Processes on different GPU models must exchange tensors of one dtype.
         """
         return own if self.all(own != torch.float32) else torch.float32
+
+    def has_mixed_devices(self) -> bool:
+        """Return whether the processes compute on different GPU models. All processes must call this."""
+        name = torch.cuda.get_device_name(self.device) if self.device.type == "cuda" else self.device.type
+        return not self.all(name == self.from_first(name))
 
     def from_first(self, value: T) -> T:
         """Broadcast rank 0's `value`, and return it in every process."""

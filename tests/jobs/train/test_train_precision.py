@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 import torch
 from documents import CODES, CONFIG, SMALL, WIDE, image, make_model, text
+from tests.jobs.train.conftest import run_two
 from tests.model.pretend_gpu import pretend_gpu
 from torch.utils._python_dispatch import TorchDispatchMode
 
@@ -185,3 +186,40 @@ def test_a_gpu_computes_in_bf16_only_if_it_has_it_natively(capability, dtype):
         with mixed_precision(gpu):
             assert (torch.ones(2, 2, device=gpu) @ torch.ones(2, 2, device=gpu)).dtype == dtype
     assert how_to_compute(torch.device("cpu"))[0] == FP32
+
+
+OTHER_ROUNDING = """
+import json, sys
+from unittest.mock import patch
+import torch
+import torch.distributed as dist
+from documents import SMALL, image, make_model, text
+from nextscale.jobs.train import muon
+from nextscale.jobs.train.engine import start_engine
+from nextscale.jobs.train.world import World
+from nextscale.model.transformer.layout import pack
+
+rank, folder = int(sys.argv[1]), sys.argv[2]
+dist.init_process_group("gloo", init_method=f"file://{folder}/store", rank=rank, world_size=2)
+exact = muon.orthogonal
+muon.orthogonal = lambda *arguments: exact(*arguments) * (1 + rank / 100)
+
+
+def train():
+    model = make_model()
+    engine = start_engine(model, World(rank, 2, torch.device("cpu"), print), None, 0.0, 1, muon=True)
+    engine.update([pack([[text(4), image(SMALL)]], model.config)], 1.0, 1e-2)
+    return sum(float(weight.detach().double().square().sum()) for weight in model.parameters())
+
+
+with patch.object(World, "has_mixed_devices", return_value=True):
+    on_mixed_devices = train()
+print(json.dumps([on_mixed_devices, train()]))
+"""
+
+
+@pytest.mark.integration
+def test_workers_on_different_cards_keep_equal_weights(tmp_path):
+    on_mixed_devices, on_equal_devices = zip(*run_two(OTHER_ROUNDING, tmp_path), strict=True)
+    assert len(set(on_mixed_devices)) == 1
+    assert len(set(on_equal_devices)) == 2  # Equal devices skip the broadcast, so the planted error stays.
