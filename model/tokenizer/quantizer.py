@@ -26,7 +26,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from nextscale.model.portable_ops import resize_by_area
+from nextscale.model.portable_ops import copy_to_device, resize_by_area
 from nextscale.model.residual_convolutions import convolve, filter_width
 from nextscale.model.scales import Grid
 from nextscale.model.tokenizer.config import TokenizerConfig
@@ -201,7 +201,7 @@ def _select_by_rank(scores_mV: Tensor, nearest_m: Tensor, ranks_m: Tensor) -> Te
         return nearest_m
     wanted_j = ranks_m[places_j]
     most = int(wanted_j.max()) + 1
-    places_j, wanted_j = (x_j.to(scores_mV.device, non_blocking=True) for x_j in (places_j, wanted_j))
+    places_j, wanted_j = (copy_to_device(x_j, scores_mV.device) for x_j in (places_j, wanted_j))
     select = (
         _select_by_partition
         if _is_numpy_compatible(scores_mV) and most < scores_mV.shape[1]

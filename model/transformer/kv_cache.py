@@ -18,6 +18,7 @@ from itertools import groupby
 import torch
 from torch import Tensor
 
+from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.transformer.attention import Attend, dot_product_attention
 from nextscale.model.transformer.config import TransformerConfig
 
@@ -85,7 +86,7 @@ class KeyValueCache:
     def _build_windowed_attention(self, rows: Sequence[int], before: Sequence[int], count: int) -> Attend:
         runs, window = list(_runs(rows, [0] * len(rows))), _round_up_to_window(max(before) + count)
         device = self._keys_LRSGD.device
-        rows_B1, before_B1 = torch.tensor([list(rows), before])[..., None].to(device, non_blocking=True)
+        rows_B1, before_B1 = copy_to_device(torch.tensor([list(rows), before])[..., None], device)
         places_BQ = before_B1 + torch.arange(count, device=device)
         # Build an additive mask once. torch would convert a boolean mask again in every layer.
         is_padding_B11S = (torch.arange(window, device=device) >= before_B1 + count)[:, None, None]

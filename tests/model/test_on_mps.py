@@ -12,7 +12,8 @@ from torch.nn import functional
 
 from nextscale.model.portable_ops import resize_by_area
 from nextscale.model.scales import square
-from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
+from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig
+from nextscale.model.tokenizer.tokenizer import draw_ranks
 from nextscale.model.transformer.generate import generate
 from nextscale.model.transformer.layout import ImagePart
 from nextscale.model.transformer.sampling import SamplingOptions
@@ -107,3 +108,18 @@ def test_a_tokenizer_resizes_images_and_position_embeddings(sizes):
         found = tokenizer.code_features(tokenizer.encode(images.to("mps:0"), schedule), schedule).cpu()
     assert not problems
     torch.testing.assert_close(found, expected, atol=1e-4, rtol=0)
+
+
+def test_self_correction_chooses_the_codes_of_the_cpu():
+    schedule, tokenizer = square([1, 2, 3, 4], cell=16), ImageTokenizer(TokenizerConfig.preset("tiny")).eval()
+    ranks = draw_ranks(schedule, Correction(1, 0.5, 4), [torch.Generator().manual_seed(0)])
+    features = tokenizer.features(random_images(schedule, 1, 0)).detach()
+
+    def choose_codes(device):
+        quantized = tokenizer.to(device).quantizer(features.to(device), schedule.grids, ranks)
+        return torch.cat(quantized.chosen, dim=1).cpu()
+
+    expected = choose_codes("cpu")
+    with pretend_mps() as problems:
+        assert torch.equal(choose_codes("mps:0"), expected)
+    assert not problems
