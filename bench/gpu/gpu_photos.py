@@ -82,6 +82,19 @@ def _reconstruct_images(device: str, dtype: torch.dtype) -> Tensor:
 
 
 @torch.no_grad()
+def _find_equal_latents(device: str, dtype: torch.dtype) -> Tensor:
+    """Encode two batches that share images, and return which pairs of their latents are exactly equal.
+
+    The latent cache assumes that neither an image's position nor the rest of its batch affects rounding.
+    """
+    tokenizer = copy.deepcopy(_fit_tokenizer()).to(device, dtype)
+    first_BCHW = to_tensor(generate_examples()[0]).to(device)
+    second_BCHW = torch.cat([first_BCHW[1:], -first_BCHW[:1]])
+    first, second = (tokenizer.features(images_BCHW).flatten(1) for images_BCHW in (first_BCHW, second_BCHW))
+    return (first[:, None] == second[None]).all(dim=-1)
+
+
+@torch.no_grad()
 def _extract_views(device: str, dtype: torch.dtype) -> Tensor:
     """Extract crops and flips with self-correction, and return the features that their codes sum to."""
     (images, schedule, _), tokenizer, views = generate_examples(), _fit_tokenizer(), Views(count=6, crop=0.75)
@@ -168,6 +181,7 @@ def _train_with_muon(device: str, dtype: torch.dtype) -> Tensor:
 
 CHECKS = {
     "autoencoder": Check(_reconstruct_images, closeness, {"float32": 0.99, "bfloat16": 0.9}),
+    "latents in other batches": Check(_find_equal_latents, same, {"float32": 1, "bfloat16": 1}),
     "views": Check(_extract_views, cosine, {"float32": 0.9, "bfloat16": 0.9}),
     "Muon with passes": Check(_train_with_muon, closeness, {"float32": 0.95, "bfloat16": 0.8}),
     "probabilities of passes": Check(_predict_in_passes, closeness, {"float32": 0.99, "bfloat16": 0.9}),

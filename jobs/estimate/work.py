@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 
+from nextscale.infra import storage
 from nextscale.infra.document import Family
 from nextscale.infra.families import FAMILY_SPECS
 from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES
@@ -120,14 +121,16 @@ class Work:
 
 
 def work_of(
-    recipe: Recipe, steps: Iterable[Step], sources: Mapping[Family, Records], rates: Rates
+    recipe: Recipe, steps: Iterable[Step], sources: Mapping[Family, Records], rates: Rates, home: str = ""
 ) -> list[Work]:
     """Estimate the work of each of a recipe's assets. `steps` must list upstream assets first.
+
+    `home` matters only if it is in a bucket, where a GPU does not cache latents.
 
     Raises:
         UserError: the recipe names an unknown model.
     """
-    flow = _Flow(recipe, sources, rates)
+    flow = _Flow(recipe, sources, rates, home)
     ways: dict[str, Callable[[Step], Work]] = {
         "curate.t2i.main_subject.locate": flow.locate,
         "curate.t2i.main_subject.typical": flow.typical,
@@ -162,8 +165,9 @@ def work_of(
 class _Flow:
     """An estimator of each asset's work, which tracks the records that every asset passes downstream."""
 
-    def __init__(self, recipe: Recipe, sources: Mapping[Family, Records], rates: Rates) -> None:
+    def __init__(self, recipe: Recipe, sources: Mapping[Family, Records], rates: Rates, home: str) -> None:
         self._recipe, self._rates = recipe, rates
+        self._caches_latents = recipe.tokens.device == "cpu" or not storage.is_remote(home)
         self._kept = {raw_asset(family): records for family, records in sources.items()}
         self._documents: dict[str, list[Records]] = {}
         self._pack = cache(self._pack_of)
@@ -316,7 +320,7 @@ class _Flow:
         views = tokens.views if images == 1 else None
         passes = documents * images * (2 if views and views.flip else 1)
         # `understanding/written` uses the images of t2i, whose latents are already cached.
-        is_cached = config.autoencoder and step.inputs[0] == "understanding/written"
+        is_cached = config.autoencoder and self._caches_latents and step.inputs[0] == "understanding/written"
         is_cached = is_cached and level in self._recipe.levels_of("t2i")
         return 0 if is_cached else passes, tokenizer_pass(
             config, canvas(self._schedule(level), views), "encode"

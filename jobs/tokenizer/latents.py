@@ -41,7 +41,8 @@ class _CachedEncoder(nn.Module):
     """An encoder wrapper that caches latents on disk.
 
     The cache key covers everything that affects rounding, so a cached result equals a fresh one exactly. On a
-    GPU, this assumes that an image's latents depend on the size of its batch, but not on the other images.
+    GPU, this assumes that an image's latents depend on the size of its batch, but not on its position or on
+    the other images. `make gpu-test` checks that.
     """
 
     def __init__(self, encoder: nn.Module, settings: object, cache: str) -> None:
@@ -84,9 +85,10 @@ class _CachedEncoder(nn.Module):
         # Publishing would wait for the disk after every image. The checksum exposes an interrupted write
         # instead, and an entry that cannot be written only costs another encoding.
         with suppress(OSError):
-            for path, latents_Phw in dict(zip(paths, latents_BPhw.cpu(), strict=True)).items():
+            encoded_BPhw = latents_BPhw.cpu()
+            for path in dict.fromkeys(paths):  # A batch may be padded with repeats of an image.
                 path.parent.mkdir(parents=True, exist_ok=True)
-                path.write_bytes(_serialize_entry(latents_Phw))
+                path.write_bytes(_serialize_entry(encoded_BPhw[paths.index(path)]))
         return latents_BPhw
 
 

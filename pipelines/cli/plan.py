@@ -127,7 +127,7 @@ def plan(
         unchecked = _check_models(workspace)
         rates = Rates.model_validate_json(RATES.read_text())
         planned = apply_pins(workspace.home, workspace.recipe)
-        works, memory = recipe_work(planned, rates), None
+        works, memory = recipe_work(planned, rates, workspace.home), None
         cpus, gpus = _resolve_cluster_size(works, cpus, gpus, least_gpus=int(named is not None))
         if gpus and any(work.step.gpus != 0 for work in works):
             memory, works = plan_memory(planned, works, hardware_for(planned, named, gpus))
@@ -230,7 +230,7 @@ def _estimate_runs(
     for run, keys in zip(runs, own_assets(runs), strict=True):
         if run.variant not in by_variant:  # The seed does not affect an estimate.
             recipe = apply_pins(workspace.home, run.recipe)
-            works = recipe_work(recipe, rates)
+            works = recipe_work(recipe, rates, workspace.home)
             works = plan_memory(recipe, works, hardware)[1] if hardware else works
             by_variant[run.variant] = [estimate(work, cluster, rates) for work in works]
         own = [row for row in by_variant[run.variant] if row.asset in keys]

@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from nextscale.pipelines.workspace.home import Workspace
 
 
-def recipe_work(recipe: Recipe, rates: Rates) -> list[Work]:
-    """Estimate the amount of work for every asset of a recipe, upstream first.
+def recipe_work(recipe: Recipe, rates: Rates, home: str = "") -> list[Work]:
+    """Estimate the amount of work for every asset of a recipe in a home, upstream first.
 
     Raises:
         UserError: a source cannot be listed, or a model is unknown.
@@ -39,9 +39,8 @@ def recipe_work(recipe: Recipe, rates: Rates) -> list[Work]:
         )
         for asset in job_assets(recipe)
     )
-    return work_of(
-        recipe, steps, {family: survey(recipe, family) for family in recipe.sources.given()}, rates
-    )
+    sources = {family: survey(recipe, family) for family in recipe.sources.given()}
+    return work_of(recipe, steps, sources, rates, home)
 
 
 def estimate_seconds(workspace: Workspace, keys: Collection[str]) -> dict[str, float] | None:
@@ -64,7 +63,7 @@ def estimate_seconds(workspace: Workspace, keys: Collection[str]) -> dict[str, f
     try:
         gpus = local_gpus() if torch.cuda.device_count() else []
         here = Cluster(cores(), len(gpus), assume_tflops(weakest_card(gpus) if gpus else None))
-        works = recipe_work(apply_pins(workspace.home, workspace.recipe), rates)
+        works = recipe_work(apply_pins(workspace.home, workspace.recipe), rates, workspace.home)
         return {one.step.key: estimate(one, here, rates).seconds for one in works if one.step.key in keys}
     # The cause may be a source that this run does not read. The run reports its own problems.
     except UserError:

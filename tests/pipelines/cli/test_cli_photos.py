@@ -20,11 +20,13 @@ from tests.waiting import JOB_DEADLINE_SECONDS, child_process, wait_until
 import nextscale
 from nextscale.assets.home.history.fit import Fit, store_fit
 from nextscale.infra.notices import Notice
+from nextscale.jobs.estimate.rates import Rates
 from nextscale.jobs.formats.schemas import read_format
 from nextscale.model.hub import commit_of
 from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.trained import find_trained
+from nextscale.pipelines.workspace.work_estimate import recipe_work
 
 SMALL = [
     "sources.t2i.uri=photos",
@@ -366,3 +368,20 @@ def test_a_plan_for_a_card_has_the_size_and_steps_of_a_run_on_that_card(in_proce
     assert tokens == pytest.approx(1400 * 3264, rel=0.1)
     assert "add --fit auto" in warnings
     assert "cannot be combined with --gpus 0" in in_process(*options, "--gpus", "0").stderr
+
+
+@pytest.mark.integration
+def test_a_gpu_is_planned_to_encode_each_photo_again_only_in_a_bucket(tmp_path):
+    save_autoencoder(tmp_path / "vae")
+    settings = [f"tokenizer.autoencoder={tmp_path / 'vae'}", "expected.t2i.count=5000", "metrics=null"]
+    settings += ["curation.t2i.main_subject=null"]
+    recipe = draft_with_fit(str(tmp_path / "home"), "photos", settings, has_gpu=True).recipe
+
+    def count_second_encodings(home):
+        (work,) = (
+            one for one in recipe_work(recipe, Rates(), home) if one.step.key == "tokens/understanding"
+        )
+        return sum(count for count, _ in work.passes)
+
+    assert count_second_encodings("/data/home") == 0
+    assert count_second_encodings("s3://bucket/home") > 5000
