@@ -1,6 +1,7 @@
-"""Decide in which precision a device computes. Training, the checks before a run and `plan` all ask here.
+"""Decide in which precision a device computes.
 
-Master weights and optimizer state are always in fp32. This module does not import torch.
+Training, the checks before a run and `plan` all call `choose_precision`. Master weights and optimizer state
+are always in fp32. This module does not import torch.
 """
 
 from __future__ import annotations

@@ -21,11 +21,12 @@ from typing import Any
 import pytest
 import typer
 from hypothesis import settings
+from xdist.scheduler import LoadScopeScheduling
+
 from tests.dagster_databases import close_connections, reuse_databases
 from tests.forked_workers import VARIABLE, forked_workers
 from tests.remembered_charts import draft_charts, remember_charts
 from tests.stand_in_hub import Hub, stand_in_hub
-from xdist.scheduler import LoadScopeScheduling
 
 pytest_plugins = ["tests.tiers"]
 

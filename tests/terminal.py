@@ -12,6 +12,7 @@ import threading
 from contextlib import contextmanager
 
 import pyte
+
 from tests.waiting import JOB_DEADLINE_SECONDS, child_process, wait_for_process, wait_for_thread, wait_until
 
 ROWS = 200

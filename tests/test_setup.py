@@ -10,6 +10,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+
 from tests.stand_in_indexes import stand_in_indexes, wheel, with_hashes_of
 
 ROOT = Path(__file__).parents[1]

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+
 from tests.tiers import PARTS, REFUSALS_VARIABLE, find_part
 
 ROOT = Path(__file__).parents[1]

@@ -9,6 +9,7 @@ import threading
 from pathlib import Path
 
 import pytest
+
 from tests.waiting import (
     child_process,
     is_running,

@@ -89,8 +89,9 @@ def transformer_step(
     model.model.set_checkpointing(checkpointing)
     model.model.register_forward_pre_hook(lambda _, inputs: (*inputs[:2], _attend, *inputs[3:]))
     batch = pack([[TextPart([0] * (positions - 1))]], config, positions).to("meta")
+    # Meta tensors have no autocast, so hooks cast the output of the norms as the norms do on a GPU.
     for module in model.modules():
-        if autocast and isinstance(module, nn.RMSNorm):  # The norms cannot see a simulated autocast.
+        if autocast and isinstance(module, nn.RMSNorm):
             module.register_forward_hook(lambda _module, _inputs, result: result.bfloat16())
     with count_memory(model, autocast=autocast, compiled=compiled) as memory:
         before: list[int] = []

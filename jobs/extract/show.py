@@ -48,7 +48,8 @@ def decoded_back(
     tokenizer = load_tokenizer(plan.tokenizer)
     schedules = {schedule.name: schedule for schedule in plan.schedules()}
     originals, decoded = [], []
-    # One thread keeps the bytes of a CPU run the same on every machine. A GPU would idle for a minute.
+    # One thread keeps the bytes of a CPU run the same on every machine. This decodes on the CPU, so a job
+    # that holds a GPU uses all spare cores to release the GPU sooner.
     with computing_on(threads=1 if plan.settings.tokens.device == "cpu" else 1 + spare_cores()):
         for original, segment in samples:
             schedule = schedules[segment.schedule]

@@ -111,7 +111,10 @@ def encode_views(
 def _choose_crops(
     flips: int, tops: int, lefts: int, count: int, generator: torch.Generator
 ) -> list[tuple[int, ...]]:
-    """Choose the (flip, top, left) of each of an image's `count` views, from the numbers of choices."""
+    """Choose the (flip, top, left) of each of an image's `count` views.
+
+    `flips`, `tops` and `lefts` are the numbers of possible values of each coordinate.
+    """
     centre = (0, (tops - 1) // 2, (lefts - 1) // 2)
     others = [one for one in product(range(flips), range(tops), range(lefts)) if one != centre]
     order = torch.randperm(len(others), generator=generator).tolist()

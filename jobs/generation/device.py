@@ -9,6 +9,7 @@ import torch
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.media.tensors import compute_dtype
 from nextscale.jobs.models.load import require_device
 
 _DTYPES = {"bfloat16": torch.bfloat16, "float16": torch.float16, "float32": torch.float32}
@@ -48,7 +49,7 @@ def choose_dtype(name: str | torch.dtype | None, device: torch.device) -> torch.
         UserError: the name is not a supported dtype, or the GPU does not support that dtype.
     """
     # Before Ampere, torch emulates bf16, but its attention then materialises the full score matrix.
-    lacks_bf16 = device.type == "cuda" and torch.cuda.get_device_capability(device)[0] < 8
+    lacks_bf16 = device.type == "cuda" and compute_dtype(device) != torch.bfloat16
     if name is None:
         if lacks_bf16:
             warn(

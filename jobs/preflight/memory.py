@@ -34,7 +34,7 @@ def hardware_of(recipe: Recipe, machines: Sequence[Machine], is_cluster: bool) -
     if hosts := [machine for machine in machines if machine.gpus]:
         gpus = [gpu for host in hosts for gpu in host.gpus]
         card, host = weakest_card(gpus), min(hosts, key=lambda one: one.gib / len(one.gpus))
-        if named:  # No name gives bfloat16 to a GPU that lacks it.
+        if named:  # The named card overrides the memory, but cannot raise the detected speed or capability.
             peak = min(filter(None, (named.peak_tflops, card.peak_tflops)), default=None)
             card = replace(named, peak_tflops=peak, capability=min(named.capability, card.capability))
         return Hardware(card, len(gpus), len(host.gpus), host.gib)

@@ -35,8 +35,8 @@ def compiled_for_any_length(function: Callable[..., Any]) -> Callable[..., Any]:
     # Without isolation, models of different widths in one process would together reach torch's limit.
     # torch's type annotations lack that argument.
     compile_alone: Callable[..., Any] = torch.compile
-    # Measuring the loss under autocast and sampling without it need separate versions. With an adapter and
-    # frozen embeddings, one training then needs more versions than torch allows by default.
+    # The loss is measured under autocast and samples are generated without it, which compiles separate
+    # graphs. With an adapter and frozen embeddings, one training then exceeds torch's `recompile_limit`.
     limit = 2 * torch._dynamo.config.recompile_limit
     compiled = compile_alone(
         function, fullgraph=True, dynamic=False, isolate_recompiles=True, recompile_limit=limit
