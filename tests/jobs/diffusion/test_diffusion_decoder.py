@@ -262,7 +262,7 @@ def test_on_a_gpu_it_draws_and_learns_from_the_same(backbones: Backbones, kind: 
 def test_frozen_parts_in_bfloat16_pass_gradients_to_weights_in_float32(
     backbones: Backbones, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nextscale.jobs.diffusion.decoder.mixed_precision", lambda _: torch.autocast("cpu"))
+    monkeypatch.setattr("nextscale.jobs.diffusion.decoder.mixed_precision", lambda *_: torch.autocast("cpu"))
     decoder = disturbed(DiffusionDecoder(backbones[kind], CONFIG, "cuda"))
     assert decoder.draw(normal(1, 5, 2, 3), SCHEDULE, "a", 0, Denoising(steps=2)).dtype == torch.float32
     decoder.backbone.network.enable_gradient_checkpointing()
