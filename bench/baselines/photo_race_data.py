@@ -33,7 +33,7 @@ _CORNERS = sorted(((top, left) for top in range(3) for left in range(3)), key=la
 
 @dataclass(frozen=True)
 class Views:
-    """Nine crops of every photo and of its mirror image, as the recipe `photos` makes them.
+    """Nine crops of every photo, as the recipe `photos` makes them from a large folder on a CPU.
 
     Attributes:
         latents_NPhw: the unquantised latents.
@@ -42,7 +42,7 @@ class Views:
         is_validation_N: whether the view is held out from trials. A tenth of the photographers are.
     """
 
-    PER_PHOTO: ClassVar[int] = 2 * len(_CORNERS)
+    PER_PHOTO: ClassVar[int] = len(_CORNERS)
 
     latents_NPhw: Tensor
     codes_N2T: Tensor
@@ -63,9 +63,8 @@ def encode_photos(folder: Path, tokenizer: ImageTokenizer, work: Path) -> Views:
         accounts = {folder / row["file_name"]: row["account"] for row in read_rows(folder)}
         photos, generator, parts = list_photos(folder), torch.Generator().manual_seed(0), []
         for done, photo in enumerate(photos, 1):
-            image = to_tensor([photo.load(144)])
-            wholes = [tokenizer.features(one)[0] for one in (image, image.flip(-1))]
-            crops = [whole[:, top : top + 16, left : left + 16] for whole in wholes for top, left in _CORNERS]
+            whole_Phw = tokenizer.features(to_tensor([photo.load(144)]))[0]
+            crops = [whole_Phw[:, top : top + 16, left : left + 16] for top, left in _CORNERS]
             ranks_VT = draw_ranks(SCHEDULE, _CORRECTION, [generator] * len(crops))
             quantized = tokenizer.quantizer(torch.stack(crops), SCHEDULE.grids, ranks_VT)
             codes = [torch.cat(scales, dim=1).short() for scales in (quantized.chosen, quantized.nearest)]
