@@ -4,8 +4,8 @@
 
 The first folder is the output of `bench/data/flowers_data.py`. An interrupted run resumes.
 
-With `--edits`, the model also trains on the computed editing pairs. The shipped weights were trained that
-way. See docs/photos.md.
+With `--edits`, the model also trains on the computed editing pairs. The shipped weights were trained without
+them, because too few edits succeeded. See docs/photos.md.
 """
 
 from __future__ import annotations
