@@ -149,8 +149,9 @@ class Study:
 
     def score_reconstructions(self) -> dict[str, float]:
         """Score training photos that are decoded from their codes, which bounds the three models of codes."""
-        codes_N2T = self._views.codes_N2T[:: Views.PER_PHOTO][: rules.SAMPLES["test"] // 2]
-        latents = self._tokenizer.quantizer.features(codes_N2T[:, 0].long(), SCHEDULE.grids)
+        # The stored codes include the deliberate errors of self-correction, so quantise the latents again.
+        latents_NPhw = self._views.latents_NPhw[:: Views.PER_PHOTO][: rules.SAMPLES["test"] // 2]
+        latents = self._tokenizer.quantizer(latents_NPhw, SCHEDULE.grids).features.detach()
         images = make_images_once(
             self._work / "reconstructions", [partial(self._decode, one) for one in latents]
         )
