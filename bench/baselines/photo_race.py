@@ -42,7 +42,7 @@ from bench.quality.photo_judges import (
     measure_kernel_distance,
     name_images,
 )
-from nextscale.jobs.charts.sheets import reconstruction_sheet
+from nextscale.jobs.charts.sheets import SampleRow, sample_sheet
 from nextscale.jobs.evaluate.scores import precision_recall
 from nextscale.jobs.media.tensors import to_images
 from nextscale.jobs.train.allocator import keep_freed_memory
@@ -241,11 +241,10 @@ def main() -> None:
         "samples": rules.SAMPLES,
     }
     write_result("photo-race", figures, ["diffusers", "torch", "transformers"])
-    rows = {
-        rules.MODELS[name]: study.generate(name, 0, one, "test")[:_SHOWN] for name, one in samplings.items()
-    }
-    real = [photo.load_central_view() for photo in list_photos(options.data / "held-out")[:_SHOWN]]
-    reconstruction_sheet(real, rows).save(options.work / "samples.png")
+    rows = {"real photos": [photo.load_central_view() for photo in list_photos(options.data / "held-out")]}
+    rows |= {rules.MODELS[name]: study.generate(name, 0, one, "test") for name, one in samplings.items()}
+    shown = [SampleRow(label, images[:_SHOWN], [None] * _SHOWN) for label, images in rows.items()]
+    sample_sheet(shown).save(options.work / "samples.png")
 
 
 if __name__ == "__main__":
