@@ -73,7 +73,8 @@ class Study:
         sampling = self.tune_sampling(name)
         for seed, run in zip(rules.SEEDS, runs, strict=True):
             images = self.generate(name, seed, sampling["chosen"], "test")
-            run |= kept(self._work, f"{name}/scores-{seed}", partial(self.score, images))
+            kinds = [CLASSES[number % len(CLASSES)] for number in range(len(images))]
+            run |= kept(self._work, f"{name}/scores-{seed}", partial(self.score, images, kinds))
         return {"search": search, "sampling": sampling, "runs": runs}
 
     def search(self, name: str) -> dict[str, Any]:
@@ -136,10 +137,9 @@ class Study:
         makers = [lambda number=number: self._decode(sample_latents()[number]) for number in range(count)]
         return make_images_once(self._work / name / f"{purpose}-{seed}-{_key(sampling)}", makers)
 
-    def score(self, images: Sequence[Image.Image]) -> dict[str, float]:
-        """Score images whose classes take turns against the held-out photos."""
+    def score(self, images: Sequence[Image.Image], kinds: Sequence[str]) -> dict[str, float]:
+        """Score images that should show the given kinds of flower against the held-out photos."""
         features_ND, real_ND = embed_with_dinov2(images), self._embed_photos("held-out")
-        kinds = [CLASSES[number % len(CLASSES)] for number in range(len(images))]
         return {
             "kernel_distance": measure_kernel_distance(features_ND, real_ND),
             "named": measure_agreement(name_images(images), kinds),
@@ -155,7 +155,8 @@ class Study:
         images = make_images_once(
             self._work / "reconstructions", [partial(self._decode, one) for one in latents]
         )
-        return self.score(images)
+        labels_N = self._views.labels_N[:: Views.PER_PHOTO][: len(images)]
+        return self.score(images, [CLASSES[label] for label in labels_N.tolist()])
 
     def time_generation(self, samplings: dict[str, Settings]) -> dict[str, Any]:
         """Return the median CPU seconds per image of each model, by batch size, and those of the decoder."""
@@ -241,8 +242,7 @@ def main() -> None:
         "samples": rules.SAMPLES,
     }
     write_result("photo-race", figures, ["diffusers", "torch", "transformers"])
-    rows = {"real photos": [photo.load_central_view() for photo in list_photos(options.data / "held-out")]}
-    rows |= {rules.MODELS[name]: study.generate(name, 0, one, "test") for name, one in samplings.items()}
+    rows = {rules.MODELS[name]: study.generate(name, 0, one, "test") for name, one in samplings.items()}
     shown = [SampleRow(label, images[:_SHOWN], [None] * _SHOWN) for label, images in rows.items()]
     sample_sheet(shown).save(options.work / "samples.png")
 
