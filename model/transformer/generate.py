@@ -337,17 +337,20 @@ def _draw_passes(
     uniforms_BL = _uniforms([writer.generator for writer in writers], length, torch.device("cpu"))
     is_scored = any(scale <= writer.request.scored_scales for writer in writers)
     codes_BL, logits = torch.zeros(len(writers), length, dtype=torch.int64), []
+    run_pass, run_adapted_pass = _prepare_guided_scale(session, writers, schedule, scale, sampling), None
+    if coarse is not None and scale <= config.prefix_scales:
+        with adapted(session.model):
+            if scale == 1:
+                _read_adapted(coarse, writers)
+            run_adapted_pass = _prepare_guided_scale(coarse, writers, schedule, scale, sampling)
     for number, cells in enumerate(passes):
         known_BL = codes_BL
         if number:  # Condition on the codes after the request's constraints, not on the raw samples.
             known_BL = torch.stack([w.constrain_codes(one) for w, one in zip(writers, codes_BL, strict=True)])
-        own = (cells, known_BL) if len(passes) > 1 else None
-        states = _guided_states(session, writers, schedule, scale, sampling, own)
-        if coarse is not None and scale <= config.prefix_scales:
+        states = run_pass(cells, known_BL)
+        if run_adapted_pass:
             with adapted(session.model):
-                if scale == 1:
-                    _read_adapted(coarse, writers)
-                states = _guided_states(coarse, writers, schedule, scale, sampling, own)
+                states = run_adapted_pass(cells, known_BL)
         uniforms_BP = copy_to_device(uniforms_BL[:, cells], session.device)
         drawn = draw_scale(session.model, states, uniforms_BP, temperature, sampling, is_scored)
         codes_BL[:, cells] = _copy_ids_to_cpu(drawn.codes_BL, drawn.finite, f"at scale {scale}")
@@ -417,18 +420,17 @@ def _read_again(
             rows[row].hidden_E = hidden_E
 
 
-def _guided_states(
+def _prepare_guided_scale(
     session: Session,
     writers: Sequence[Writer],
     schedule: ScaleSchedule,
     scale: int,
     sampling: SamplingOptions,
-    own: tuple[Indices, Tensor] | None,
-) -> GuidedStates:
-    """Run one scale through the model for each guidance branch, and return the hidden states and weights.
+) -> Callable[[Indices, Tensor], GuidedStates]:
+    """Prepare a scale in each guidance branch, and return a function that runs one of its passes.
 
-    A branch of classifier-free guidance is run if it has a weight at this or a later scale. If the scale is
-    sampled in several passes, `own` holds the cells of this pass and the scale's codes so far [B, L].
+    The function takes the cells of the pass and the scale's codes so far [B, L]. A branch of classifier-free
+    guidance is run if it has a weight at this or a later scale.
     """
     scales = len(schedule.grids)
     ahead = {
@@ -445,16 +447,15 @@ def _guided_states(
     ]
     rows = [writer.rows[branch] for branch, _, writer in fed]
     codes_RN = torch.stack([writer.codes for *_, writer in fed])
-    if own:
-        codes_RN = torch.cat([codes_RN, own[1][[number for _, number, _ in fed]]], dim=1)
     sums = [w.image.sum_CHW for *_, w in fed if w.image and w.image.sum_CHW is not None]
-    return GuidedStates(
-        session.pass_states(
-            rows, codes_RN, schedule, scale, own[0] if own else None, torch.stack(sums) if sums else None
-        ),
-        [number for _, number, _ in fed],
-        [ahead[writer.reads_images][0].get(branch, 0.0) for branch, _, writer in fed],
-    )
+    prepared = session.prepare_scale(rows, codes_RN, schedule, scale, torch.stack(sums) if sums else None)
+    documents = [number for _, number, _ in fed]
+    weights = [ahead[writer.reads_images][0].get(branch, 0.0) for branch, _, writer in fed]
+
+    def run_pass(cells: Indices, codes_BL: Tensor) -> GuidedStates:
+        return GuidedStates(session.append_pass(prepared, cells, codes_BL[documents]), documents, weights)
+
+    return run_pass
 
 
 def _add_last_scale(session: Session, images: Sequence[UnfinishedImage]) -> None:

@@ -16,8 +16,8 @@ holds the code that it predicts.
 The order of the passes follows Progressive Checkerboards (arXiv 2602.03811). HMAR (arXiv 2506.04421) removes
 the same independence by masked prediction.
 
-Shapes: I images, C width of a code's row, H x W cells of a grid, M = H * W, K cells of a window,
-F features of a cell.
+Shapes: I images, C width of a code's row, H x W cells of a grid, M = H * W, P cells of a pass,
+K cells of a window, F features of a cell.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ import numpy as np
 import numpy.typing as npt
 import torch
 from torch import Tensor, nn
-from torch.nn.functional import unfold
+from torch.nn.functional import pad, unfold
 
 from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import Grid
@@ -95,7 +95,7 @@ class PassInputs(nn.Sequential):
         if is_trained:
             nn.init.zeros_(last.weight)
 
-    def features(self, coarse_ICHW: Tensor, own_ICHW: Tensor) -> Tensor:
+    def features(self, coarse_ICHW: Tensor, own_ICHW: Tensor, cells: Indices | None = None) -> Tensor:
         """Return each cell's network input [I, M, F]: nearby coarse features and already sampled codes.
 
         The input also says which neighbours are in earlier sampling passes, and which pass the cell is in.
@@ -103,18 +103,28 @@ class PassInputs(nn.Sequential):
         Args:
             coarse_ICHW: the features that the coarser scales give each cell.
             own_ICHW: the code embeddings of this scale. A cell sees only those of earlier passes.
+            cells: the cells of one pass. If they are given, the result is [I, P, F].
         """
         images, codes, height, width = own_ICHW.shape
-        is_earlier_KM, pass_MF = (
-            copy_to_device(torch.from_numpy(array), own_ICHW.device)
-            for array in _describe_passes((height, width), self._most_passes)
-        )
-        windows_ICKM = torch.unflatten(
-            unfold(own_ICHW.float(), _WINDOW, padding=_WINDOW // 2), 1, (codes, -1)
-        )
-        coarse_IFM = unfold(coarse_ICHW.float(), _COARSE_WINDOW, padding=_COARSE_WINDOW // 2)
+        arrays = _describe_passes((height, width), self._most_passes)
+        if cells is not None:
+            arrays = arrays[0][:, cells], arrays[1][cells]
+        is_earlier_KM, pass_MF = (copy_to_device(torch.from_numpy(one), own_ICHW.device) for one in arrays)
+        windows_ICKM = torch.unflatten(_extract_windows(own_ICHW.float(), _WINDOW, cells), 1, (codes, -1))
+        coarse_IFM = _extract_windows(coarse_ICHW.float(), _COARSE_WINDOW, cells)
         earlier_IFM = (windows_ICKM * is_earlier_KM).flatten(1, 2)
         return torch.cat([coarse_IFM.mT, earlier_IFM.mT, pass_MF.expand(images, -1, -1)], dim=2)
+
+
+def _extract_windows(features_ICHW: Tensor, side: int, cells: Indices | None) -> Tensor:
+    """Return the zero-padded square window around each of `cells`, or around every cell: [I, C * K, P]."""
+    if cells is None:
+        return unfold(features_ICHW, side, padding=side // 2)
+    padded_ICHW = pad(features_ICHW, [side // 2] * 4)
+    rows_P, columns_P = np.divmod(cells, features_ICHW.shape[3])
+    down_K1, right_K1 = np.divmod(np.arange(side**2)[:, None], side)
+    indices_KP = torch.from_numpy((rows_P + down_K1) * padded_ICHW.shape[3] + columns_P + right_K1)
+    return padded_ICHW.flatten(2)[:, :, copy_to_device(indices_KP, padded_ICHW.device)].flatten(1, 2)
 
 
 @lru_cache(maxsize=256)

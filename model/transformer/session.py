@@ -4,12 +4,13 @@ For guidance, a document may have several rows that see different parts of it. A
 on the other rows, so a call with many positions goes through the layers a few rows at a time.
 
 Shapes: B rows of a call, Q new positions of a row, T positions of a forward pass, N codes so far, V codes, E
-hidden width, C x H x W features of an image.
+hidden width, L cells of a scale, C x H x W features of an image.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 import numpy as np
 import torch
@@ -27,6 +28,18 @@ from nextscale.model.transformer.positions import Positions, grid_positions, rot
 
 _MIN_SHARED_POSITIONS = 64
 """The minimum length of a context that is computed only once for all the rows that share it."""
+
+
+@dataclass(frozen=True)
+class PreparedScale:
+    """The inputs that all passes of a scale share, because they depend only on the coarser scales."""
+
+    rows: Sequence[int]
+    inputs_BLE: Tensor
+    positions: Sequence[Positions]
+    """The RoPE positions [L, 3] of the scale's cells in each row."""
+    coarse_BCHW: Tensor | None
+    """The features of the coarser scales. They are None for scale 1, and for a model without passes."""
 
 
 class Session:
@@ -143,43 +156,60 @@ class Session:
             ValueError: the scale has several passes, and `codes_BN` lacks its codes.
         """
         passes = list_pass_cells(schedule.grids[scale - 1], self.model.config.passes)
-        if len(passes) == 1:
-            return self.pass_states(rows, codes_BN, schedule, scale, None, sum_BCHW)
-        if codes_BN.shape[1] < sum(schedule.lengths[:scale]):
+        length = schedule.lengths[scale - 1]
+        own_BL = codes_BN[:, schedule.starts[scale - 1] :][:, :length]
+        if len(passes) > 1 and own_BL.shape[1] < length:
             raise ValueError(f"scale {scale} is predicted in passes, so its states depend on its own codes")
-        states = [self.pass_states(rows, codes_BN, schedule, scale, cells, sum_BCHW) for cells in passes]
+        prepared = self.prepare_scale(rows, codes_BN, schedule, scale, sum_BCHW)
+        if len(passes) == 1:
+            return self.append_pass(prepared, passes[0], codes_BN.new_zeros(len(rows), length))
+        states = [self.append_pass(prepared, cells, own_BL) for cells in passes]
         order_Q = copy_to_device(torch.from_numpy(np.argsort(np.concatenate(passes))), self.device)
         return torch.cat(states, dim=1)[:, order_Q]
 
-    def pass_states(
+    def prepare_scale(
         self,
         rows: Sequence[int],
         codes_BN: Tensor,
         schedule: ScaleSchedule,
         scale: int,
-        cells: Indices | None,
         sum_BCHW: Tensor | None = None,
-    ) -> Tensor:
+    ) -> PreparedScale:
+        """Compute the inputs of the next scale of each row, for the calls of `append_pass` that follow.
+
+        `codes_BN` holds the codes of the coarser scales. `sum_BCHW` is the sum of their features, if the
+        caller has kept it.
+        """
+        codes_BN, sources = copy_to_device(codes_BN, self.device), [self._sources.get(r) for r in rows]
+        visual, coarse_BCHW = self.model.visual, None
+        inputs_BLE = visual.block(codes_BN, schedule, scale, sources, sum_BCHW)
+        if scale == 1:
+            self._begin(rows)
+            positions = [text_positions(self._times[row], 1) for row in rows]
+        else:
+            positions = self._cells(rows, schedule, scale)
+            if visual.passes:
+                coarse_BCHW = visual.resize_coarser_scales(codes_BN, schedule, scale, sum_BCHW)
+        if visual.extra and "prompt" in visual.extra:
+            inputs_BLE = inputs_BLE + visual.extra["prompt"](self._mean_texts(rows))[:, None]
+        return PreparedScale(rows, inputs_BLE, positions, coarse_BCHW)
+
+    def append_pass(self, scale: PreparedScale, cells: Indices, codes_BL: Tensor) -> Tensor:
         """Append one pass (a group of a scale's cells that are sampled together) to each cached sequence.
 
         Returns the final hidden states [B, Q, E] of those cells. Call this for each pass in order.
 
         Args:
-            codes_BN: the codes of the coarser scales, and then those of this scale, of which only the earlier
-                passes are read.
-            cells: the cells of the pass, from `list_pass_cells`; None for a scale with a single pass.
+            cells: the cells of the pass, from `list_pass_cells`.
+            codes_BL: the codes of this scale. Only the codes of earlier passes affect the result.
         """
-        codes_BN, sources = copy_to_device(codes_BN, self.device), [self._sources.get(r) for r in rows]
-        cells_Q = None if cells is None else copy_to_device(torch.from_numpy(cells), self.device)
-        inputs_BQE = self.model.visual.block(codes_BN, schedule, scale, sources, sum_BCHW, cells_Q)
-        if scale == 1:
-            self._begin(rows)
-            positions = [text_positions(self._times[row], 1) for row in rows]
-        else:
-            positions = [one if cells is None else one[cells] for one in self._cells(rows, schedule, scale)]
-        if (extra := self.model.visual.extra) and "prompt" in extra:
-            inputs_BQE = inputs_BQE + extra["prompt"](self._mean_texts(rows))[:, None]
-        return self._extend(rows, inputs_BQE, positions)
+        if scale.coarse_BCHW is None:
+            return self._extend(scale.rows, scale.inputs_BLE, scale.positions)
+        earlier_BQE = self.model.visual.embed_pass(
+            scale.coarse_BCHW, copy_to_device(codes_BL, self.device), cells
+        )
+        inputs_BQE = scale.inputs_BLE[:, copy_to_device(torch.from_numpy(cells), self.device)] + earlier_BQE
+        return self._extend(scale.rows, inputs_BQE, [one[cells] for one in scale.positions])
 
     def _mean_texts(self, rows: Sequence[int]) -> Tensor:
         """Return the mean embedding [B, E] of each row's text so far, or zeros for a row without text."""

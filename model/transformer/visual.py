@@ -22,7 +22,7 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
 from nextscale.model.transformer.extra_inputs import ExtraInputs, optional_source_features, source_features
 from nextscale.model.transformer.layout import ImageGroup
-from nextscale.model.transformer.passes import PassInputs
+from nextscale.model.transformer.passes import Indices, PassInputs
 
 Blocks = dict[int, Tensor]
 """A map from a scale's number to the input features [P, C or more] of its cells, image after image."""
@@ -145,7 +145,6 @@ class VisualEmbedding(nn.Module):
         scale: int,
         sources: Sequence[Tensor | None] = (),
         sum_ICHW: Tensor | None = None,
-        cells_P: Tensor | None = None,
     ) -> Tensor:
         """Return the input embeddings [I, H * W, E] from which one scale is predicted.
 
@@ -153,26 +152,50 @@ class VisualEmbedding(nn.Module):
         image's previous image, as returned by `summed`, or None. `sum_ICHW` is the sum of the coarser scales'
         `contribution`s, if the caller has kept it.
 
-        A model with passes also reads this scale's codes from earlier passes; its other codes may have any
-        value. `cells_P` selects the cells of one pass, and the result is then [I, P, E].
+        For a model with passes, the caller must add `embed_pass` to the cells of each pass.
         """
         label_1E = self._labels([(scale, len(schedule.grids))])
         if scale == 1:
             return self._marker(0, codes_IN) + label_1E
-        grid, has_source = schedule.grids[scale - 1], any(source is not None for source in sources)
-        if self.accumulated or has_source:
+        source_IMF = None
+        if any(source is not None for source in sources):
             if sum_ICHW is None:
                 sum_ICHW = _sum(self.codebook(codes_IN), self._filters(), schedule, scale - 1)
-            features_ICHW = resize_by_area(sum_ICHW, grid)
-        source_IMF = optional_source_features(sources, features_ICHW) if has_source else None
+            source_IMF = optional_source_features(
+                sources, resize_by_area(sum_ICHW, schedule.grids[scale - 1])
+            )
+        features_ICHW = self.resize_coarser_scales(codes_IN, schedule, scale, sum_ICHW)
+        return self._connect(self._cells(features_ICHW, source_IMF)) + label_1E
+
+    def resize_coarser_scales(
+        self, codes_IN: Tensor, schedule: ScaleSchedule, scale: int, sum_ICHW: Tensor | None = None
+    ) -> Tensor:
+        """Return the features [I, C, H, W] from which a scale after the first is predicted, on its own grid.
+
+        With accumulated inputs, the features are the sum of all coarser scales, which the caller may pass as
+        `sum_ICHW`. Otherwise they are the code embeddings of the previous scale.
+        """
+        grid = schedule.grids[scale - 1]
         if not self.accumulated:
-            features_ICHW = _resample(_on_grid(self.codebook(codes_IN), schedule, scale - 1), grid)
-        own_ICHW = None
-        if self.passes:
-            missing = max(0, sum(schedule.lengths[:scale]) - codes_IN.shape[1])
-            own_ICHW = _on_grid(self.codebook(pad(codes_IN, (0, missing))), schedule, scale)
-        cells_IMF = self._cells(features_ICHW, source_IMF, own_ICHW)
-        return self._connect(cells_IMF if cells_P is None else cells_IMF[:, cells_P]) + label_1E
+            return _resample(_on_grid(self.codebook(codes_IN), schedule, scale - 1), grid)
+        if sum_ICHW is None:
+            sum_ICHW = _sum(self.codebook(codes_IN), self._filters(), schedule, scale - 1)
+        return resize_by_area(sum_ICHW, grid)
+
+    def embed_pass(self, coarse_ICHW: Tensor, codes_IM: Tensor, cells: Indices) -> Tensor:
+        """Return the embeddings [I, P, E] that condition the cells of one pass on the earlier passes.
+
+        Args:
+            coarse_ICHW: the result of `resize_coarser_scales`.
+            codes_IM: the codes of this scale. Only the codes of earlier passes affect the result.
+            cells: the cells of the pass, from `list_pass_cells`.
+        """
+        assert self.passes is not None
+        own_ICHW = self.codebook(codes_IM).mT.reshape(coarse_ICHW.shape)
+        inputs_IPE: Tensor = self.passes(
+            self.passes.features(coarse_ICHW, own_ICHW, cells).to(own_ICHW.dtype)
+        )
+        return inputs_IPE
 
     def contribution(self, codes_IN: Tensor, schedule: ScaleSchedule, scale: int) -> Tensor:
         """Return the features [I, C, H, W] on the last grid that one scale adds to the sum of all scales."""
