@@ -12,11 +12,9 @@ Shapes: N images, D width of an embedding, P latent channels, h w cells.
 from __future__ import annotations
 
 import argparse
-import time
 from collections.abc import Sequence
 from functools import cache, cached_property, partial
 from pathlib import Path
-from statistics import median
 from typing import Any
 
 import torch
@@ -51,15 +49,16 @@ from nextscale.model.transformer.config import Passes
 
 Generator = Minimal | Var | Flow
 
-_SAMPLING_BATCH, _TIMING_ROUNDS, _SHOWN = 10, 5, 10
+_SAMPLING_BATCH, _SHOWN = 10, 10
 
 
 class Study:
     """A runner that tunes, trains, samples and scores the models, and caches every result in a folder."""
 
     def __init__(self, data: Path, tokenizer: Path, var_checkout: Path, work: Path) -> None:
-        self._data, self._checkout, self._work = data, var_checkout, work
+        self._data, self._work = data, work
         self._tokenizer = ImageTokenizer.from_pretrained(tokenizer).eval()
+        self._build = partial(build_model, self._tokenizer, var_checkout)
         self._embed_photos = cache(self._embed_photos_of)
 
     @cached_property
@@ -158,30 +157,6 @@ class Study:
         labels_N = self._views.labels_N[:: Views.PER_PHOTO][: len(images)]
         return self.score(images, [CLASSES[label] for label in labels_N.tolist()])
 
-    def time_generation(self, samplings: dict[str, Settings]) -> dict[str, Any]:
-        """Return the median CPU seconds per image of each model, by batch size, and those of the decoder."""
-        calls = {
-            (name, batch): partial(
-                self._load(name, 0).sample_latents, torch.arange(batch) % len(CLASSES), 0, **sampling
-            )
-            for name, sampling in samplings.items()
-            for batch in (1, _SAMPLING_BATCH)
-        }
-        timed: dict[tuple[str, int], Any] = {
-            **calls,
-            ("decoder", 1): partial(self._decode, calls["flow", 1]()[0]),
-        }
-        seconds: dict[tuple[str, int], list[float]] = {key: [] for key in timed}
-        for _ in range(_TIMING_ROUNDS):
-            for key, call in timed.items():
-                start = time.process_time()
-                call()
-                seconds[key].append(time.process_time() - start)
-        return {
-            f"{name}, batch {batch}": round(median(some) / batch, 4)
-            for (name, batch), some in seconds.items()
-        }
-
     @torch.no_grad()
     def _decode(self, latents_Phw: Tensor) -> Image.Image:
         return to_images(self._tokenizer.reconstruct(latents_Phw[None], SCHEDULE).clamp(-1, 1))[0]
@@ -197,15 +172,19 @@ class Study:
         model.load_state_dict(load_file(self._work / name / f"{seed}.safetensors"))
         return model
 
-    def _build(self, name: str, seed: int, settings: Settings) -> Generator:
-        size = {key: value for key, value in settings.items() if key != "rate"}
-        torch.manual_seed(seed)
-        if name == "flow":
-            return Flow(self._tokenizer.config.pixel_width, SCHEDULE.grids[-1][0], len(CLASSES), **size)
-        if name == "var":
-            return Var(self._checkout, self._tokenizer, SCHEDULE, len(CLASSES), **size, muon=True)
-        passes: Passes = 16 if name == "passes" else 1
-        return Minimal(self._tokenizer, SCHEDULE, CLASSES, **size, passes=passes, extra_inputs=["prompt"])
+
+def build_model(
+    tokenizer: ImageTokenizer, var_checkout: Path, name: str, seed: int, settings: Settings
+) -> Generator:
+    """Build one of the compared models with random weights, in the size that `settings` gives."""
+    size = {key: value for key, value in settings.items() if key != "rate"}
+    torch.manual_seed(seed)
+    if name == "flow":
+        return Flow(tokenizer.config.pixel_width, SCHEDULE.grids[-1][0], len(CLASSES), **size)
+    if name == "var":
+        return Var(var_checkout, tokenizer, SCHEDULE, len(CLASSES), **size, muon=True)
+    passes: Passes = 16 if name == "passes" else 1
+    return Minimal(tokenizer, SCHEDULE, CLASSES, **size, passes=passes, extra_inputs=["prompt"])
 
 
 def _key(settings: Settings) -> str:
@@ -237,7 +216,6 @@ def main() -> None:
     figures = {
         "models": models,
         "reconstructions": kept(options.work, "reconstructions", study.score_reconstructions),
-        "seconds_per_image": study.time_generation(samplings),
         "cpu_seconds": {"trial": rules.TRIAL_SECONDS, "training": rules.SECONDS},
         "samples": rules.SAMPLES,
     }

@@ -25,14 +25,14 @@ from nextscale.jobs.evaluate.scores import find_copies, frechet_distance, neares
 from nextscale.jobs.media.images import decode, fit
 
 FLOWERS = {kind: f"a photo of a {kind}" for kind in KINDS.values()}
-_NOT_FLOWERS = (
+DISTRACTORS = (
     "an abstract painting",
     "a blurry pattern",
     "a landscape",
     "a photo of food",
     "a photo of an animal",
 )
-CHOICES = FLOWERS | {text: text for text in _NOT_FLOWERS}
+CHOICES = FLOWERS | {text: text for text in DISTRACTORS}
 """The texts among which SigLIP chooses when it names an image, by label."""
 
 
@@ -116,7 +116,7 @@ def make_images_once(folder: Path, makers: Sequence[Callable[[], Image.Image]]) 
 def score_names(names: Sequence[str], kinds: Sequence[str]) -> dict[str, Any]:
     """Return the fraction of correct names, overall and for each kind, and the count of each name."""
     pairs = list(zip(names, kinds, strict=True))
-    by_kind = {kind: [name for name, wanted in pairs if wanted == kind] for kind in FLOWERS}
+    by_kind = {kind: [name for name, wanted in pairs if wanted == kind] for kind in set(kinds)}
     return {
         "images": len(names),
         "kind": measure_agreement(names, kinds),

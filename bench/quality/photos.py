@@ -1,9 +1,10 @@
 """Measure a model of photographs: its tokenizer, samples, descriptions, edits and fine-tuning.
 
-    python -m bench.quality.photos PART DATA WORK [--model flowers] [--things FOLDER]
+    python -m bench.quality.photos PART DATA WORK [--model flowers-v2] [--things FOLDER]
 
-DATA is the output of `bench/data/flowers_data.py`. WORK keeps images and homes, so an interrupted part
-resumes. Each part writes a results file of its own, and a contact sheet into WORK. See docs/photos.md.
+DATA is the output of `bench/data/flowers_data.py`, except in the part `clothes`. WORK keeps images and homes,
+so an interrupted part resumes. Each part writes a results file of its own, and a contact sheet into WORK. See
+docs/photos.md.
 
 Shapes: N images, D width of an embedding.
 """
@@ -27,6 +28,7 @@ from bench.data.flowers_edits import COLOUR_FORMS, PETAL_COLOURS, RECOLOUR_FORMS
 from bench.harness import kept, write_result
 from bench.quality.photo_judges import (
     CHOICES,
+    DISTRACTORS,
     FLOWERS,
     Photo,
     embed_with_dinov2,
@@ -125,9 +127,28 @@ def measure_recipe(args: argparse.Namespace) -> dict[str, Any]:
     return score_names(name_images(samples), [KINDS[folder] for folder in folders])
 
 
-def list_prompts(data: Path) -> list[tuple[str, Photo]]:
-    """Return equally many prompts for each kind, each with the held-out photo whose labels it names."""
-    photos, prompts = list_photos(data / "held-out"), []
+def measure_clothes(args: argparse.Namespace) -> dict[str, Any]:
+    """Score a model that `--recipe photos` trained on clothes, and real photos that it has not seen.
+
+    DATA is the folder `test` of github.com/alexeygrigorev/clothing-dataset-small.
+    """
+    folders = sorted(folder for folder in args.data.iterdir() if folder.is_dir())
+    photos = [
+        Photo(sorted(folder.glob("*.jpg"))[turn], folder.name)
+        for turn in range(COMPARED // len(folders))
+        for folder in folders
+    ]
+    kinds, model = [photo.kind for photo in photos], nextscale.load(args.model)
+    samples = generate_images(model, [f"{kind} photo" for kind in kinds], args.work / "of-clothes")
+    _save_grid(samples[:30], 10, args.work / "clothes.png")
+    labels = {kind: f"a photo of a {kind}" for kind in kinds} | {text: text for text in DISTRACTORS}
+    rows = {"samples": samples, "real": [photo.load() for photo in photos]}
+    return {name: score_names(name_images(images, labels), kinds) for name, images in rows.items()}
+
+
+def list_prompts(folder: Path) -> list[tuple[str, Photo]]:
+    """Return equally many prompts for each kind, each with the photo of `folder` whose labels it names."""
+    photos, prompts = list_photos(folder), []
     for turn in range(SAMPLES // len(FLOWERS)):
         form = _PROMPT_FORMS[turn % len(_PROMPT_FORMS)]
         for kind in FLOWERS:
@@ -140,7 +161,7 @@ def list_prompts(data: Path) -> list[tuple[str, Photo]]:
 
 def measure_samples(args: argparse.Namespace) -> dict[str, Any]:
     """Score the model's images, and real training photos for comparison."""
-    prompts, wanted = zip(*list_prompts(args.data), strict=True)
+    prompts, wanted = zip(*list_prompts(args.data / "held-out"), strict=True)
     samples = generate_images(nextscale.load(args.model), prompts, args.work / "samples")
     by_kind = [image for kind in range(len(FLOWERS)) for image in samples[kind :: len(FLOWERS)][:10]]
     _save_grid(by_kind, 10, args.work / "samples.png")
@@ -255,6 +276,7 @@ def _save_grid(images: Sequence[Image.Image], columns: int, file: Path) -> None:
 PARTS = {
     "tokenizer": measure_tokenizer,
     "recipe": measure_recipe,
+    "clothes": measure_clothes,
     "samples": measure_samples,
     "descriptions": measure_descriptions,
     "edits": measure_edits,
@@ -264,7 +286,9 @@ PARTS = {
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("part", choices=PARTS)
-    parser.add_argument("data", type=Path, help="the folder that flowers_data.py wrote")
+    parser.add_argument(
+        "data", type=Path, help="the folder that flowers_data.py wrote, or the photos of clothes"
+    )
     parser.add_argument("work", type=Path, help="a folder for images, homes and contact sheets")
     parser.add_argument("--model", default="flowers-v2", help="a shipped model or an export")
     parser.add_argument("--things", type=Path, help="PNGs with .txt captions, for `tokenizer` and `finetune`")
