@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -29,10 +30,14 @@ from bench.quality.photo_judges import (
 from bench.quality.photos import SAMPLES, list_prompts
 
 _SAMPLES_PER_TRIAL, _REFERENCE_PHOTOS = 100, 500
+_GRIDS = (
+    *product([(1.2, 2), (1.5, 4), (2, 6)], [(0.6, 0.35), (0.6, 0.7), (0.9, 0.5), (0.9, 0.8)]),
+    # The best setting of the first grid is at its corner, so the second grid extends past that corner.
+    *product([(1, 1.5), (1.2, 2)], [(0.6, 0.15), (0.35, 0.35), (0.35, 0.15)]),
+)
 _TRIALS: list[dict[str, Any]] = [
     {"guidance": guidance, "final_guidance": final_guidance, "temperature": first, "final_temperature": last}
-    for guidance, final_guidance in ((1.2, 2), (1.5, 4), (2, 6))
-    for first, last in ((0.6, 0.35), (0.6, 0.7), (0.9, 0.5), (0.9, 0.8))
+    for (guidance, final_guidance), (first, last) in _GRIDS
 ]
 """The sampling settings that are compared. The first is the default of the recipe `photos`."""
 
