@@ -1,9 +1,9 @@
-"""Choose the default guidance and temperatures of the model `flowers-v2`.
+"""Compare the default guidance and temperatures of the model `flowers-v2` with other settings.
 
     python -m bench.quality.flowers_sampling DATA WORK [--model flowers-v2] [--dtype bfloat16]
 
-The setting whose samples have the lowest kernel distance to the training photos wins. The search does not use
-the held-out photos, the seeds or the classifier with which `photos.py` then scores the model. WORK keeps the
+Settings are ranked by the kernel distance of their samples to the training photos. The search does not use
+the held-out photos, the seeds or the classifier with which `photos.py` scores the model. WORK keeps the
 images, so an interrupted search resumes.
 
 Shapes: N images, D width of an embedding.
@@ -43,7 +43,7 @@ _TRIALS: list[dict[str, Any]] = [
 
 
 def search_sampling(model: nextscale.Model, data: Path, work: Path) -> dict[str, Any]:
-    """Return the `chosen` sampling settings, and all `trials` with their kernel distances."""
+    """Return the `best` sampling settings, and all `trials` with their kernel distances."""
     prompts = [prompt for prompt, _ in list_prompts(data / "train")]
     photos = list_photos(data / "train")[:_REFERENCE_PHOTOS]
     real_ND = embed_with_dinov2(photo.load_central_view() for photo in photos)
@@ -59,8 +59,8 @@ def search_sampling(model: nextscale.Model, data: Path, work: Path) -> dict[str,
             sampling | {"kernel_distance": measure_kernel_distance(embed_with_dinov2(images), real_ND)}
         )
         print(trials[-1], flush=True)
-    chosen = min(trials, key=lambda trial: trial["kernel_distance"])
-    return {"chosen": chosen, "trials": trials, "samples_per_trial": _SAMPLES_PER_TRIAL}
+    best = min(trials, key=lambda trial: trial["kernel_distance"])
+    return {"best": best, "trials": trials, "samples_per_trial": _SAMPLES_PER_TRIAL}
 
 
 if __name__ == "__main__":
