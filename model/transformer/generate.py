@@ -427,10 +427,10 @@ def _prepare_guided_scale(
     scale: int,
     sampling: SamplingOptions,
 ) -> Callable[[Indices, Tensor], GuidedStates]:
-    """Prepare a scale in each guidance branch, and return a function that runs one of its passes.
+    """Compute a scale's inputs in each guidance branch, and return a function that runs one of its passes.
 
-    The function takes the cells of the pass and the scale's codes so far [B, L]. A branch of classifier-free
-    guidance is run if it has a weight at this or a later scale.
+    The function takes the cells of the pass and the scale's codes so far [B, L], and returns the hidden
+    states of those cells. A branch is run if it has a weight at this or a later scale.
     """
     scales = len(schedule.grids)
     ahead = {

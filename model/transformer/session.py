@@ -32,10 +32,11 @@ _MIN_SHARED_POSITIONS = 64
 
 @dataclass(frozen=True)
 class PreparedScale:
-    """The inputs that all passes of a scale share, because they depend only on the coarser scales."""
+    """The inputs that all passes of a scale share, because they do not depend on that scale's codes."""
 
     rows: Sequence[int]
     inputs_BLE: Tensor
+    """The input embeddings of all cells, without the part that comes from earlier passes."""
     positions: Sequence[Positions]
     """The RoPE positions [L, 3] of the scale's cells in each row."""
     coarse_BCHW: Tensor | None
@@ -161,7 +162,7 @@ class Session:
         if len(passes) > 1 and own_BL.shape[1] < length:
             raise ValueError(f"scale {scale} is predicted in passes, so its states depend on its own codes")
         prepared = self.prepare_scale(rows, codes_BN, schedule, scale, sum_BCHW)
-        if len(passes) == 1:
+        if len(passes) == 1:  # A single pass reads none of its scale's codes, so zeros stand in for them.
             return self.append_pass(prepared, passes[0], codes_BN.new_zeros(len(rows), length))
         states = [self.append_pass(prepared, cells, own_BL) for cells in passes]
         order_Q = copy_to_device(torch.from_numpy(np.argsort(np.concatenate(passes))), self.device)
@@ -178,38 +179,42 @@ class Session:
         """Compute the inputs of the next scale of each row, for the calls of `append_pass` that follow.
 
         `codes_BN` holds the codes of the coarser scales. `sum_BCHW` is the sum of their features, if the
-        caller has kept it.
+        caller has kept it. At scale 1, this also appends the model's beginning-of-text token to empty rows.
         """
         codes_BN, sources = copy_to_device(codes_BN, self.device), [self._sources.get(r) for r in rows]
-        visual, coarse_BCHW = self.model.visual, None
-        inputs_BLE = visual.block(codes_BN, schedule, scale, sources, sum_BCHW)
+        visual = self.model.visual
         if scale == 1:
+            inputs_BLE, coarse_BCHW = visual.block(codes_BN, schedule, scale), None
             self._begin(rows)
             positions = [text_positions(self._times[row], 1) for row in rows]
         else:
+            inputs_BLE, coarse_BCHW = visual.embed_coarser_scales(
+                codes_BN, schedule, scale, sources, sum_BCHW
+            )
             positions = self._cells(rows, schedule, scale)
-            if visual.passes:
-                coarse_BCHW = visual.resize_coarser_scales(codes_BN, schedule, scale, sum_BCHW)
         if visual.extra and "prompt" in visual.extra:
             inputs_BLE = inputs_BLE + visual.extra["prompt"](self._mean_texts(rows))[:, None]
-        return PreparedScale(rows, inputs_BLE, positions, coarse_BCHW)
+        return PreparedScale(rows, inputs_BLE, positions, coarse_BCHW if visual.passes else None)
 
-    def append_pass(self, scale: PreparedScale, cells: Indices, codes_BL: Tensor) -> Tensor:
+    def append_pass(self, prepared: PreparedScale, cells: Indices, codes_BL: Tensor) -> Tensor:
         """Append one pass (a group of a scale's cells that are sampled together) to each cached sequence.
 
         Returns the final hidden states [B, Q, E] of those cells. Call this for each pass in order.
 
         Args:
+            prepared: the result of `prepare_scale`.
             cells: the cells of the pass, from `list_pass_cells`.
             codes_BL: the codes of this scale. Only the codes of earlier passes affect the result.
         """
-        if scale.coarse_BCHW is None:
-            return self._extend(scale.rows, scale.inputs_BLE, scale.positions)
+        if prepared.coarse_BCHW is None:
+            return self._extend(prepared.rows, prepared.inputs_BLE, prepared.positions)
         earlier_BQE = self.model.visual.embed_pass(
-            scale.coarse_BCHW, copy_to_device(codes_BL, self.device), cells
+            prepared.coarse_BCHW, copy_to_device(codes_BL, self.device), cells
         )
-        inputs_BQE = scale.inputs_BLE[:, copy_to_device(torch.from_numpy(cells), self.device)] + earlier_BQE
-        return self._extend(scale.rows, inputs_BQE, [one[cells] for one in scale.positions])
+        inputs_BQE = (
+            prepared.inputs_BLE[:, copy_to_device(torch.from_numpy(cells), self.device)] + earlier_BQE
+        )
+        return self._extend(prepared.rows, inputs_BQE, [one[cells] for one in prepared.positions])
 
     def _mean_texts(self, rows: Sequence[int]) -> Tensor:
         """Return the mean embedding [B, E] of each row's text so far, or zeros for a row without text."""

@@ -5,7 +5,7 @@ small MLP that maps code features to the hidden width.
 
 Shapes: I images of one schedule, N tokens of an image, M positions of an image, P positions of several
 images, L labels, H x W cells of a grid, C width of a code's row, E hidden width, K residual convolutions of
-the tokenizer, F parameters of one convolution.
+the tokenizer, F parameters of one convolution, Q cells of a pass.
 """
 
 from __future__ import annotations
@@ -152,50 +152,50 @@ class VisualEmbedding(nn.Module):
         image's previous image, as returned by `summed`, or None. `sum_ICHW` is the sum of the coarser scales'
         `contribution`s, if the caller has kept it.
 
-        For a model with passes, the caller must add `embed_pass` to the cells of each pass.
+        After scale 1, a model with passes also needs the result of `embed_pass` added to each pass's cells.
         """
-        label_1E = self._labels([(scale, len(schedule.grids))])
         if scale == 1:
-            return self._marker(0, codes_IN) + label_1E
-        source_IMF = None
-        if any(source is not None for source in sources):
+            return self._marker(0, codes_IN) + self._labels([(scale, len(schedule.grids))])
+        return self.embed_coarser_scales(codes_IN, schedule, scale, sources, sum_ICHW)[0]
+
+    def embed_coarser_scales(
+        self,
+        codes_IN: Tensor,
+        schedule: ScaleSchedule,
+        scale: int,
+        sources: Sequence[Tensor | None],
+        sum_ICHW: Tensor | None,
+    ) -> tuple[Tensor, Tensor]:
+        """Resize the coarser scales' features to the grid of `scale`, and embed them as that scale's input.
+
+        Returns the embeddings [I, H * W, E] and the resized features [I, C, H, W]. `block` describes the
+        arguments, but `scale` must be at least 2.
+        """
+        grid, has_source = schedule.grids[scale - 1], any(source is not None for source in sources)
+        if self.accumulated or has_source:
             if sum_ICHW is None:
                 sum_ICHW = _sum(self.codebook(codes_IN), self._filters(), schedule, scale - 1)
-            source_IMF = optional_source_features(
-                sources, resize_by_area(sum_ICHW, schedule.grids[scale - 1])
-            )
-        features_ICHW = self.resize_coarser_scales(codes_IN, schedule, scale, sum_ICHW)
-        return self._connect(self._cells(features_ICHW, source_IMF)) + label_1E
-
-    def resize_coarser_scales(
-        self, codes_IN: Tensor, schedule: ScaleSchedule, scale: int, sum_ICHW: Tensor | None = None
-    ) -> Tensor:
-        """Return the features [I, C, H, W] from which a scale after the first is predicted, on its own grid.
-
-        With accumulated inputs, the features are the sum of all coarser scales, which the caller may pass as
-        `sum_ICHW`. Otherwise they are the code embeddings of the previous scale.
-        """
-        grid = schedule.grids[scale - 1]
+            features_ICHW = resize_by_area(sum_ICHW, grid)
+        source_IMF = optional_source_features(sources, features_ICHW) if has_source else None
         if not self.accumulated:
-            return _resample(_on_grid(self.codebook(codes_IN), schedule, scale - 1), grid)
-        if sum_ICHW is None:
-            sum_ICHW = _sum(self.codebook(codes_IN), self._filters(), schedule, scale - 1)
-        return resize_by_area(sum_ICHW, grid)
+            features_ICHW = _resample(_on_grid(self.codebook(codes_IN), schedule, scale - 1), grid)
+        label_1E = self._labels([(scale, len(schedule.grids))])
+        return self._connect(self._cells(features_ICHW, source_IMF)) + label_1E, features_ICHW
 
     def embed_pass(self, coarse_ICHW: Tensor, codes_IM: Tensor, cells: Indices) -> Tensor:
-        """Return the embeddings [I, P, E] that condition the cells of one pass on the earlier passes.
+        """Return the embeddings [I, Q, E] that condition the cells of one pass on the earlier passes.
 
         Args:
-            coarse_ICHW: the result of `resize_coarser_scales`.
+            coarse_ICHW: the resized features from `embed_coarser_scales`.
             codes_IM: the codes of this scale. Only the codes of earlier passes affect the result.
             cells: the cells of the pass, from `list_pass_cells`.
         """
         assert self.passes is not None
         own_ICHW = self.codebook(codes_IM).mT.reshape(coarse_ICHW.shape)
-        inputs_IPE: Tensor = self.passes(
+        inputs_IQE: Tensor = self.passes(
             self.passes.features(coarse_ICHW, own_ICHW, cells).to(own_ICHW.dtype)
         )
-        return inputs_IPE
+        return inputs_IQE
 
     def contribution(self, codes_IN: Tensor, schedule: ScaleSchedule, scale: int) -> Tensor:
         """Return the features [I, C, H, W] on the last grid that one scale adds to the sum of all scales."""
