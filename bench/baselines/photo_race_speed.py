@@ -2,8 +2,8 @@
 
     python -m bench.baselines.photo_race_speed TOKENIZER VAR_CHECKOUT
 
-The sizes and sampling settings come from the results of `photo_race.py`. The weights are random, because no
-model's amount of work depends on them. Run this on an idle machine.
+The sizes and sampling settings come from the results of `photo_race.py`. The weights are random, because the
+time does not depend on their values. Run this on an idle machine.
 
 Shapes: P latent channels, h w cells.
 """

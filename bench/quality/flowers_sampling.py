@@ -2,9 +2,9 @@
 
     python -m bench.quality.flowers_sampling DATA WORK [--model flowers-v2] [--dtype bfloat16]
 
-Settings are ranked by the kernel distance of their samples to the training photos. The search does not use
-the held-out photos, the seeds or the classifier with which `photos.py` scores the model. WORK keeps the
-images, so an interrupted search resumes.
+Settings are ranked by the kernel distance of their samples to the training photos. The search is independent
+of the test in `photos.py`: it uses other seeds, no held-out photos and no classifier. WORK keeps the images,
+so an interrupted search resumes.
 
 Shapes: N images, D width of an embedding.
 """
@@ -30,14 +30,14 @@ from bench.quality.photo_judges import (
 from bench.quality.photos import SAMPLES, list_prompts
 
 _SAMPLES_PER_TRIAL, _REFERENCE_PHOTOS = 100, 500
-_GRIDS = (
+_GUIDANCE_AND_TEMPERATURES = (
     *product([(1.2, 2), (1.5, 4), (2, 6)], [(0.6, 0.35), (0.6, 0.7), (0.9, 0.5), (0.9, 0.8)]),
-    # The best setting of the first grid is at its corner, so the second grid extends past that corner.
+    # The weakest guidance and lowest temperatures above did best, so these settings go further that way.
     *product([(1, 1.5), (1.2, 2)], [(0.6, 0.15), (0.35, 0.35), (0.35, 0.15)]),
 )
 _TRIALS: list[dict[str, Any]] = [
     {"guidance": guidance, "final_guidance": final_guidance, "temperature": first, "final_temperature": last}
-    for (guidance, final_guidance), (first, last) in _GRIDS
+    for (guidance, final_guidance), (first, last) in _GUIDANCE_AND_TEMPERATURES
 ]
 """The sampling settings that are compared. The first is the default of the recipe `photos`."""
 
@@ -70,5 +70,6 @@ if __name__ == "__main__":
     parser.add_argument("--model", default="flowers-v2", help="a shipped model or an export")
     parser.add_argument("--dtype", default="float32", help="bfloat16 is faster on a CPU with AMX")
     options = parser.parse_args()
-    figures = search_sampling(nextscale.load(options.model, dtype=options.dtype), options.data, options.work)
+    images_folder = options.work / f"{Path(options.model).name}-{options.dtype}"
+    figures = search_sampling(nextscale.load(options.model, dtype=options.dtype), options.data, images_folder)
     write_result("flowers-sampling", figures, ["diffusers", "torch", "transformers"])

@@ -128,7 +128,7 @@ def measure_recipe(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def measure_clothes(args: argparse.Namespace) -> dict[str, Any]:
-    """Score a model that `--recipe photos` trained on clothes, and real photos that it has not seen.
+    """Score the samples of a model that `--recipe photos` trained on clothes. Score real photos too.
 
     DATA is the folder `test` of github.com/alexeygrigorev/clothing-dataset-small.
     """
