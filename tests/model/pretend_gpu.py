@@ -88,6 +88,14 @@ class PretendGpu:
         self._storages.remove(key)
         self.allocated -= size
 
+    def _describe_saved_tensor(self, tensor: Tensor) -> dict[str, Any]:
+        """Return the metadata that gradient checkpointing compares between a tensor and its recomputation.
+
+        torch saves tensors inside its own calls, where `_Functions` is inactive and `device` says `cpu`.
+        """
+        device = CUDA if self.holds(tensor) else tensor.device
+        return {"shape": tensor.shape, "dtype": tensor.dtype, "device": device}
+
     def _empty_cache(self) -> None:
         self.reserved = self.allocated
 
@@ -130,6 +138,10 @@ class PretendGpu:
             patch("torch.nn.attention.flex_attention.create_block_mask", _create_block_mask),
             patch("torch.nn.attention.flex_attention.flex_attention", _flex_attention),
             patch("torch._C._group_tensors_by_device_and_dtype", _group_tensors),
+            patch.dict(
+                "torch.utils.checkpoint._allowed_determinism_checks_to_fns",
+                default=self._describe_saved_tensor,
+            ),
             # Jobs change these switches for their whole process.
             torch.backends.cudnn.flags(enabled=True),
             torch.compiler.set_stance("force_eager"),

@@ -7,6 +7,7 @@ import pytest
 import torch
 from tests.model.pretend_gpu import CUDA, pretend_gpu
 from torch import nn
+from torch.utils.checkpoint import CheckpointError, checkpoint
 
 
 @pytest.fixture
@@ -130,3 +131,12 @@ def test_memory_stays_reserved_until_the_cache_is_emptied_and_can_run_out(gpu):
     assert torch.cuda.memory_reserved() == 400
     with pytest.raises(torch.OutOfMemoryError):
         kept.repeat(200)
+
+
+def test_gradient_checkpointing_works_and_notices_a_changed_device(gpu):
+    x = torch.arange(4.0, device="cuda").requires_grad_()
+    checkpoint(torch.square, x, use_reentrant=False).sum().backward()
+    assert x.grad.tolist() == [0, 2, 4, 6]
+    devices = iter(["cuda", "cpu"])
+    with pytest.raises(CheckpointError, match="different metadata"):
+        checkpoint(lambda y: y.to(next(devices)).square(), x, use_reentrant=False).sum().backward()
