@@ -7,6 +7,7 @@ import runpy
 from dataclasses import fields, replace
 from itertools import accumulate
 from typing import get_args
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -51,12 +52,24 @@ TOKENIZER = replace(
 
 
 def real_peak(work):
-    """Bytes, with the work space inside of operations."""
-    with torch.profiler.profile(
-        activities=[torch.profiler.ProfilerActivity.CPU], profile_memory=True
-    ) as seen:
+    """Return the peak memory of `work` in bytes, including the work space inside of operations.
+
+    The profiler misses memory that another thread frees, and gloo's thread sometimes holds the last reference
+    to a buffer. Collectives change nothing in a group of one process, so they are skipped.
+    """
+
+    def skip(*_args, **_kwargs):  # A mock would keep its arguments alive.
+        assert dist.get_world_size() == 1
+
+    with (
+        patch.multiple(dist, all_reduce=skip, broadcast=skip),
+        torch.profiler.profile(activities=[torch.profiler.ProfilerActivity.CPU], profile_memory=True) as seen,
+    ):
         work()
-    changes = [event for event in seen.profiler.kineto_results.events() if event.name() == "[memory]"]
+    events = seen.profiler.kineto_results.events()
+    collectives = {event.name() for event in events if event.name().startswith("c10d::")}
+    assert not collectives, "These collectives must be skipped too, or the peak depends on thread timing."
+    changes = [event for event in events if event.name() == "[memory]"]
     return max(accumulate(event.nbytes() for event in sorted(changes, key=lambda event: event.start_ns())))
 
 
