@@ -76,6 +76,7 @@ def run(spec: JobSpec[TypicalSettings], report: Reporter) -> Manifest:
     catalogue, changed = kept_rows(marked), marked.filter(pc.not_equal(marked["status"], "kept"))
     rows = [measured[source] for source in catalogue["source"].to_pylist()]
     catalogue = _apply_quotas(_add_crops(catalogue, rows, spec.settings.crop), rows, spec.settings.max_images)
+    _report_empty_classes(report, catalogue)
     output, scored = Output(spec.output), only_input(spec, "t2i/scored")
     show_decided(output, report, catalogue, scored, lambda row: f"{row[TYPICALITY]:.2f}")
     cropped = kept_rows(catalogue).filter(pc.field(CROP[-1]).is_valid())
@@ -149,6 +150,16 @@ def _apply_quotas(catalogue: pa.Table, rows: Sequence[Row], max_images: int | No
             details[number] = f"rank {rank} of {len(numbers)}, the quota is {quotas[name]}"
     catalogue = set_column(catalogue, TYPICALITY, typicality.tolist(), pa.float64())
     return reject(catalogue, [detail and ATYPICAL for detail in details], details)
+
+
+def _report_empty_classes(report: Reporter, catalogue: pa.Table) -> None:
+    """Log a warning if there are more classes than photos to keep, so that some classes keep no photo."""
+    classes = set(map(name_class, catalogue["source"].to_pylist()))
+    if empty := classes - set(map(name_class, kept_rows(catalogue)["source"].to_pylist())):
+        report.log(
+            f"No photo is kept from {len(empty):,} of {len(classes):,} folders. "
+            f"Raise curation.t2i.main_subject.max_images to at least {len(classes)}, or merge folders."
+        )
 
 
 def _show_crops(output: Output, report: Reporter, cropped: pa.Table, scored: str) -> None:

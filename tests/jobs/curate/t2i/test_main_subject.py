@@ -128,7 +128,7 @@ def start_project(folder, encoder, **section):
 
 
 @pytest.mark.usefixtures("ray_session")
-def test_a_run_crops_the_subjects_and_rejects_the_odd_photo(published, tmp_path):
+def test_a_run_crops_the_subjects_and_rejects_the_odd_photo(published, tmp_path, capfd):
     for name in ("daisy", "few"):
         (tmp_path / "photos" / name).mkdir(parents=True)
     for number, centre in enumerate(CENTRES):
@@ -162,6 +162,10 @@ def test_a_run_crops_the_subjects_and_rejects_the_odd_photo(published, tmp_path)
     assert "t2i/located" in [one.asset for one in whole.run("t2i/captioned").outputs if one.reused]
     (folder,) = whole.folders("t2i/captioned")
     assert sum((image.width, image.height) == (360, 240) for image in images_in(folder)) == 7
+
+    assert "No photo is kept" not in capfd.readouterr().err
+    start_project(tmp_path, published(DINOV2), max_images=1).run("t2i/typical")
+    assert "No photo is kept from 1 of 2 folders" in capfd.readouterr().err
 
 
 @pytest.mark.integration
