@@ -102,4 +102,5 @@ lock:  ## update requirements.lock after changing dependencies in pyproject.toml
 record-release: setup  ## at a release: record what later versions must keep; see CONTRIBUTING.md
 	$(BIN)/python tests/releases/fingerprints.py
 	$(BIN)/python tests/releases/interface.py
+	$(BIN)/python tests/releases/resolved_recipes.py
 	PYTHONPATH=tests $(BIN)/python tests/releases/make_home.py

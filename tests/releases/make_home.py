@@ -3,6 +3,7 @@
 The release runs `recipe.yaml`, generates an image, and exports its model if it can. Since 0.2.0, it also
 trains a LoRA on that export as a pinned hub model, and fits `folder` to the images, each in its own home.
 Since 0.3.0, it also runs `photos` with a tiny autoencoder, in a home that has forgotten one image.
+Since 0.4.0, it also trains with passes on a table, labels that model, and leaves a sweep in the home's queue.
 The project is stored as `<version>.tar.xz` beside this file. Never make an archive again with newer code.
 """
 
@@ -16,15 +17,21 @@ from fnmatch import fnmatch
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 import torch
 from autoencoders import save_autoencoder
-from old_homes import FITTED, FORGOTTEN_PHOTO, HUB_NAME, PHOTOS, PROMPT, TUNED
+from fastapi.testclient import TestClient
+from old_homes import FITTED, FORGOTTEN_PHOTO, HUB_NAME, PASSES, PHOTOS, PROMPT, QUEUED, TUNED
 from PIL import Image, ImageDraw
 from stand_in_hub import stand_in_hub
 from transformers import Qwen2Config, Qwen2ForCausalLM
 
 from nextscale import __version__
+from nextscale.pipelines.pages.app import create_app, open_site
+from nextscale.pipelines.pages.launch_queue import LaunchQueue
+from nextscale.pipelines.workspace.home import resume
 
 HERE = Path(__file__).parent
 COMMAND = str(Path(sys.executable).with_name("nextscale"))
@@ -67,6 +74,22 @@ def write_photos() -> None:
     save_autoencoder(PROJECT / "autoencoder")
 
 
+def write_table() -> None:
+    """Write the photos into a Parquet table, with their folder as their caption."""
+    paths = sorted((PROJECT / "photos").rglob("*.png"))
+    columns = {"jpg": [one.read_bytes() for one in paths], "text": [one.parent.name for one in paths]}
+    (PROJECT / "table").mkdir()
+    pq.write_table(pa.table(columns), PROJECT / "table/photos.parquet")
+
+
+def queue_sweep(home: str) -> None:
+    """Launch a sweep from the web UI, while its queue starts nothing."""
+    with pytest.MonkeyPatch.context() as patch, resume(home).open_instance() as instance:
+        patch.setattr(LaunchQueue, "advance", lambda _: None)
+        with open_site(home, instance) as site:
+            TestClient(create_app(site)).post("/training/launch", data=QUEUED).raise_for_status()
+
+
 def fix_modification_times() -> None:
     for path in PROJECT.rglob("*"):
         os.utime(path, (MODIFIED, MODIFIED))
@@ -78,6 +101,8 @@ def main(version: str = __version__, nextscale: str = COMMAND) -> None:
     has_photos = not version.startswith(("0.1.", "0.2."))
     if has_photos:
         write_photos()
+    if has_passes := has_photos and not version.startswith("0.3."):
+        write_table()
     fix_modification_times()
 
     def call(*arguments: str) -> None:
@@ -105,6 +130,12 @@ def main(version: str = __version__, nextscale: str = COMMAND) -> None:
         call("run", *PHOTOS)
         call("generate", "roses photo", "-o", "photo.png", "--home=photos-home")
         call("export", "-o", "photos-exported", "--home=photos-home")
+    if has_passes:
+        call("run", *PASSES)
+        call("label", "first", "--pin", "--home=passes-home")
+        call("generate", "roses", "-o", "passes.png", "--home=passes-home")
+        call("export", "-o", "passes-exported", "--home=passes-home")
+        queue_sweep(str(PROJECT / "passes-home"))
     store(version)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from nextscale.pipelines.cli.main import app
 
-RELEASES = ("0.1.0", "0.1.1", "0.2.0", "0.3.0")
+RELEASES = ("0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0")
 RECIPE = ("--recipe", "recipe.yaml")
 PROMPT = "a red circle"
 
@@ -49,6 +49,16 @@ PHOTOS = (
     "--set=metrics=null",
 )
 FORGOTTEN_PHOTO = "roses/15.png"
+PASSES = (
+    "--home=passes-home",
+    *PHOTOS[1:],
+    "--set=sources.t2i={kind: table, uri: ./table, columns: {image: jpg, caption: text}}",
+    "--set=model.passes=4",
+    "--name=first",
+    "--note=trained with passes",
+)
+QUEUED = {"stage": "pretrain", "learning_rate": "1e-3, 3e-3", "name": "queued"}
+"""The launch form of a sweep that still waits in the queue of `passes-home`."""
 
 
 @cache

@@ -19,6 +19,7 @@ from tests.releases.old_homes import (
     FITTED,
     FORGOTTEN_PHOTO,
     HUB_NAME,
+    PASSES,
     PHOTOS,
     PROMPT,
     RECIPE,
@@ -36,6 +37,8 @@ from nextscale.jobs.curate.t2i import score as score_job
 from nextscale.jobs.formats.token_readers import DocumentReader, PackReader
 from nextscale.jobs.pack import run as pack_job
 from nextscale.pipelines.pages.app import create_app, open_site
+from nextscale.pipelines.pages.launch_queue import LaunchQueue
+from nextscale.pipelines.pages.launch_request import prepare_command
 from nextscale.pipelines.workspace.drafting import begin, draft
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.trained import find_trained
@@ -44,8 +47,8 @@ LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]
 NOBODY = 65534
 MADE_IN = "/var/tmp/project"
 
-KEPT_IMAGES = {"0.1.0": 23, "0.1.1": 23, "0.2.0": 23, "0.3.0": 15}
-"""Of the 24 images in each home, one is too small, and 0.3.0 also rejected the eight squares as `solid`."""
+KEPT_IMAGES = {"0.1.0": 23, "0.1.1": 23, "0.2.0": 23, "0.3.0": 15, "0.4.0": 15}
+"""Of the 24 images in each home, one is too small, and from 0.3.0 on the eight squares are `solid`."""
 
 UNRECORDED = ("0.1.0", "0.1.1")
 """The releases that kept no record of recipes: their homes are migrated."""
@@ -83,7 +86,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     theirs = (old.home / "recipes/current.yaml").read_text()
     stored, outputs, kept = old.files(), old.status(), KEPT_IMAGES[old.release]
     outdated = {key for key, one in outputs.items() if one["state"] == "outdated"}
-    assert outdated == (set(outputs) if old.release == "0.1.0" else {"t2i/scored"})
+    assert outdated == {"0.1.0": set(outputs), "0.4.0": set()}.get(old.release, {"t2i/scored"})
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])
@@ -135,6 +138,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
         ("0.1.1", "23 [41, 13, 23, 41, 1] (1, 3, 32, 32)"),
         ("0.2.0", "23 2 2 (32, 32) True"),
         ("0.3.0", "15 {4} (32, 32) True <class 'str'>"),
+        ("0.4.0", "trained with passes True 16 photos.parquet (32, 32) {'fresh'}"),
     ],
 )
 def test_a_program_prints_what_it_printed_with_its_release(open_project, capfd, release, printed):
@@ -144,7 +148,7 @@ def test_a_program_prints_what_it_printed_with_its_release(open_project, capfd, 
     assert capfd.readouterr().out == f"{printed}\n"
 
 
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0"])
 def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monkeypatch, tmp_path, release):
     old = open_project(release)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
@@ -158,7 +162,7 @@ def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monk
     assert (config["base_model_name_or_path"], config["revision"]) == (HUB_NAME, commit)
 
 
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0"])
 def test_a_home_keeps_its_fit(open_project, release):
     old = open_project(release)
     fit = Path("fitted/recipes/fit.json").read_bytes()
@@ -167,10 +171,11 @@ def test_a_home_keeps_its_fit(open_project, release):
     assert resume("fitted").recipe.levels["256"].cell == 8
 
 
-def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(open_project):
-    old = open_project("0.3.0")
+@pytest.mark.parametrize(("release", "scored"), [("0.3.0", "outdated"), ("0.4.0", "fresh")])
+def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(open_project, release, scored):
+    old = open_project(release)
     states = {one["asset"]: one["state"] for one in old.json("status", "--home=photos-home")["assets"]}
-    assert (states.pop("t2i/scored"), set(states.values())) == ("outdated", {"fresh"})
+    assert (states.pop("t2i/scored"), set(states.values())) == (scored, {"fresh"})
     assert all(one["reused"] for one in old.json("run", *PHOTOS)["assets"])
     old("generate", "roses photo", "--home=photos-home", "-o", "now.png")
     assert pixels("now.png") == pixels("photo.png")
@@ -183,6 +188,26 @@ def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(ope
     old("run", *PHOTOS, "--select=t2i/captioned")
     assert "forgotten" in old("trace", "tulips/copy.png", "--home=photos-home")
     assert "forgotten" not in old("trace", "tulips/00.png", "--home=photos-home")
+
+
+def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project):
+    old = open_project("0.4.0")
+    assert {one["state"] for one in old.json("status", "--home=passes-home")["assets"]} == {"fresh"}
+    for command in (PASSES, ["--home=passes-home"]):
+        assert all(one["reused"] for one in old.json("run", *command)["assets"])
+    (model,) = old.json("models", "--home=passes-home")["models"]
+    assert (model["name"], model["note"], model["pinned"]) == ("first", "trained with passes", True)
+    old("generate", "roses", "--model=first", "--home=passes-home", "-o", "now.png")
+    assert pixels("now.png") == pixels("passes.png")
+
+    home = os.path.abspath("passes-home")
+    requests = LaunchQueue(home, start=None, is_busy=None).read()
+    assert [one.name for one in requests] == ["queued-1e-3", "queued-3e-3"]
+    assert "training/pretrain" in [
+        one["asset"]
+        for one in old.json(*prepare_command(home, requests[0]), "--home=passes-home")["assets"]
+        if not one["reused"]
+    ]
 
 
 def browse_models(home):
