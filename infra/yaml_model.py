@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import difflib
 import re
-from collections.abc import Iterator
+from collections.abc import Container, Iterator, Mapping
 from copy import deepcopy
 from fnmatch import fnmatch
 from functools import lru_cache
@@ -65,12 +65,15 @@ def _validate(
     data: dict[str, Any],
     typed: dict[str, str],
     context: dict[str, Any],
+    places: Mapping[str, str] | None = None,
 ) -> M:
     """Validate a YAML file's values against a pydantic model, and return the model or raise a `UserError`.
 
     `data` holds the file's values with the `--set` overrides `typed` applied. Two kinds of error are repaired
     in `data` itself. Keys are dropped if an override of their section's `kind` made them invalid. A value
     that should be a string gets back the text that the user wrote.
+
+    `places` says where each override in `typed` came from, if that is not the present command's `--set`.
     """
     while True:
         try:
@@ -78,10 +81,10 @@ def _validate(
         except ValidationError as error:
             errors = error.errors()
             if not (
-                _drop_keys_of_replaced_kind(errors, data, typed)
+                _drop_keys_of_replaced_kind(errors, data, typed, places or {})
                 or _restore_typed_text(errors, node, data, typed)
             ):
-                raise _explain(errors, model, path, node, data, typed) from error
+                raise _explain(errors, model, path, node, data, typed, places or {}) from error
 
 
 @lru_cache(maxsize=16)  # Servers read the recipe again for every request.
@@ -191,9 +194,9 @@ def _set(data: dict[str, Any], key: str, value: Any) -> None:
 
 
 def _drop_keys_of_replaced_kind(
-    errors: list[ErrorDetails], data: dict[str, Any], typed: dict[str, str]
+    errors: list[ErrorDetails], data: dict[str, Any], typed: dict[str, str], earlier: Container[str]
 ) -> bool:
-    """Delete the file's keys that became invalid because an override changed their section's `kind`.
+    """Delete the keys of the file or of `earlier` overrides that became invalid with their section's `kind`.
 
     An example is `--set source.kind=other`. Returns whether any key was deleted from `data`.
     """
@@ -204,7 +207,8 @@ def _drop_keys_of_replaced_kind(
         *group, last = _strip_tags(list(error["loc"]), data)
         tag = error["loc"][-2:-1]
         is_changed = any((text,) == tag and key.split(".")[:-1] == group for key, text in typed.items())
-        if is_changed and ".".join(map(str, [*group, last])) not in typed:
+        dotted = ".".join(map(str, [*group, last]))
+        if is_changed and (dotted not in typed or dotted in earlier):
             del _get(data, group)[last]
             found = True
     return found
@@ -262,6 +266,7 @@ def _explain(
     node: yaml.Node | None,
     data: dict[str, Any],
     typed: dict[str, str],
+    places: Mapping[str, str],
 ) -> UserError:
     # A misspelt key causes both an unknown-key and a missing-key error, and the first is more helpful. For a
     # union, the deepest error belongs to the member that the user meant.
@@ -272,14 +277,19 @@ def _explain(
     if error["type"] == "union_tag_invalid":
         plain.append(str(context["discriminator"]).strip("'"))
     dotted = ".".join(str(part) for part in plain)
-    override = next((key for key in typed if f"{dotted}.".startswith(f"{key}.")), None)
+    override = next((key for key in reversed(typed) if f"{dotted}.".startswith(f"{key}.")), None)
     if override is not None and not _is_yaml(typed[override]):
         return UserError(f"the value of {override!r} is not valid YAML", "--set")
     # An override also creates the groups above its key, such as `pretrain` for `pretrain.steps`.
     group = plain[:-1] if error["type"] == "missing" else plain
     prefix = "".join(f"{part}." for part in group)
-    below = None if _is_written(node, group) else next((key for key in typed if key.startswith(prefix)), None)
-    place = f"{path}:{_line(node, plain)}" if override is None and below is None else "--set"
+    below = (
+        None
+        if _is_written(node, group)
+        else next((key for key in reversed(typed) if key.startswith(prefix)), None)
+    )
+    blamed = [key for key in typed if key in (override, below)]
+    place = places.get(blamed[-1], "--set") if blamed else f"{path}:{_line(node, plain)}"
     if error["type"] == "extra_forbidden":
         known = _known_keys(model, location[:-1])
         close = _find_key_in_other_sections(model, dotted)

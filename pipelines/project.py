@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from nextscale.assets.home.history.recipes import CURRENT
 from nextscale.assets.home.project import Project
@@ -14,6 +16,9 @@ from nextscale.infra.plugins.trust import trust
 from nextscale.infra.settings import RECIPE_VARIABLE, dagster_home, resolve_home
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.recipe import Recipe
+
+if TYPE_CHECKING:
+    from nextscale.pipelines.workspace.home import Workspace
 
 DEMO_RECIPE = str(Path(__file__).parent / "recipes" / "demo.yaml")
 
@@ -39,14 +44,30 @@ def _is_stored(path: str) -> bool:
 
 def project_from_environment() -> Project:
     """Load the project whose home and recipe are named by NEXTSCALE_HOME and NEXTSCALE_RECIPE."""
-    is_own = _is_stored(os.environ.get(RECIPE_VARIABLE, ""))
-    return Project(load_recipe(), resolve_home(), change_stage=_change_stage if is_own else None)
+    path, recipe = os.environ.get(RECIPE_VARIABLE, ""), load_recipe()
+    if _is_stored(path):
+        return Project(recipe, resolve_home(), change_stages=_change_stages)
+    if recipe.fit is None:
+        return Project(recipe, resolve_home())
+    from nextscale.pipelines.workspace.fit import draft_with_fit
+
+    workspace = draft_with_fit(None, path)
+    return Project(workspace.recipe, workspace.home, around_step=contextmanager(partial(_store, workspace)))
 
 
-def _change_stage(stage: str, given: Mapping[str, Any]) -> Recipe:
+def _store(workspace: Workspace) -> Iterator[None]:
+    """Store a recipe before a step, so that its fit stays the same when the images or the machine change."""
+    workspace.keep_recipe()
+    yield
+
+
+def _change_stages(changes: Mapping[str, Mapping[str, Any]], stores: bool) -> Recipe:
     from nextscale.pipelines.workspace.fit import draft_with_fit
     from nextscale.pipelines.workspace.retrain import overrides_of
 
-    workspace = draft_with_fit(None, None, overrides_of(load_recipe(), stage, given))
-    workspace.keep_recipe()
+    recipe = load_recipe()
+    overrides = [one for stage, given in changes.items() for one in overrides_of(recipe, stage, given)]
+    workspace = draft_with_fit(None, None, overrides)
+    if stores:
+        workspace.keep_recipe()
     return workspace.recipe

@@ -1,7 +1,7 @@
 """This module defines the settings that users can enter in Dagster's launchpad when they start a training.
 
 Runtime settings are not part of any fingerprint, and apply to one run only. Hyperparameters are saved in the
-home's recipe. The training that is launched is therefore always the one that the recipe describes.
+home's recipe once their training has succeeded, so a launch that fails or is cancelled changes nothing.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ HELP = (
 )
 _WITH_HYPERPARAMETERS = (
     "Runtime settings apply to this run only. Hyperparameters that you add, such as `learning_rate`, are "
-    "stored in the home's recipe. The model that was trained with the previous values is kept."
+    "stored in the home's recipe if the training succeeds. The model with the previous values is kept."
 )
 _HYPERPARAMETERS: dict[str, tuple[Any, str]] = {
     "learning_rate": (NUMBER, "Peak learning rate."),
@@ -66,21 +66,33 @@ def form(asset: JobAsset, recipe: Recipe, hyperparameters: bool = False) -> dg.F
 
 
 def apply_launch_hyperparameters(project: Project, run_config: Mapping[str, Any]) -> Project:
-    """Save the hyperparameters in a run's config to the home's recipe, and return the updated project.
+    """Return the project with the hyperparameters in a run's config. The home's recipe stays as it is.
 
     Every step of the run must call this, so that all steps use the same recipe.
 
     Raises:
         UserError: a value is not allowed.
     """
+    if project.change_stages and (changes := _read_hyperparameters(project, run_config)):
+        return replace(project, recipe=project.change_stages(changes, False))
+    return project
+
+
+def store_launch_hyperparameters(project: Project, run_config: Mapping[str, Any], finished: str) -> None:
+    """Save a run's hyperparameters in the home's recipe, if `finished` is the last training they change."""
+    changes = _read_hyperparameters(project, run_config)
+    if project.change_stages and changes and finished == f"training/{list(changes)[-1]}":
+        project.change_stages(changes, True)
+
+
+def _read_hyperparameters(project: Project, run_config: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
+    changes = {}
     for stage in project.recipe.stages:
         step = project.namespace.key(f"training/{stage}").to_python_identifier()
         config = run_config.get("ops", {}).get(step, {}).get("config", {})
-        if project.change_stage and (
-            given := {key: _convert(key, config[key]) for key in _HYPERPARAMETERS if key in config}
-        ):
-            project = replace(project, recipe=project.change_stage(stage, given))
-    return project
+        if given := {key: _convert(key, config[key]) for key in _HYPERPARAMETERS if key in config}:
+            changes[stage] = given
+    return changes
 
 
 def _convert(key: str, value: Any) -> Any:

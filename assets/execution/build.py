@@ -20,7 +20,12 @@ import dagster as dg
 from nextscale.assets.checks import Check, Verdict
 from nextscale.assets.compat.legacy_outputs import is_exempt_from_checks, is_stand_in, retire_legacy_outputs
 from nextscale.assets.compat.old_checks import old_check_results, old_check_specs
-from nextscale.assets.execution.at_launch import apply_launch_hyperparameters, form, with_given
+from nextscale.assets.execution.at_launch import (
+    apply_launch_hyperparameters,
+    form,
+    store_launch_hyperparameters,
+    with_given,
+)
 from nextscale.assets.execution.before_training import (
     PREVIEW_JOB,
     describe_data,
@@ -121,7 +126,7 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
         ]
         + old_check_specs(asset.key, names.key(asset.key)),
         code_version=asset.code_version(project.recipe),
-        config_schema=form(asset, project.recipe, project.change_stage is not None),
+        config_schema=form(asset, project.recipe, project.change_stages is not None),
         metadata={"job": asset.job, "recipe": project.recipe.name},
         kinds={"ray", *_KINDS.get(asset.group, ())},
         pool=names.pool(pool_of(asset)),
@@ -134,6 +139,8 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
                     own = next(one for one in job_assets(launched.recipe) if one.key == asset.key)
                 launched = pin_listings_of_run(launched, context.instance, context.run)
                 result = _materialize(replace(own, checks=asset.checks), launched, context)
+                if launched is not project and (result.tags or {}).get(CHECKS_TAG) == "passed":
+                    store_launch_hyperparameters(project, context.run.run_config, asset.key)
             yield result
         except StoppedError as stop:
             # After a `Failure`, Dagster would go on with the run's other steps.

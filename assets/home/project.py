@@ -49,8 +49,8 @@ class Project:
 
     It prepares the home and the process if no nextscale command has done so.
     """
-    change_stage: Callable[[str, Mapping[str, Any]], Recipe] | None = None
-    """A function that saves new hyperparameters for a stage in the home's recipe, and returns the new recipe.
+    change_stages: Callable[[Mapping[str, Mapping[str, Any]], bool], Recipe] | None = None
+    """A function that returns the home's recipe with new hyperparameters by stage, and stores it if told to.
 
     It is None if the recipe is the user's own file.
     """

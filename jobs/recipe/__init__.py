@@ -3,7 +3,7 @@
 Start with the class `Recipe` in this file. It combines the sections, which are pydantic models defined next
 to their jobs, and validates the references between them. Before validation, `inherited.py` fills in values
 from a pretrained model, `formats.py` applies the defaults of older releases, and `added_stages.py` checks the
-stages that `--set` adds. `schema.py` generates the JSON Schema.
+stages that `--set` adds. `merge.py` merges a recipe's layers, and `schema.py` generates the JSON Schema.
 
 A *family* is a task type, such as `t2i`. A *level* is a training resolution. A *portion* is a set of
 documents with its own token share in a stage's mixture. A *home* is a project's output directory.
@@ -45,7 +45,9 @@ from nextscale.jobs.extract.settings import FrameLevel, Tokens
 from nextscale.jobs.models.card_settings import Card
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.recipe.added_stages import adapt_packing_defaults, check_added_stages
-from nextscale.jobs.recipe.formats import FORMAT, upgrade
+from nextscale.jobs.recipe.fit_section import FitSection
+from nextscale.jobs.recipe.formats import DEFAULT_FORMAT, upgrade
+from nextscale.jobs.recipe.formats import FORMAT as FORMAT
 from nextscale.jobs.recipe.inherited import inherit
 from nextscale.jobs.recipe.nightly_section import Nightly
 from nextscale.jobs.recipe.variants_section import Seeds, Variants
@@ -70,14 +72,16 @@ class Curation(Section):
     """Text-to-image data: filters, deduplication, topic balancing and captions."""
     understanding: UnderstandingCuration | None = None
     """Image understanding (VQA and captioning) data, from curated images and `sources.understanding`; null:
-    none."""
+    none. From format 3 on, the default is `{}` if that source is set."""
     edit: EditCuration | None = None
-    """Image editing data, from `sources.edit` and synthesised from curated images; null: none."""
+    """Image editing data, from `sources.edit` and synthesised from curated images; null: none. From format
+    3 on, the default is `{}` if that source is set."""
     subject: SubjectCuration = SubjectCuration()
     video: VideoCuration = VideoCuration()
     text: TextCuration = TextCuration()
     thinking: ThinkingCuration | None = None
-    """Chain-of-thought data, from curated images and `sources.thinking`; null: none."""
+    """Chain-of-thought data, from curated images and `sources.thinking`; null: none. From format 3 on, the
+    default is `{}` if that source is set."""
     redact: Redaction | None = Field(default=None, exclude_if=is_none)
     """Redacts e-mail addresses and phone numbers (PII) in all families' documents; null: no redaction."""
     blur_faces: FaceBlur | None = Field(default=None, exclude_if=is_none)
@@ -91,9 +95,9 @@ SampleId = Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
 class Recipe(Section):
     """The configuration of a whole project. Every output is a function of the recipe and its sources."""
 
-    format: int = FORMAT
-    """The recipe format, which decides the defaults. 1: those of release 0.1.0; 2: those of 0.1.1 and later.
-    See docs/upgrading.md.
+    format: int = DEFAULT_FORMAT
+    """The recipe format, which decides the defaults. 1: those of release 0.1.0; 2: those of 0.1.1 to 0.4.0;
+    3: today's, for new recipes. See docs/upgrading.md.
     """
     name: str
     """The project's name, shown in the UI and the model card."""
@@ -166,6 +170,8 @@ class Recipe(Section):
     """The times at which Dagster's schedule `nightly` updates the packs, once enabled: docs/scheduling.md."""
     forgotten: list[SampleId] = Field(default_factory=list)
     """Sample ids to exclude from all packs. `nextscale forget` adds to a separate list in the home."""
+    fit: FitSection | None = Field(default=None, exclude=True)
+    """The ways in which a run adapts this recipe to the machine, the data and the base model; null: none."""
 
     @model_validator(mode="after")
     def _check_level_and_stage_names(self) -> Self:
@@ -183,6 +189,10 @@ class Recipe(Section):
         for name, stage in self.stages.items():
             families = {str(portion.family) for portion in stage.portions.values()}
             if missing := sorted(families - self._curated_families()):
+                if off := [one for one in missing if one in self.sources.given()]:
+                    raise ValueError(
+                        f"stages.{name} mixes {off[0]}, but curation.{off[0]} is null. Set it to {{}}"
+                    )
                 known = ", ".join(sorted(self._curated_families()))
                 raise ValueError(f"stages.{name} mixes {', '.join(missing)}, but the sources provide {known}")
         if unknown := sorted(set(self.evaluation.stages) - set(self.trainings)):
@@ -352,8 +362,10 @@ class Recipe(Section):
         values = inherit(with_one_length(values, overridden), written, context.get("home"), overridden)
         values, notices = upgrade(values, context)
         notices += check_added_stages(values, written, overridden)
-        recipe = handler(adapt_packing_defaults(values, written, overridden))
-        for notice in notices:
+        recipe = handler(
+            adapt_packing_defaults(values, written, overridden, context.get("given", overridden))
+        )
+        for notice in () if context.get("is_quiet") else notices:
             warn(notice)
         return recipe
 
@@ -489,7 +501,7 @@ class Recipe(Section):
 def read_recipe(
     path: str, overrides: list[str] | None = None, assumed_format: int | None = None, home: str | None = None
 ) -> Recipe:
-    """Read and validate a recipe from a YAML file, in any supported format version.
+    """Read and validate a recipe from a YAML file, in any supported format version. No fit is applied.
 
     Args:
         path: the path of a local YAML file.

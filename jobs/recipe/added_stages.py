@@ -66,14 +66,17 @@ def check_added_stages(
     return notices
 
 
-def adapt_packing_defaults(values: Values, written: Mapping[str, Any], overridden: Collection[str]) -> Values:
+def adapt_packing_defaults(
+    values: Values, written: Mapping[str, Any], overridden: Collection[str], given: Collection[str]
+) -> Values:
     """Return the recipe's values after each stage has inherited packing settings from the previous stage.
 
     No stage may hold out more than the previous one, so a `held_out` that the user did not choose is lowered
     to that limit. A stage added by an override also inherits `min_balance`, which depends on the amount of
     data. Neither rule changes the fingerprint of a recipe that is valid without this function.
 
-    The arguments are the same as for `check_added_stages`, and are not modified.
+    `given` has the keys of `overridden` that the present command sets, whose values are never lowered. The
+    other arguments are the same as for `check_added_stages`. None is modified.
     """
     if not isinstance(values.get("stages"), dict):
         return values
@@ -88,7 +91,7 @@ def adapt_packing_defaults(values: Values, written: Mapping[str, Any], overridde
             packing = {"min_balance": balance} | packing
         # A home's stored recipe spells out every default, so a value in the file may not be the user's
         # choice. Such a value is lowered too when an override lowers the limit.
-        follows = is_limit_overridden and not _overrides_held_out(overridden, name)
+        follows = is_limit_overridden and not _overrides_held_out(given, name)
         if _held_out(stages[name]) > limit and ("held_out" not in packing or follows):
             packing = packing | {"held_out": limit}
         stages[name] = stages[name] | {"packing": packing}

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -19,12 +19,13 @@ from typing import Any
 import yaml
 from pydantic import BaseModel, Field, field_validator
 
+from nextscale.infra.families import FAMILY_SPECS
 from nextscale.infra.notices import Notice, OldSpelling
 
-FORMAT = 2
+FORMAT = 3
 """The newest recipe format version."""
 
-_DEFAULT_FORMAT = 2
+DEFAULT_FORMAT = 2
 """The format assumed for a recipe that has no `format` key and whose other keys do not reveal one."""
 
 _SOURCES = ("sources.*", "sources.*.parts.*")
@@ -104,6 +105,45 @@ _CHANGES = {
         rewrites=(_convert_yaml_numbers, _without_idle_repeats, _with_first_generator),
     ),
 }
+"""The changes after each format whose defaults differ from the fields' own, which are those of format 2."""
+
+
+def _curate_sources(values: Any) -> Any:
+    """Default the curation of each family to `{}` if its source is set."""
+    for family in _list_optional_sources(values):
+        values = _with_default(values, ["curation?", family], {})
+    return values
+
+
+def _curate_mixed_sources(values: Any, overridden: Collection[str]) -> Any:
+    """Switch on the curation of each family that has a source and a weight in a mixture, in any format.
+
+    Such a recipe would otherwise be invalid. A stored recipe spells out `null`, so `null` is kept only if an
+    override sets it, or if no override has added the source or the weight.
+    """
+    mixed = {name for one in _find_at_path(values, "stages.*.mixture") for name in _given_keys(one)}
+    for family in mixed.intersection(_list_optional_sources(values)):
+        weights = _find_at_path(values, f"stages.*.mixture.{family}")
+        if all(str(one) in ("0", "0.0") for one in weights):
+            continue
+        key, is_changed = (
+            f"curation.{family}",
+            any(one.startswith(("stages", "sources")) for one in overridden),
+        )
+        values = _with_default(values, ["curation?", family], {})
+        if is_changed and key not in overridden:
+            values = _map_at_path(values, key, lambda section: {} if section is None else section)
+    return values
+
+
+def _list_optional_sources(values: Any) -> list[str]:
+    """Return the families that have a source in the recipe, but are curated only if they have a section."""
+    families = (spec.name for spec in FAMILY_SPECS if spec.enabled_by == f"curation.{spec.name}")
+    return [family for family in families if any(_find_at_path(values, f"sources.{family}"))]
+
+
+_NEW_DEFAULTS: dict[int, tuple[Callable[[Any], Any], ...]] = {3: (_curate_sources,)}
+"""The functions that fill in the defaults that each format after 2 has introduced."""
 
 _RENAMED = {("tokenizer.preset", "demo"): "scenes-128"}
 """The new name of each renamed value, by (dotted path, old name). Old names work in every format."""
@@ -190,12 +230,12 @@ def upgrade(values: dict[str, Any], context: Mapping[str, Any]) -> tuple[dict[st
         or _infer_format(values)
     )
     if number is None:
-        number = _DEFAULT_FORMAT
+        number = DEFAULT_FORMAT
         if _apply_format_changes(values, 1) != _apply_format_changes(values, number):
             what = "the recipe states no format, so it has the defaults of format 2"
             fix = "Add `format: 1` if it was written for nextscale 0.1.0, else `format: 2`"
             notices.append(Notice(f"{place}{what}. {fix}"))
-    values = _apply_format_changes(values, number)
+    values = _curate_mixed_sources(_apply_format_changes(values, number), context.get("overridden", ()))
     if number == 1 or _is_stored(values) or _is_generated(values):
         values = {"metrics": None, "data_cards": False} | values
     # That benchmark has the same asset key as the section `metrics`.
@@ -240,11 +280,13 @@ def _old_spellings(values: Any) -> list[tuple[str, str, str]]:
 
 
 def _apply_format_changes(values: Any, number: int) -> Any:
-    for changes in (_CHANGES[one] for one in range(number, FORMAT)):
+    for changes in (_CHANGES[one] for one in range(number, DEFAULT_FORMAT)):
         for rewrite in changes.rewrites:
             values = rewrite(values)
         for path, default in changes.defaults.items():
             values = _with_default(values, path.split("."), default)
+    for fill in (fill for since, fills in _NEW_DEFAULTS.items() if since <= number for fill in fills):
+        values = fill(values)
     return values
 
 

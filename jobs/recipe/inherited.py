@@ -72,7 +72,25 @@ def inherit(
             ) from error
     elif before == name:
         values = _with_rates_for_lora(values, written, overridden, home)
-    return _fill_missing(values, _read_inherited_values(name, values, is_needed, home))
+    offered = _read_inherited_values(name, values, is_needed, home)
+    return _fill_missing(_complete_levels(values, offered.get("levels", {}), written, overridden), offered)
+
+
+def _complete_levels(
+    values: Values, offered: Values, written: Mapping[str, Any], overridden: Collection[str]
+) -> Values:
+    """Complete each level that changes single keys of the pretrained model's level of the same name.
+
+    A level replaces the model's level only if the file, or an override of the whole level, has its
+    `schedule`.
+    """
+    levels = dict(_as_dict(values.get("levels")))
+    for name in levels.keys() & offered.keys():
+        is_whole = "levels" in overridden or f"levels.{name}" in overridden
+        stated = levels[name] if is_whole else _as_dict(written.get("levels")).get(name)
+        if isinstance(levels[name], dict) and "schedule" not in _as_dict(stated):
+            levels[name] = offered[name] | levels[name]
+    return values | {"levels": levels} if levels else values
 
 
 def _with_rates_for_lora(
@@ -172,7 +190,7 @@ def _fill_missing(values: Values, offered: Values) -> Values:
         if key not in found or (key == "prompts" and found[key] is None):
             found[key] = value
         elif key == "levels":
-            found[key] = _with_levels(found[key], value) if isinstance(found[key], dict) else found[key]
+            found[key] = value | found[key] if isinstance(found[key], dict) else found[key]
         elif (
             isinstance(value, dict)
             and isinstance(found[key], dict)
@@ -180,15 +198,6 @@ def _fill_missing(values: Values, offered: Values) -> Values:
         ):
             found[key] = _fill_missing(found[key], value)
     return found
-
-
-def _with_levels(own: Values, offered: Values) -> Values:
-    """Merge the pretrained model's resolution levels with the recipe's, which take precedence.
-
-    A recipe level that sets only `pad` is the model's level of that name with the padding added.
-    """
-    padded = {name for name in own.keys() & offered.keys() if _as_dict(own[name]).keys() == {"pad"}}
-    return offered | own | {name: offered[name] | own[name] for name in padded}
 
 
 def _trains_tokenizer(key: str, section: Values) -> bool:

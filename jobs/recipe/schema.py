@@ -16,17 +16,15 @@ from typing import Any
 
 from pydantic import BaseModel
 from pydantic.json_schema import GenerateJsonSchema, models_json_schema
-from pydantic_core import core_schema, to_jsonable_python
+from pydantic_core import core_schema
 
 from nextscale.jobs.curate.scores.builtin_settings import BUILTINS, PREFIX
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.defaults import TAGS, default_to_json
 from nextscale.model.transformer import config
 
 Schema = dict[str, Any]
-
-TAGS = ("kind", "mode")
-"""The discriminator keys, whose value selects one of several section types."""
 
 _IMPLIED_TAGS = ("folder", "plugin", "residual")
 """The discriminator values that a recipe may omit, because they are the default choice."""
@@ -128,7 +126,7 @@ class _SchemaGenerator(GenerateJsonSchema):
                 key["description"] = description
             if not field.is_required():
                 defaults[name] = field.get_default(call_default_factory=True, validated_data=defaults)
-                key["default"] = _default_to_json(defaults[name])
+                key["default"] = default_to_json(defaults[name])
         return found
 
     def get_defs_ref(self, core_mode_ref: Any) -> Any:
@@ -141,16 +139,6 @@ class _SchemaGenerator(GenerateJsonSchema):
         if bracket:
             reference = f"{name}{self._generic.setdefault(reference, len(self._generic) + 1)}"
         return super().get_defs_ref((reference, mode))
-
-
-def _default_to_json(value: Any) -> Any:
-    """Convert a default to JSON as a recipe would write it. A section keeps only its tag and the keys set."""
-    if isinstance(value, BaseModel):
-        stated = [name for name in type(value).model_fields if name in (*TAGS, *value.model_fields_set)]
-        return {name: _default_to_json(getattr(value, name)) for name in stated}
-    if isinstance(value, dict):
-        return {key: _default_to_json(one) for key, one in value.items()}
-    return to_jsonable_python(value)
 
 
 def _description(section: type[BaseModel], name: str) -> str | None:

@@ -22,8 +22,10 @@ from nextscale.assets.partitions import Drops
 from nextscale.assets.planner.plan import StageResult, materialize_stale
 from nextscale.assets.selection import select as selected
 from nextscale.infra.errors import StoppedError, UserError
+from nextscale.infra.terminal_text import printable
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe.variants_section import BASELINE
+from nextscale.pipelines.api.adoption import record_finished_outputs
 from nextscale.pipelines.api.announcements import (
     describe_unused_sources,
     print_reuse_report,
@@ -41,7 +43,8 @@ from nextscale.pipelines.api.launch_label import LaunchLabel
 from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.suggested_commands import command
 from nextscale.pipelines.api.views import make_view
-from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.experiments import mark_experiment
+from nextscale.pipelines.workspace.home import Workspace, resume, was_begun
 from nextscale.pipelines.workspace.variants import Run, runs_of
 
 
@@ -59,6 +62,14 @@ class _SharedData:
 
     Later runs get them as `Project.settled`, and so reuse them even if they are incomplete.
     """
+    is_experiment: bool = False
+    """Whether the command leaves the home's recipe as it is."""
+
+    def add(self, home: str, result: StageResult) -> None:
+        """Note an output that a run has built or reused, and mark a new training of an experiment as such."""
+        self.folders.add(result.folder)
+        if self.is_experiment and result.asset.startswith("training/") and not result.reused:
+            mark_experiment(home, result.folder)
 
 
 @dataclass(frozen=True, repr=False)
@@ -80,6 +91,8 @@ class RunResult:
     """One message for each output that received a different number of records than its inputs kept."""
     made_by_others: int = 0
     """The number of outputs built for variants and further seeds. These are not listed in `outputs`."""
+    is_experiment: bool = False
+    """Whether the home has kept its own recipe, so that commands use this run's model only if it is named."""
 
     def __repr__(self) -> str:
         return "\n".join([*map(done_line, self.outputs), *(f"warning: {line}" for line in self.warnings)])
@@ -95,17 +108,19 @@ def build(
     select: str | None = None,
     rebuild: str | None = None,
     label: LaunchLabel | None = None,
+    is_experiment: bool = False,
 ) -> RunResult:
     """Build the selected assets and their upstream assets. After a failure, finished outputs are kept.
 
     If the recipe has variants or several seeds, build the selection for every run, and return the outputs of
-    the first run. The last training of the first run gets the `label`.
+    the first run. The last training of the first run gets the `label`. The recipe becomes the home's current
+    recipe, unless the run is an experiment.
 
     Raises:
         UserError: a run failed. A failure of any run but the first is raised only after all runs were tried.
     """
     first, *others = runs_of(workspace.recipe, workspace.home)
-    shared = _SharedData()
+    shared = _SharedData(is_experiment=is_experiment)
     if not others:
         return _build(workspace, select, rebuild, shared, label=label)
     _check_variants(workspace, others, select)
@@ -137,6 +152,28 @@ def build(
         (run, why), count = failed[0], f"{len(failed)} of {len(others) + 1} runs failed"
         raise UserError(f"{count}; {run.title}: {why.what}", why.where, why.fix)
     return replace(made, warnings=warnings, broken=broken)
+
+
+def build_experiment(
+    workspace: Workspace, select: str | None, rebuild: str | None, label: LaunchLabel | None, adopts: bool
+) -> RunResult:
+    """Build like `build`, but leave the home's recipe as it is. With `adopts`, a success replaces it.
+
+    Raises:
+        UserError: the home has no recipe yet, or the run failed.
+    """
+    if not was_begun(workspace.home):
+        fix = "Run the recipe once without it, for example with --select t2i/captioned"
+        raise UserError(
+            "the home has no recipe to experiment on", "--adopt" if adopts else "--experiment", fix
+        )
+    try:
+        made = build(workspace, select, rebuild, label, is_experiment=True)
+        if adopts:
+            workspace.keep_recipe()
+        return replace(made, is_experiment=not adopts)
+    finally:
+        record_finished_outputs(resume(workspace.home), workspace.recipe)
 
 
 def _check_variants(workspace: Workspace, runs: Sequence[Run], select: str | None) -> None:
@@ -183,7 +220,7 @@ def _build(
     is_own: bool = True,
     label: LaunchLabel | None = None,
 ) -> RunResult:
-    """Build the selected assets of a single recipe. With `is_own`, store it as the home's current recipe."""
+    """Build the selected assets of a single recipe. `is_own` is false for variants and further seeds."""
     assets = job_assets(workspace.recipe)
     # An empty option, as from an unset shell variable, is an error and does not select everything.
     select, rebuild = (None if one is None else one or "," for one in (select, rebuild))
@@ -212,13 +249,16 @@ def _build(
         _start_lone_worker(project, to_make, drops)
         _check_needs(project, to_make)
         # The recipe is stored only now, because one that cannot even start must not replace the home's.
-        if is_own:
+        if is_own and not shared.is_experiment:
             workspace.keep_recipe()
         # This must follow `keep_recipe`, which marks the user's plug-ins as trusted.
         check_plugins_of(project, to_make)
-        _print_notes(workspace, trains=is_own and any(one.group == "training" for one in chosen))
+        _print_notes(
+            workspace,
+            warns=is_own and (workspace.layers is not None or any(one.group == "training" for one in chosen)),
+        )
         parts: Sequence[str | None] = [selection]
-        if first := is_own and first_samples(workspace, chosen, left):
+        if first := is_own and not shared.is_experiment and first_samples(workspace, chosen, left):
             view.show_phase("estimating the time")
             print_forecast(workspace, chosen, left, first)
             parts = split_samples_first(chosen, first)
@@ -229,7 +269,7 @@ def _build(
             # This also counts outputs that were reused without a Dagster step.
             view.position.finish(result.asset, result.partition)
             results.append(result)
-            shared.folders.add(result.folder)
+            shared.add(project.home, result)
             if label and result.reused:  # No job has started, so none has stored the label.
                 label.store(project, drops, chosen, result.asset)
             if result.asset == first:
@@ -248,10 +288,10 @@ def _build(
         return RunResult(workspace.home, workspace.recipe, results, warnings.summary(), broken)
 
 
-def _print_notes(workspace: Workspace, trains: bool) -> None:
-    if workspace.fit_note:
-        print(workspace.fit_note, file=sys.stderr, flush=True)
-    for line in describe_unused_sources(workspace.recipe) if trains else ():
+def _print_notes(workspace: Workspace, warns: bool) -> None:
+    for line in (*workspace.fit_note.splitlines(), *workspace.notes):
+        print(printable(line), file=sys.stderr, flush=True)
+    for line in describe_unused_sources(workspace.recipe) if warns else ():
         print(f"warning: {line}", file=sys.stderr, flush=True)
 
 

@@ -1,4 +1,4 @@
-"""Get the first sample images early in a run of the recipe `folder` or `photos`.
+"""Get the first sample images early in a run of a recipe that is fitted to an image size.
 
 The run builds the samples before any asset that they do not depend on, and prints when to expect them.
 """
@@ -12,20 +12,32 @@ from nextscale.assets.graph import select
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.plan import StageResult
 from nextscale.infra.manifest import Output
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
-from nextscale.pipelines.workspace.fit import FITTED
-from nextscale.pipelines.workspace.fit_photos import PHOTOS, what_it_can_learn
+from nextscale.pipelines.workspace.fit_choice import count_images
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
+
+_LESSONS = {
+    200: "the model will memorise them, and vary them little. For a single subject, --recipe finetune "
+    "--set model.pretrained=flowers-v2 is faster",
+    20_000: "enough for a few kinds of thing, if each fills a few hundred similar photos; not for varied "
+    "scenes, faces or words that the captions rarely use",
+    float("inf"): "enough for many kinds of thing, given a GPU, a larger model and more steps: docs/gpus.md",
+}
+"""Messages that tell the user what a model can learn from a dataset of a given size.
+
+Each key is an exclusive upper bound on the number of images.
+"""
 
 
 def first_samples(workspace: Workspace, chosen: Sequence[JobAsset], left: Collection[str]) -> str | None:
     """Return the key of the first `fixed_prompts` asset, whose samples the run should build early.
 
-    Return None if that asset is already built, or if the recipe is not `folder` or `photos`.
+    Return None if that asset is already built, or if the recipe has no fit.
     """
     key = next((asset.key for asset in chosen if asset.key.endswith("/fixed_prompts")), None)
-    return key if workspace.recipe.name in FITTED and key in left else None
+    return key if workspace.fit and key in left else None
 
 
 def split_samples_first(chosen: list[JobAsset], key: str) -> list[str]:
@@ -46,7 +58,7 @@ def split_samples_first(chosen: list[JobAsset], key: str) -> list[str]:
 
 def print_forecast(workspace: Workspace, chosen: list[JobAsset], left: Collection[str], key: str) -> None:
     """Print to stderr the estimated time until the samples `key` are ready, and until the run ends."""
-    if workspace.recipe.name == PHOTOS and (line := what_it_can_learn(workspace.recipe)):
+    if workspace.recipe.tokenizer.autoencoder and (line := _describe_data(workspace.recipe)):
         print(line, file=sys.stderr, flush=True)
     if (seconds := estimate_seconds(workspace, left)) is None:
         return
@@ -69,3 +81,17 @@ def print_samples(workspace: Workspace, result: StageResult) -> None:
 def sample_grid_of(folder: str) -> str | None:
     """Return the URI of the first grid of sample images in a `fixed_prompts` output folder, or None."""
     return next((uri for name, uri in Output(folder).pictures().items() if name.startswith("samples")), None)
+
+
+def _describe_data(recipe: Recipe) -> str | None:
+    """Return a message about the number of images and what they can teach, or None if it is unknown."""
+    if not (images := count_images(recipe)):
+        return None
+    subject = recipe.curation.t2i.main_subject
+    if subject and subject.max_images and images > subject.max_images:
+        return (
+            f"data: about {images:,.0f} images, of which each drop keeps the {subject.max_images:,} most "
+            "typical. To keep more, set curation.t2i.main_subject.max_images and stages.pretrain.steps"
+        )
+    lesson = next(text for limit, text in _LESSONS.items() if images < limit)
+    return f"data: about {images:,.0f} images; {lesson}"

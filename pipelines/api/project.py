@@ -8,14 +8,16 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from dataclasses import asdict, replace
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.settings import resolve_home
-from nextscale.pipelines.workspace.drafting import shipped_recipes
-from nextscale.pipelines.workspace.fit import FITTED, draft_with_fit
+from nextscale.pipelines.workspace.drafting import shipped_recipes, start_draft
+from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace, was_begun
 
 if TYPE_CHECKING:
@@ -46,8 +48,8 @@ class Project:
         home: a folder or `s3://bucket/prefix`. Default: `$NEXTSCALE_HOME`, else `./.nextscale`.
         overrides: settings by their dotted keys, as in `{"stages.sft.steps": 20}`, or a list of `key=value`
             strings as for `--set`.
-        fit: the image size for the recipes `folder` and `photos`, as for `--fit`: a size in pixels, `auto` or
-            `off`.
+        fit: the image size of a recipe with a fit, as for `--fit`: a size in pixels, `auto` or `off`.
+        unset: the dotted keys whose earlier overrides in this home are taken back, as for `--unset`.
     """
 
     def __init__(
@@ -57,6 +59,7 @@ class Project:
         overrides: Mapping[str, Any] | Sequence[str] | None = None,
         *,
         fit: int | str | None = None,
+        unset: Sequence[str] = (),
     ) -> None:
         self.home = resolve_home(None if home is None else os.fspath(home))
         """The home (output directory), as an absolute path or a URI."""
@@ -64,9 +67,10 @@ class Project:
         self._found = self._named and _make_absolute(self._named)
         self._overrides = _format_overrides(overrides or ())
         self._fit = None if fit is None else str(fit)
-        # Validate the recipe now, unless it is fitted: its overrides may then depend on a fit, which takes
-        # time to choose.
-        if self._recipe not in (None, *FITTED):
+        self._unset = [unset] if isinstance(unset, str) else list(unset)
+        # Validate the recipe now, unless its overrides may depend on an image size, which takes time to
+        # choose.
+        if self._recipe and not start_draft(self.home, self._recipe, self._overrides).fit_section.pixels:
             draft_with_fit(self.home, self._recipe, self._overrides)
 
     def __repr__(self) -> str:
@@ -79,6 +83,8 @@ class Project:
         rebuild: Selection | None = None,
         name: str | None = None,
         note: str | None = None,
+        experiment: bool = False,
+        adopt: bool = False,
     ) -> RunResult:
         """Materialise the selected assets and their dependencies, unless cached; progress goes to stderr.
 
@@ -91,11 +97,15 @@ class Project:
             rebuild: assets to recompute if older code made them.
             name: a name for the last selected training, which works wherever a model is named.
             note: a note on that training.
+            experiment: whether to leave the home's recipe and its current model as they are.
+            adopt: whether to run as an experiment, and to store the recipe in the home if it succeeds.
         """
         from nextscale.pipelines.api.host_process import protect_host_process
 
         with protect_host_process():
-            result = self.build(select, rebuild=rebuild, name=name, note=note)
+            result = self.build(
+                select, rebuild=rebuild, name=name, note=note, experiment=experiment, adopt=adopt
+            )
         result.require_whole()
         return result
 
@@ -106,6 +116,8 @@ class Project:
         rebuild: Selection | None = None,
         name: str | None = None,
         note: str | None = None,
+        experiment: bool = False,
+        adopt: bool = False,
     ) -> RunResult:
         """Materialise assets like `run`, in a program that owns its process, such as the command line.
 
@@ -116,13 +128,22 @@ class Project:
 
         with make_view() as view:
             view.show_phase("preparing the run")
-            from nextscale.pipelines.api.build import build  # Importing Dagster takes seconds.
+            from nextscale.pipelines.api.build import (  # Importing Dagster takes seconds.
+                build,
+                build_experiment,
+            )
             from nextscale.pipelines.api.launch_label import LaunchLabel
 
             workspace = draft_with_fit(
-                self.home, self._recipe, self._overrides, self._fit, downloads=select is None
+                self.home,
+                self._recipe,
+                self._overrides,
+                self._fit,
+                select is None,
+                unset=self._unset,
+                explains=True,
             )
-        return build(
+        return (partial(build_experiment, adopts=adopt) if experiment or adopt else build)(
             _keep_semantic_if_selected(workspace, _join_selection(select)),
             _join_selection(select),
             _join_selection(rebuild),
@@ -139,6 +160,40 @@ class Project:
         from nextscale.pipelines.workspace.source_changes import read_current_statuses
 
         return mark_running(read_current_statuses(self._workspace())[0], find_running_jobs(self.home))
+
+    def recipe(self, key: str | None = None) -> list[dict[str, Any]]:
+        """Return the recipe's values that differ from the defaults, as `nextscale recipe --json` lists them.
+
+        Each has a `key`, its `value`, its `origin` such as `photos.yaml:46`, and its `layer`: `default`,
+        `file`, `base model`, `fit`, `user` or `derived`.
+
+        Args:
+            key: a dotted key or section. If it is given, all of its values are returned, also the defaults.
+        """
+        from nextscale.pipelines.workspace.recipe_report import explain_recipe
+
+        report = explain_recipe(self.home, self._recipe, self._overrides, self._fit, self._unset, key)
+        return [asdict(one) for one in report.values]
+
+    def save_recipe(self, path: str | os.PathLike[str]) -> None:
+        """Write a short recipe that builds the same outputs in a new home, as `nextscale recipe -o` does."""
+        from nextscale.pipelines.workspace.recipe_report import write_short_recipe
+
+        workspace = draft_with_fit(self.home, self._recipe, self._overrides, self._fit, unset=self._unset)
+        write_short_recipe(workspace, Path(path))
+
+    def adopt(self, model: str) -> dict[str, Any]:
+        """Make the recipe that trained a model the home's recipe, and return the changed values by key.
+
+        Args:
+            model: the model, as `nextscale models` names it.
+        """
+        from nextscale.pipelines.api.adoption import adopt_model
+        from nextscale.pipelines.api.host_process import protect_host_process
+        from nextscale.pipelines.workspace.resolve import find_stored
+
+        with protect_host_process():
+            return adopt_model(find_stored(model, self.home, None, finished=False))
 
     def compare(self, *models: str) -> dict[str, Any]:
         """Compare the named models, or else the recipe's variants, as `nextscale compare --json` does."""
@@ -251,7 +306,9 @@ class Project:
         from nextscale.pipelines.api.definitions import definitions
 
         return definitions(
-            lambda: draft_with_fit(self.home, self._recipe, self._overrides, self._fit), key_prefix, pools
+            lambda: draft_with_fit(self.home, self._recipe, self._overrides, self._fit, unset=self._unset),
+            key_prefix,
+            pools,
         )
 
     @property
@@ -267,7 +324,7 @@ class Project:
         """Read the recipe with the home's stored fit applied. The home must have been run before."""
         if not was_begun(self.home):
             raise UserError("nothing has been run in this home yet", self.home, "Call `run` first")
-        return draft_with_fit(self.home, self._recipe, self._overrides)
+        return draft_with_fit(self.home, self._recipe, self._overrides, unset=self._unset)
 
 
 def _make_absolute(recipe: str) -> str:

@@ -25,8 +25,8 @@ def clean(
         bool,
         typer.Option(
             "--stale",
-            help="Also remove the models of earlier recipes, except pinned models and the best "
-            "of each group of comparable trainings.",
+            help="Also remove the models of earlier recipes, except pinned models, the best "
+            "of each group of comparable trainings, and the winner of each sweep.",
         ),
     ] = False,
     checkpoints: Annotated[
@@ -58,9 +58,9 @@ def clean(
     - `nextscale clean --stale --checkpoints`: free as much space as possible
     """
     from nextscale.pipelines.workspace import disk_usage
+    from nextscale.pipelines.workspace.experiments import find_winners
     from nextscale.pipelines.workspace.home import resume
     from nextscale.pipelines.workspace.labels import remove_labels
-    from nextscale.pipelines.workspace.ranking import find_best
     from nextscale.pipelines.workspace.resolve import choose_model, stored_models
 
     workspace = resume(home)
@@ -77,7 +77,7 @@ def clean(
             disk_usage.require_idle(workspace)
         now = resume(home)
         found, usage = stored_models(now), disk_usage.usage_of(now.home)
-        unwanted = {one.place.folder for one in found} - find_best(found) if stale else set()
+        unwanted = {one.place.folder for one in found} - find_winners(now.home, found) if stale else set()
         unwanted |= {one.place.folder for one in named}
         unwanted -= {one.place.folder for one in found if one.label.pinned}
         return found, usage, disk_usage.find_removable(now, usage, found, unwanted, checkpoints)
@@ -96,19 +96,19 @@ def clean(
             "the home has changed since the list was made", workspace.home, "Run the command again"
         )
     if stale:
-        _pin_best(found, folders)
+        _pin_best(workspace.home, found, folders)
     for folder in folders:
         disk_usage.remove(folder)
     remove_labels(workspace.home, folders)
     print(f"removed {_size(usage.of(folders))}")
 
 
-def _pin_best(models: Sequence[StoredModel], folders: Collection[str]) -> None:
+def _pin_best(home: str, models: Sequence[StoredModel], folders: Collection[str]) -> None:
     """Pin the stale models that are kept as the best, but will not count as best without their rivals."""
-    from nextscale.pipelines.workspace.ranking import find_best
+    from nextscale.pipelines.workspace.experiments import find_winners
 
     staying = [one for one in models if one.place.folder not in folders]
-    alone = find_best(models) - find_best(staying)
+    alone = find_winners(home, models) - find_winners(home, staying)
     for model in staying:
         if model.place.folder in alone and not (model.stored.is_current or model.label.pinned):
             model.relabel(pinned=True)
@@ -119,11 +119,11 @@ def _show(home: str, models: Sequence[StoredModel], usage: Usage, folders: Colle
     from rich.markup import escape
 
     from nextscale.pipelines.api.console import make_console, start_table
-    from nextscale.pipelines.workspace.ranking import find_best
+    from nextscale.pipelines.workspace.experiments import find_winners
 
     table = start_table(("output", "state"), ("size", "in checkpoints", "to remove"))
     rows: dict[tuple[str, str], list[str]] = defaultdict(list)
-    best = find_best(models)
+    best = find_winners(home, models)
     for model in models:
         state = "best" if model.place.folder in best else "current" if model.stored.is_current else "stale"
         rows[model.title, "pinned" if model.label.pinned else state].append(model.place.folder)

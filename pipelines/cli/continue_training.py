@@ -8,7 +8,7 @@ import typer
 
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli.options import HomeOption, StageOption
-from nextscale.pipelines.cli.run import run
+from nextscale.pipelines.cli.run import AdoptOption, ExperimentOption, run
 
 
 def continue_training(
@@ -24,6 +24,8 @@ def continue_training(
     ] = None,
     stage: StageOption = None,
     home: HomeOption = None,
+    experiment: ExperimentOption = False,
+    adopt: AdoptOption = False,
 ) -> None:
     """Train a model for more steps, from its last checkpoint and with its optimizer state.
 
@@ -36,13 +38,18 @@ def continue_training(
     - `nextscale continue --steps 500`
     - `nextscale continue --model finetune/4f0c2a19`: resume a stopped training of an earlier recipe
     """
+    from nextscale.pipelines.workspace.drafting import adopt_recipe
     from nextscale.pipelines.workspace.resolve import find_stored
-    from nextscale.pipelines.workspace.retrain import prepare_continuation, selection_of
+    from nextscale.pipelines.workspace.retrain import archive_recipe, prepare_continuation, selection_of
 
     stored = find_stored(model, home, stage, finished=False)
     if stored.step:
         fix = f"To go on from this checkpoint: nextscale run --set stages.{stored.stage}.start_from={model}"
         raise UserError("only the end of a training can be continued", "--model", fix)
     workspace = prepare_continuation(stored, steps)
-    workspace.return_to_recipe()
-    run(select=selection_of(workspace.recipe, stored.stage), home=workspace.home)
+    home, select = workspace.home, selection_of(workspace.recipe, stored.stage)
+    if experiment or adopt:
+        run(archive_recipe(workspace), select=select, home=home, experiment=experiment, adopt=adopt)
+    else:
+        adopt_recipe(home, workspace.recipe, "nextscale continue")
+        run(select=select, home=home)

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, get_args
 
 import typer
 
@@ -128,9 +128,9 @@ def inspect(
 
 def _suggest_usage(setting: Setting, source: dict[str, Any], seen: Preview) -> tuple[str, str, str | None]:
     """Return a recipe snippet for a source, a command that curates it, and one that trains on it, if any."""
+    from nextscale.jobs.recipe.fit_section import JoiningFamily
     from nextscale.jobs.sources.survey.setting import flow_yaml, set_option
     from nextscale.jobs.vlm.settings import SUGGESTED_MODEL
-    from nextscale.pipelines.workspace.fit_finetune import CURATION_BY_FAMILY
 
     sections = {"sources": source} | _NEEDED.get(setting.family, {})
     recipe = "\n".join(f"{name}:\n  {setting.family}: {flow_yaml(own)}" for name, own in sections.items())
@@ -142,7 +142,7 @@ def _suggest_usage(setting: Setting, source: dict[str, Any], seen: Preview) -> t
         options += f" {set_option('vlm', captioner)}"
     command = f"nextscale run --recipe folder {options} --select {SOURCE_SPECS[setting.family].preview_stage}"
     training = f"nextscale run --recipe finetune --set sources.t2i=null {options}"
-    return recipe, command, training if setting.family in CURATION_BY_FAMILY else None
+    return recipe, command, training if setting.family in get_args(JoiningFamily) else None
 
 
 def _describe_alternative(find: Find) -> dict[str, Any]:

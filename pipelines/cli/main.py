@@ -31,6 +31,7 @@ from nextscale.infra.errors import StoppedError, UserError, is_interrupt
 from nextscale.infra.notices import Notice
 from nextscale.infra.terminal_text import printable
 from nextscale.pipelines.cli import (
+    adopt,
     clean,
     compare,
     continue_training,
@@ -47,6 +48,7 @@ from nextscale.pipelines.cli import (
     label,
     models,
     plan,
+    recipe,
     run,
     schema,
     serve,
@@ -66,7 +68,7 @@ continue, with byte-identical results.
 
 A **recipe** is a YAML file that describes a whole project: where the images come from, the filters, the
 resolution levels, the tokenizer, the model and its training stages. Use a shipped recipe (`demo`, `folder`),
-edit a copy, or change single settings with `--set`.
+edit a copy, or change single settings with `--set`. `nextscale recipe` shows where each value came from.
 
 A **home** is the output folder (or `s3://bucket/prefix`) that stores everything built from a recipe, so that
 nothing is built twice.
@@ -94,11 +96,20 @@ app = typer.Typer(
     no_args_is_help=True,
 )
 _GROUPS: dict[str, list[Callable[..., None]]] = {
-    "Run": [run.demo, plan.plan, run.run, continue_training.continue_training, up.up, status.status],
+    "Run": [
+        run.demo,
+        recipe.recipe,
+        plan.plan,
+        run.run,
+        continue_training.continue_training,
+        up.up,
+        status.status,
+    ],
     "Data": [inspect.inspect, trace.trace, forget.forget, export_dataset.export_dataset],
     "Models": [
         models.models,
         label.label,
+        adopt.adopt,
         compare.compare,
         evaluate.evaluate,
         generate.generate,

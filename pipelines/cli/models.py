@@ -20,7 +20,9 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     The table has each model's recipe, state, step and date, with the newest model last. A `fresh` model
     belongs to the current recipe. So does an `outdated` model, but older code trained it. A `stale` model
     belongs to an earlier recipe or to earlier data, and may well be the better one: `best` marks the lowest
-    held-out loss among the trainings on the same packs. `nextscale label` names, annotates or pins a model.
+    held-out loss among the trainings on the same packs. `current` marks the model that commands use if you
+    name none, and `nextscale adopt` makes another model current. `nextscale label` names, annotates or pins a
+    model.
 
     You can use a model in any state by its name. Append `@500` for the checkpoint of that step, or `@best`
     for the checkpoint with the lowest held-out loss. For example, in the demo's home:
@@ -35,7 +37,7 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from nextscale.pipelines.api.console import make_console, start_table
     from nextscale.pipelines.workspace.home import resume, was_begun
     from nextscale.pipelines.workspace.ranking import find_best
-    from nextscale.pipelines.workspace.resolve import stored_models
+    from nextscale.pipelines.workspace.resolve import find_current_model, stored_models
 
     shipped = f"shipped with nextscale: {', '.join(shipped_models())}"
     if home is None and not as_json and not was_begun(home):
@@ -44,7 +46,11 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     workspace = resume(home)
     found = stored_models(workspace)
     best = find_best(found)
-    rows = [_describe(model) | {"best": model.place.folder in best} for model in found]
+    current = find_current_model(found)
+    rows = [
+        _describe(model) | {"best": model.place.folder in best, "current": model is current}
+        for model in found
+    ]
     if as_json:
         print(json.dumps({"home": workspace.home, "models": rows, "shipped": list(shipped_models())}))
         return
@@ -53,7 +59,10 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
         return
     table = start_table(("model", "recipe", "state"), ("step",), ("date", "checkpoints"))
     for model, row in zip(found, rows, strict=True):
-        marks = {"unfinished": not row["finished"], "best": row["best"], "pinned": row["pinned"]}
+        marks = {
+            "unfinished": not row["finished"],
+            **{key: row[key] for key in ("current", "best", "pinned")},
+        }
         table.add_row(
             escape(printable(f"{row['model']} {row['name']}".strip())),
             escape(row["recipe"] or "unknown"),

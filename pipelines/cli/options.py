@@ -24,8 +24,8 @@ RecipeOption = Annotated[
     str | None,
     typer.Option(
         "--recipe",
-        help="A YAML file, or the name of a shipped recipe, such as `folder`. "
-        "Default: the recipe that the home ran last.",
+        help="A YAML file, the name of a shipped recipe, such as `folder`, or the id of a recipe in the "
+        "home's history. Default: the recipe that the home ran last.",
         metavar="RECIPE",
     ),
 ]
@@ -40,13 +40,22 @@ SetOption = Annotated[
     ),
 ]
 
+UnsetOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--unset",
+        help="Take back an earlier `--set` of this key, or of all keys in this section. Repeatable.",
+        metavar="KEY",
+    ),
+]
+
 FitOption = Annotated[
     str | None,
     typer.Option(
         "--fit",
-        help="Image size for the recipes `folder` and `photos`: `32`, `64`, `128` or `256` pixels "
-        "(`photos` needs at least 128). `auto` chooses the size for your images and machine, and `off` runs "
-        "the recipe unchanged. Default: the home's earlier choice, or `auto` in a new home.",
+        help="Image size in pixels, among the recipe's `fit.pixels`: `128` or `256` for `photos`, and also "
+        "`32` or `64` for `folder`. `auto` chooses the size for your images and machine, and `off` applies "
+        "no rule of the fit. Default: the home's earlier choice, or `auto` in a new home.",
         metavar="SIZE",
     ),
 ]

@@ -150,12 +150,12 @@ def plan(
     if runs == 1 and any(work.jobs >= 10 and 2 * work.workers <= cluster.cpus for work in works):
         print("One drop at a time leaves most of this cluster idle: see --runs, or raise `drop_shards`.")
     _print_basis(rows, cluster, rates, tflops is None)
-    if workspace.fit_note:
-        print(workspace.fit_note)
+    for line in (*workspace.fit_note.splitlines(), *workspace.notes):
+        print(line)
     _print_comparison(rows, works, took, cluster)
     if memory:
         memory.print()
-    if workspace.recipe.name == "paper-7b":
+    if PAPER_TOKENS.keys() <= {row.asset for row in rows}:
         _print_paper(rows)
     for line in warnings:
         print(f"warning: {line}")
@@ -169,13 +169,13 @@ def _draft_workspace(
     If a shipped recipe is given no images, the workspace assumes `ASSUMED_IMAGES`, and a warning says so.
     `has_gpu` is whether the planned machine has a GPU, or None to plan for this machine.
     """
-    from nextscale.assets.home.history.fit import find_fit
+    from nextscale.pipelines.workspace.drafting import start_draft
     from nextscale.pipelines.workspace.fit import draft_with_fit
 
-    workspace, warnings = draft_with_fit(home, recipe, settings, fit, has_gpu=has_gpu), []
+    workspace, warnings = draft_with_fit(home, recipe, settings, fit, has_gpu=has_gpu, explains=True), []
     if folder := _missing_example_folder(recipe, workspace.recipe):
         settings = [*settings, f"expected.t2i.count={ASSUMED_IMAGES}"]
-        workspace = draft_with_fit(home, recipe, settings, fit, has_gpu=has_gpu)
+        workspace = draft_with_fit(home, recipe, settings, fit, has_gpu=has_gpu, explains=True)
         warnings.append(
             f"there is no {folder}, so this is an estimate for {ASSUMED_IMAGES:,} images. "
             "For yours: --set sources.t2i.uri=FOLDER, or --set expected.t2i.count=NUMBER"
@@ -186,7 +186,7 @@ def _draft_workspace(
         has_gpu is not None
         and not fit
         and workspace.fit
-        and find_fit(workspace.home, workspace.fitted_recipe)
+        and (started := start_draft(home, recipe, settings)).fit_key in started.known.fits
     ):
         warnings.append(
             "this home has a fit already, which a run keeps on any hardware. "
@@ -196,20 +196,20 @@ def _draft_workspace(
 
 
 def _missing_example_folder(name: str | None, recipe: Recipe) -> str | None:
-    """Return a shipped recipe's example image folder if the recipe still uses it and it does not exist.
+    """Return the shipped recipes' example image folder that a named recipe still uses, if it does not exist.
 
-    Otherwise return None. A missing folder that the user named may be a typo, so it must remain an error.
+    Otherwise return None. Any other missing folder may be a typo, so it must remain an error.
     """
-    from nextscale.infra import storage
-    from nextscale.jobs.recipe import read_recipe
-    from nextscale.pipelines.workspace.drafting import SHIPPED, shipped_recipes
+    from nextscale.infra import safe_yaml
+    from nextscale.jobs.recipe.merge import get_value
+    from nextscale.pipelines.workspace.drafting import SHIPPED
 
     folder = getattr(recipe.sources.t2i, "uri", None)
-    if not (folder and name) or name not in shipped_recipes() or "t2i" in recipe.expected:
+    if not (folder and name) or "t2i" in recipe.expected or os.path.exists(folder):
         return None
-    example = getattr(read_recipe(str(SHIPPED / f"{name}.yaml")).sources.t2i, "uri", None)
-    is_example = example and os.path.abspath(example) == os.path.abspath(folder)
-    return example if is_example and not storage.is_there(folder) else None
+    files = (safe_yaml.load_stored(path.read_bytes()) for path in SHIPPED.glob("*.yaml"))
+    examples = (get_value(values, "sources.t2i.uri") for values in files)
+    return next((one for one in examples if one and os.path.abspath(one) == folder), None)
 
 
 def _estimate_runs(

@@ -12,7 +12,14 @@ import typer
 import nextscale
 from nextscale.pipelines.api.conservation import broken_links as broken_links
 from nextscale.pipelines.cli.compare import _print_comparison
-from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
+from nextscale.pipelines.cli.options import (
+    FitOption,
+    HomeOption,
+    JsonOption,
+    RecipeOption,
+    SetOption,
+    UnsetOption,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -51,6 +58,18 @@ _VerboseOption = Annotated[
         help="List every output, loss, score and image before the summary, even if nothing is rebuilt.",
     ),
 ]
+ExperimentOption = Annotated[
+    bool,
+    typer.Option(
+        "--experiment",
+        help="Leave the home's recipe and its current model as they are. `nextscale adopt` takes over the "
+        "settings later.",
+    ),
+]
+AdoptOption = Annotated[
+    bool,
+    typer.Option("--adopt", help="Run as an experiment, and store its recipe in the home if it succeeds."),
+]
 
 
 def run(
@@ -84,6 +103,9 @@ def run(
         typer.Option(help="A name for the run's last training, which works wherever a model is named."),
     ] = None,
     note: Annotated[str | None, typer.Option(help="A note on the run's last training.")] = None,
+    unset: UnsetOption = None,
+    experiment: ExperimentOption = False,
+    adopt: AdoptOption = False,
 ) -> None:
     """Run a recipe's pipeline, building only the outputs that are missing or stale.
 
@@ -98,9 +120,21 @@ def run(
     - `nextscale run --recipe my.yaml --select group:curation_t2i --home s3://bucket/project`
     - `nextscale run --recipe photos --set sources.t2i.uri=./holiday --set stages.pretrain.steps=500`
     - `nextscale run --recipe demo --set stages.sft.learning_rate=1e-4 --name low-rate`
+    - `nextscale run --unset stages.pretrain.steps`: go back to the steps of the recipe or its fit
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
     """
-    _run(nextscale.Project(recipe, home, settings, fit=fit), verbose, select, rebuild, as_json, name, note)
+    project = nextscale.Project(recipe, home, settings, fit=fit, unset=unset or ())
+    _run(
+        project,
+        verbose,
+        as_json,
+        select,
+        rebuild=rebuild,
+        name=name,
+        note=note,
+        experiment=experiment,
+        adopt=adopt,
+    )
 
 
 def demo(
@@ -131,17 +165,15 @@ def demo(
 def _run(
     project: nextscale.Project,
     verbose: bool,
-    select: str | None = None,
-    rebuild: str | None = None,
     as_json: bool = False,
-    name: str | None = None,
-    note: str | None = None,
+    select: str | None = None,
+    **options: Any,
 ) -> None:
     from nextscale.pipelines.api.console import stdout_to_stderr
 
     began = time.monotonic()
     with stdout_to_stderr():
-        made = project.build(select, rebuild=rebuild, name=name, note=note)
+        made = project.build(select, **options)
     if as_json:
         print(json.dumps(_to_json(made)))
     else:

@@ -158,8 +158,15 @@ def _next_steps(
 ) -> Iterator[tuple[str, list[str]]]:
     """Yield the commands to suggest after a run, each as a label and a list of arguments.
 
-    They need no `--recipe` or `--set`, because the home now stores the recipe with all overrides.
+    They need no `--recipe` or `--set`, because the home now stores the recipe with all overrides. Only the
+    model of an experiment must be named.
     """
+    if made.is_experiment:
+        if trained:
+            yield "generate", ["generate", trained.prompt(), "--model", trained.name, "-o", "out.png"]
+            yield "adopt it", ["adopt", trained.name]
+        yield "web UI", ["up"]
+        return
     if trained and made.recipe.has_several_runs:
         yield "compare runs", ["compare"]
     if trained:

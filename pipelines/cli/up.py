@@ -184,10 +184,10 @@ def _environment(home: str, folder: Path, recipe: str | None, settings: list[str
     from nextscale.pipelines.workspace.home import CURRENT
 
     new = not storage.exists(storage.join(home, CURRENT))
-    workspace = draft_with_fit(home, recipe or ("demo" if new else None), settings)
+    workspace = draft_with_fit(home, recipe or ("demo" if new else None), settings, explains=True)
     workspace.keep_recipe()
-    if workspace.fit_note:
-        print(workspace.fit_note, file=sys.stderr)
+    for line in (*workspace.fit_note.splitlines(), *workspace.notes):
+        print(line, file=sys.stderr)
     return {HOME_VARIABLE: home, RECIPE_VARIABLE: workspace.recipe_path, DAGSTER_VARIABLE: str(folder)}
 
 

@@ -1,9 +1,11 @@
 """Support for the homes, Dagster jobs and Python functions of earlier releases.
 
-Skip this package on a first reading. Its modules are independent of each other:
+Skip this package on a first reading. Its modules are these:
 
-- `shipped_recipes` and `earlier_defaults` let a recipe keep the meaning that it had when a home first used
-  it. `workspace/drafting.py` calls both, and `workspace/fit.py` calls `shipped_recipes`.
+- `earlier_layers` infers the layers of a home that has stored none, with the files of `shipped_recipes`.
+  `earlier_defaults` keeps the home's older defaults. `workspace/drafting.py` calls both.
+- `earlier_commands` recognises a command that the home ran under an earlier release. `workspace/fit.py`
+  calls it.
 - `unrecorded_models` infers the recipe and tokenizer of a model whose provenance was never recorded.
   `workspace/stored_model.py` calls it.
 - `old_jobs` lists the deprecated Dagster jobs, which `jobs.py` adds to the current ones.

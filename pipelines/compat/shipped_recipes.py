@@ -1,18 +1,39 @@
-"""Keep the meaning that a shipped recipe had when a home first used it, so that an upgrade repeats no work.
+"""Give a home from before release 0.5.0 the shipped recipes as it ran them, so an upgrade repeats no work.
 
-A recipe that has changed much keeps its earlier file in `pipelines/recipes/`. Smaller changes are undone by
-overrides. docs/upgrading.md#shipped-recipes-in-an-existing-home lists both kinds.
+A recipe that has changed much keeps its earlier file in `pipelines/recipes/`. Smaller changes are kept as
+settings. docs/upgrading.md#shipped-recipes-in-an-existing-home lists both kinds.
 """
 
 from __future__ import annotations
 
-import json
+import re
 from operator import attrgetter
 from pathlib import Path
+from typing import Any
 
+from nextscale.assets.home.history.layers import RecipeFile
+from nextscale.infra import safe_yaml
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.merge import make_settings
 from nextscale.jobs.sources.settings import _has_messages
-from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.compat.earlier_defaults import KEPT
+
+EARLIER_RECIPES = (
+    *("ablation-backbone", "ablation-tokenizer", "cifar-10", "cifar-10-paper", "demo", "emoji"),
+    *(
+        "fashion-mnist",
+        "fashion-mnist-fast",
+        "finetune",
+        "folder",
+        "one-gpu",
+        "one-node",
+        "paper-7b",
+        "photos",
+    ),
+    *("scenes", "scenes-crowded", "scenes-edits", "scenes-more", "scenes-moves", "scenes-refine"),
+    "scenes-stories",
+)
+"""The recipes that release 0.4.0 shipped."""
 
 _CHANGED_IN_PAPER = (
     "curation.t2i.across_drops",
@@ -26,46 +47,64 @@ _WATERMARKED = {"one-node": ("t2i",), "paper-7b": ("t2i", "edit", "subject", "vi
 """The families whose watermark limit was 0.5 before 0.3.0."""
 
 
-def select_recipe_file(folder: Path, name: str, stored: Workspace | None) -> Path:
-    """Return the file of a shipped recipe: the current one, unless the home began with an earlier edition.
+def read_earlier_recipe(folder: Path, name: str, stored: Recipe | None) -> RecipeFile:
+    """Return the file of a shipped recipe in the edition that a home ran.
 
     Args:
         folder: the folder of the shipped recipes.
-        name: the name of a shipped recipe.
-        stored: the home with its stored recipe, or None for a new home.
+        name: one of `EARLIER_RECIPES`.
+        stored: the home's stored recipe if it has that name. Without it, the edition is that of 0.4.0.
     """
-    if stored and stored.recipe.name == name:
-        earlier = folder / f"format-{stored.recipe.format}" / f"{name}.yaml"
-        if earlier.exists():
-            return earlier
-        if name == "paper-7b" and not _is_todays_paper(stored.recipe):
-            return folder / "0.1.1" / f"{name}.yaml"
-    return folder / f"{name}.yaml"
+    path = folder / "format-2" / f"{name}.yaml"
+    # A recipe gets a file in `format-2/` before it changes in anything but its format.
+    path = path if path.exists() else folder / f"{name}.yaml"
+    text = re.sub(r"(?m)^format: 3\b", "format: 2", path.read_text(encoding="utf-8"))
+    kept = _find_kept_values(name, stored) if stored else {}
+    older = folder / "format-1" / f"{name}.yaml" if stored and stored.format == 1 else None
+    if stored and name == "paper-7b" and not _is_todays_paper(stored):
+        older = folder / "0.1.1" / f"{name}.yaml"
+    if older and older.exists():
+        if fit := safe_yaml.construct(safe_yaml.compose(text)).get("fit"):
+            kept["fit"] = safe_yaml.convert_unquoted(fit)
+        path, text = older, older.read_text(encoding="utf-8")
+    return RecipeFile(path=str(path), text=text, kept=make_settings(kept, KEPT))
 
 
-def undo_recipe_changes(name: str, stored: Workspace | None) -> list[str]:
-    """Return overrides that undo the changes to a shipped recipe's file since the home began with it."""
-    if stored is None or stored.recipe.name != name:
-        return []
+def _find_kept_values(name: str, stored: Recipe) -> dict[str, Any]:
+    """Return the values, by dotted key, that a shipped recipe had when the home began with it."""
     if name == "folder":
-        return _undo_folder_changes(stored.recipe)
-    keys = _CHANGED_IN_PAPER if name == "paper-7b" else ()
-    overrides = [f"{key}={json.dumps(attrgetter(key)(stored.recipe))}" for key in keys]
+        return _find_kept_in_folder(stored)
+    if name == "finetune":
+        return _find_kept_in_finetune(stored)
+    kept = {key: attrgetter(key)(stored) for key in _CHANGED_IN_PAPER if name == "paper-7b"}
     for family in _WATERMARKED.get(name, ()):
-        score = getattr(getattr(stored.recipe.curation, family), "scores", {}).get("watermark")
+        score = getattr(getattr(stored.curation, family), "scores", {}).get("watermark")
         if score and score.max == 0.5:
-            overrides.append(f"curation.{family}.scores.watermark.max=0.5")
-    return overrides
+            kept[f"curation.{family}.scores.watermark.max"] = 0.5
+    return kept
 
 
-def _undo_folder_changes(stored: Recipe) -> list[str]:
-    curation, overrides = stored.curation, []
+def _find_kept_in_folder(stored: Recipe) -> dict[str, Any]:
+    curation, kept = stored.curation, dict[str, Any]()
     # Before 0.2.0, `folder` had no section for videos; today's crops bars and has no classes.
     if stored.sources.video is not None and curation.video.classes and not curation.video.crop_bars:
-        overrides.append("curation.video={}")
+        kept["curation.video"] = {}
     if curation.subject.min_similarity == 0.3:  # The current value, `auto`, gives another threshold.
-        overrides.append("curation.subject.min_similarity=0.3")
-    return overrides
+        kept["curation.subject.min_similarity"] = 0.3
+    return kept
+
+
+def _find_kept_in_finetune(stored: Recipe) -> dict[str, Any]:
+    kept: dict[str, Any] = {}
+    if (stage := stored.stages.get("finetune")) is None:
+        return kept
+    if not stored.levels[stage.level].pad:  # Before 0.3.0, images were cropped.
+        kept["fit.pad"] = False
+    # Before 0.4.0, no family but edits joined the mixture of a run that named no captioned images.
+    if getattr(stored.sources.t2i, "uri", "").endswith("/pictures"):
+        idle = stored.sources.given().keys() & {"subject", "understanding", "video"} - stage.mixture.keys()
+        kept |= {f"fit.sources.{family}": None for family in sorted(idle)}
+    return kept
 
 
 def _is_todays_paper(recipe: Recipe) -> bool:

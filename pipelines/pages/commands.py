@@ -76,6 +76,12 @@ class Commands:
         if self._last and self.is_busy():
             raise UserError("is still running", self._last.line, "Wait, or stop it on the Overview page")
 
+    def require_settled(self) -> None:
+        """Raise a `UserError` if a running or queued command could overwrite a change of the recipe."""
+        self.require_idle()
+        if any(one.state != "failed" for one in self.queue.read()):
+            raise UserError("the queue is not empty", fix="Wait, or cancel its requests on the Training page")
+
     def told(self) -> Told | None:
         """Return the status and latest output of the last command, or None if no command was started."""
         return self._last.read_status() if self._last else None

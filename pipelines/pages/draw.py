@@ -20,7 +20,7 @@ from nextscale.pipelines.pages.home_models import open_for_request
 from nextscale.pipelines.pages.site import Here
 from nextscale.pipelines.pages.training_table import get_title
 from nextscale.pipelines.workspace.labels import Label, read_labels
-from nextscale.pipelines.workspace.resolve import find_model, stored_models
+from nextscale.pipelines.workspace.resolve import find_current_model, find_model, stored_models
 from nextscale.pipelines.workspace.stored_model import StoredModel
 
 if TYPE_CHECKING:
@@ -41,7 +41,9 @@ def draw(site: Here, model: str = "", versus: str = "") -> Response:
     labels = read_labels(site.home.uri)
     titles = {name: _get_title(one, labels) for name, one in stored.items()}
     groups = {
-        "Latest model of each stage": {name: name for name in stages},
+        "Latest model of each stage": {
+            name: f"{name}: {_get_title(one, labels)}" for name, one in stages.items()
+        },
         "All models and checkpoints": titles,
         "Shipped models": {name: name for name in shipped},
     }
@@ -62,7 +64,7 @@ class HomeModels:
         self._idle: asyncio.TimerHandle | None = None
 
     def names(self) -> list[str]:
-        """Return the names of the available models, starting with the last trained stage."""
+        """Return the names of the available models, starting with the current model's stage."""
         return list(_name_models(self._home))
 
     async def write(self, order: Order) -> None:
@@ -93,13 +95,16 @@ class HomeModels:
 def _list_models(home: Home) -> tuple[dict[str, StoredModel], dict[str, StoredModel], list[str]]:
     """Return each stage's last model, all models and checkpoints (newest first), and the shipped names.
 
-    A stage's model is the one that `generate --stage` would find, even if it is stale.
+    A stage's model is the one that `generate --stage` would find, even if it is stale. The current model
+    comes first, which makes it the default.
     """
     now = home.look()
     models = stored_models(open_for_request(now))
     finished = [one for one in models if one.place.manifest]
-    last = {one.stage: one for one in sorted(finished, key=lambda one: one.stored.is_current)}
-    stages = {stage: last[stage] for stage in reversed(now.project.recipe.trainings) if stage in last}
+    current = find_current_model(finished)
+    order = [*([current.stage] if current else []), *reversed(now.project.recipe.trainings)]
+    last = {stage: find_current_model([one for one in finished if one.stage == stage]) for stage in order}
+    stages = {stage: model for stage, model in last.items() if model}
     stored: dict[str, StoredModel] = {}
     for model in reversed(models):
         checkpoints = [replace(model, step=(step,)) for step in reversed(model.steps)]

@@ -1,4 +1,4 @@
-"""Serve the routes that launch, queue, stop, continue, label and export trainings from the web UI.
+"""Serve the routes that launch, queue, stop, continue, adopt, label and export trainings from the web UI.
 
 Launching, continuing and exporting each start the `nextscale` command that a user would type.
 """
@@ -23,12 +23,12 @@ from nextscale.pipelines.cli.output_file import require_new_folder
 from nextscale.pipelines.pages.home import Snapshot
 from nextscale.pipelines.pages.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.launch_form import read_sweep
-from nextscale.pipelines.pages.launch_request import Hyperparameters, LaunchRequest, archive_current_recipe
+from nextscale.pipelines.pages.launch_request import Hyperparameters, LaunchRequest
 from nextscale.pipelines.pages.site import Here, link
 from nextscale.pipelines.pages.thresholds import _form
 from nextscale.pipelines.workspace.comparison import Variant
-from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.retrain import prepare_continuation, selection_of
+from nextscale.pipelines.workspace.home import Workspace, resume
+from nextscale.pipelines.workspace.retrain import archive_recipe, prepare_continuation, selection_of
 from nextscale.pipelines.workspace.variants import differences
 from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
 
@@ -44,7 +44,7 @@ def plan(request: Request, site: Here) -> Response:
     For a sweep, the preview lists all trainings, and estimates the work of the first.
     """
     home = site.home.look()
-    sweep = read_sweep(site.commands.queue.open_base(), home, request.query_params)
+    sweep = read_sweep(resume(site.home.uri), home, request.query_params)
     site.commands.queue.require_unused_names([trial.name for trial in sweep.trials])
     before, stage, first = sweep.workspace.recipe, sweep.stage, sweep.trials[0]
     workspace = sweep.apply(first)
@@ -85,11 +85,13 @@ def _is_there(workspace: Workspace, folder: str | None) -> bool:
 @routes.post("/launch")
 def launch(site: Here, form: Fields) -> Response:
     """Queue a training of a stage for each combination of the form's values."""
-    sweep = read_sweep(site.commands.queue.open_base(), site.home.look(), form)
+    sweep = read_sweep(resume(site.home.uri), site.home.look(), form)
     for trial in sweep.trials:
         sweep.apply(trial)  # Validate the values now, so that the form shows any error.
-    recipe = archive_current_recipe(sweep.workspace)
-    request = partial(LaunchRequest, action="train", target=sweep.stage, recipe=recipe, note=sweep.note)
+    recipe, adopts = archive_recipe(sweep.workspace), len(sweep.trials) == 1
+    request = partial(
+        LaunchRequest, action="train", target=sweep.stage, recipe=recipe, note=sweep.note, adopts=adopts
+    )
     site.commands.queue.submit([request(name=one.name, given=one.given) for one in sweep.trials])
     return RedirectResponse(link("/training", stage=sweep.stage), 303)
 
@@ -102,10 +104,17 @@ def start_continuation(
     found = find_home_model(open_for_request(site.home.look()), model, finished=False)
     prepare_continuation(found, steps)  # Validate the request now, so that the page shows any error.
     given = Hyperparameters(steps=steps or None)
-    recipe = archive_current_recipe(site.commands.queue.open_base())
     site.commands.queue.submit(
-        [LaunchRequest(action="continue", target=found.name, recipe=recipe, given=given)]
+        [LaunchRequest(action="continue", target=found.name, given=given, adopts=found.stored.is_current)]
     )
+    return RedirectResponse("/training", 303)
+
+
+@routes.post("/adopt")
+def adopt(site: Here, model: Annotated[str, Form()]) -> Response:
+    """Queue `nextscale adopt` before the waiting requests, to make a model's settings the project's."""
+    found = find_home_model(open_for_request(site.home.look()), model.partition("@")[0], finished=False)
+    site.commands.queue.submit([LaunchRequest(action="adopt", target=found.name)], first=True)
     return RedirectResponse("/training", 303)
 
 

@@ -1,7 +1,7 @@
 """Keep the queue of the web UI's launches, and start them one after the other.
 
-Dagster's run queue cannot do this. A launch consists of several Dagster runs, which all read the home's one
-current recipe, and queued runs cannot be reordered.
+Dagster's run queue cannot do this. A launch consists of several Dagster runs with a recipe of its own,
+and queued runs cannot be reordered.
 
 The queue is a file next to Dagster's history, so it survives a restart. A request stays in the file until its
 command has ended. If `nextscale up` is stopped meanwhile, the next `up` starts the command again, and the
@@ -24,16 +24,15 @@ from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.settings import dagster_home
 from nextscale.jobs.train.progress import running_trainings
-from nextscale.pipelines.pages.launch_request import LaunchRequest, open_archived_recipe, prepare_command
+from nextscale.pipelines.pages.launch_request import LaunchRequest, prepare_command
 from nextscale.pipelines.pages.running_command import RunningCommand
-from nextscale.pipelines.workspace.home import Workspace, resume
 
 FILE = "queue.json"
 
 MAX_REQUESTS = 200
 """The maximum number of requests in the queue, including failed ones."""
 
-_FORMAT = 1
+_FORMAT = 2
 _POLL_SECONDS = 1.0
 _INTERRUPTED = (130, -signal.SIGINT, -signal.SIGTERM)
 """The exit codes of a command that a signal or a stop request has ended."""
@@ -70,15 +69,6 @@ class LaunchQueue:
             UserError: the queue's file is damaged, or a newer release wrote it.
         """
         return self._read_file().requests
-
-    def open_base(self) -> Workspace:
-        """Open the home with the recipe that a new request builds on.
-
-        This is the recipe from before the unfinished requests, because the home's own recipe has the values
-        of whichever request started last.
-        """
-        active = (one.recipe for one in self.read() if one.recipe and one.state != "failed")
-        return open_archived_recipe(self._home, next(active, None)) or resume(self._home)
 
     def submit(self, new: Sequence[LaunchRequest], first: bool = False) -> None:
         """Add requests at the end of the queue or, with `first`, before all waiting requests.

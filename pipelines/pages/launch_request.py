@@ -11,7 +11,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, Field
 
-from nextscale.assets.home.history.recipes import archive, is_archived, read_archived, recipe_id
+from nextscale.assets.home.history.recipes import read_archived, recipe_id
 from nextscale.infra import storage
 from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.errors import UserError
@@ -41,18 +41,16 @@ class Hyperparameters(BaseModel, frozen=True, extra="forbid"):
 
 
 class LaunchRequest(BaseModel, extra="forbid"):
-    """A request to train a stage, continue a model, build assets, or forget a record."""
+    """A request to train a stage, continue or adopt a model, build assets, or forget a record."""
 
     id: str = Field(default_factory=lambda: secrets.token_hex(8), pattern="^[0-9a-f]{16}$")
-    action: Literal["train", "continue", "build", "forget"]
+    action: Literal["train", "continue", "adopt", "build", "forget"]
     target: str
-    """The stage to train, the model to continue, the asset to build (empty for all), or the sample id."""
+    """The stage to train, the model, the asset to build (empty for all), or the sample id."""
     recipe: Annotated[str, Field(pattern="^[0-9a-f]{16}$")] | None = None
-    """The id of the recipe that the home had before this request and the others in the queue were made.
-
-    Each launch stores its settings in the home's recipe. A request returns to this recipe before it starts,
-    so that it inherits nothing from the other requests.
-    """
+    """The id of the recipe that the home had when a training was requested, and on top of which it runs."""
+    adopts: bool = False
+    """Whether a training's recipe becomes the home's once it has succeeded. The runs of a sweep never do."""
     given: Hyperparameters = Hyperparameters()
     name: str = ""
     note: str = ""
@@ -69,42 +67,26 @@ class LaunchRequest(BaseModel, extra="forbid"):
         return f"{self.action} {self.target or 'everything'}" + (f" with {values}" if values else "")
 
 
-def archive_current_recipe(workspace: Workspace) -> str:
-    """Make sure that the home's history has the workspace's recipe, and return the recipe's id."""
-    workspace.remember_outputs()
-    if not is_archived(workspace.home, workspace.recipe):
-        archive(workspace.home, workspace.recipe)
-    return recipe_id(workspace.recipe)
-
-
-def open_archived_recipe(home: str, name: str | None) -> Workspace | None:
-    """Open a home with the recipe that has the id `name` in its history, or return None if there is none."""
-    if name is None or (recipe := read_archived(home, name)) is None:
-        return None
-    # A recipe's id does not cover the forgotten samples, so the archived list may be out of date.
-    return Workspace(home, recipe.model_copy(update={"forgotten": resume(home).recipe.forgotten}))
-
-
 def prepare_command(home: str, request: LaunchRequest) -> list[str]:
-    """Restore the recipe that a request was made with, and return the arguments of its command.
+    """Return the arguments of a request's command.
 
     Raises:
         UserError: the recipe, or the model that the request starts from, no longer exists.
     """
     if request.action == "forget":
         return ["forget", format_id(parse_id(request.target)), "--yes"]
+    if request.action == "build":
+        return ["run", *[f"--select={request.target}"] * bool(request.target)]
+    workspace, mode = resume(home), "--adopt" if request.adopts else "--experiment"
+    if request.action == "adopt":
+        return ["adopt", find_home_model(workspace, request.target, finished=False).name]
     if request.action == "continue":
-        model = _find_base(resume(home), request.target, finished=False)
-        return [
-            "continue",
-            f"--model={model}",
-            *[f"--steps={request.given.steps}"] * bool(request.given.steps),
-        ]
-    if (workspace := open_archived_recipe(home, request.recipe)) is None:
+        model, steps = _find_base(workspace, request.target, finished=False), request.given.steps
+        return ["continue", f"--model={model}", *[f"--steps={steps}"] * bool(steps), mode]
+    if not request.recipe or (recipe := read_archived(home, request.recipe)) is None:
         raise UserError("the recipe that it was queued with is missing", fix="Launch it again")
-    arguments = _list_training_options(workspace, request) if request.action == "train" else []
-    workspace.return_to_recipe()
-    return ["run", *(arguments or [f"--select={request.target}"] * bool(request.target))]
+    earlier = [f"--recipe={request.recipe}"] * (recipe_id(recipe) != recipe_id(workspace.recipe))
+    return ["run", mode, *earlier, *_list_training_options(Workspace(home, recipe), request)]
 
 
 def _list_training_options(workspace: Workspace, request: LaunchRequest) -> list[str]:

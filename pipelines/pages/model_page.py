@@ -12,7 +12,7 @@ from nextscale.pipelines.pages.site import Here
 from nextscale.pipelines.pages.training_table import build_rows
 from nextscale.pipelines.pages.watching import TrainingSnapshot
 from nextscale.pipelines.workspace.labels import read_labels
-from nextscale.pipelines.workspace.resolve import stored_models
+from nextscale.pipelines.workspace.resolve import find_current_model, stored_models
 from nextscale.pipelines.workspace.series import HELD_OUT_LOSS, read_series
 
 routes = APIRouter()
@@ -31,9 +31,15 @@ def model(site: Here, name: str, seen: str = "") -> Response:
     comparable = [
         one for one in models if one.place.folder == folder or (one.packs and one.packs == found.packs)
     ]
-    row = next(one for one in build_rows(comparable, labels) if one.model.place.folder == folder)
+    row = next(
+        one
+        for one in build_rows(comparable, labels, find_current_model(models))
+        if one.model.place.folder == folder
+    )
     exports = {} if site.read_only else site.commands.read_exports()
-    version = digest(repr([row.state, row.step, row.is_best, row.label, found.steps, exports]))[:16]
+    version = digest(
+        repr([row.state, row.step, row.is_best, row.is_current, row.label, found.steps, exports])
+    )[:16]
     if seen == version:
         return Response(status_code=204)
     series = read_series(folder, [HELD_OUT_LOSS]).get(HELD_OUT_LOSS)

@@ -17,7 +17,7 @@ from nextscale.jobs.train.progress import read_standing
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.pages.charts import describe_training
 from nextscale.pipelines.pages.home import Snapshot, Stage
-from nextscale.pipelines.pages.launch_request import LaunchRequest, archive_current_recipe
+from nextscale.pipelines.pages.launch_request import LaunchRequest
 from nextscale.pipelines.pages.schedules import read_triggers
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.thresholds import limits_of
@@ -103,8 +103,7 @@ def _activity(site: Site, home: Snapshot) -> dict[str, Any]:
 def run(site: Here, select: Annotated[str, Form()] = "") -> Response:
     """Queue `nextscale run` for one asset and its inputs, or for everything if `select` is empty."""
     target = select and site.home.look().stage(select).key
-    recipe = archive_current_recipe(site.commands.queue.open_base())
-    site.commands.queue.submit([LaunchRequest(action="build", target=target, recipe=recipe)])
+    site.commands.queue.submit([LaunchRequest(action="build", target=target)])
     return RedirectResponse("/", 303)
 
 

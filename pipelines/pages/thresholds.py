@@ -36,7 +36,9 @@ from nextscale.pipelines.pages.catalogues import Catalogues, Record
 from nextscale.pipelines.pages.home import Made, Snapshot, Stage
 from nextscale.pipelines.pages.pictures import cards
 from nextscale.pipelines.pages.site import Here, Site, link
-from nextscale.pipelines.workspace.home import Workspace, resume
+from nextscale.pipelines.workspace.drafting import adopt_recipe
+from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.recipe_changes import to_json
 
 STOPS = 80
 """The approximate number of positions on a threshold's slider. The field beside it accepts any value."""
@@ -96,7 +98,7 @@ class Limits:
         Raises:
             UserError: a limit is not valid.
         """
-        values = recipe.model_dump(mode="json")
+        values = to_json(recipe)
         for rule in (rule for rule in self.rules if rule.setting in typed):
             *groups, last = self.path_of(rule)
             reduce(dict.__getitem__, groups, values)[last] = typed[rule.setting] or None
@@ -280,13 +282,11 @@ async def _form(request: Request) -> dict[str, str]:
 def save(site: Here, family: str, name: str, form: Annotated[dict[str, str], Depends(_form)]) -> Response:
     """Save the changed limits in the home's recipe, and rerun the family's curation if the form asks to."""
     _, stage, limits = _find(site, family, name)
-    site.commands.require_idle()  # A running command would overwrite the recipe with its own.
-    if any(one.state != "failed" for one in site.commands.queue.read()):  # So would a queued one.
-        raise UserError("the queue is not empty", fix="Wait, or cancel its requests on the Training page")
+    site.commands.require_settled()
     # Save only the limits that the user moved: someone else may have changed the others since the page was
     # loaded.
     moved = {setting: value for setting, value in form.items() if value != form.get(f"was_{setting}")}
-    Workspace(site.home.uri, limits.change(resume(site.home.uri).recipe, moved)).keep_recipe()
+    adopt_recipe(site.home.uri, limits.change(resume(site.home.uri).recipe, moved), "the Thresholds page")
     site.home.look()  # This refreshes Dagster's local copy of a remote recipe.
     site.reload()
     if "run" in form:

@@ -28,8 +28,9 @@ from nextscale.pipelines.pages.training_table import (
     sort_rows,
 )
 from nextscale.pipelines.pages.watching import TrainingSnapshot
+from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.labels import read_labels
-from nextscale.pipelines.workspace.resolve import stored_models
+from nextscale.pipelines.workspace.resolve import find_current_model, stored_models
 
 PAGE = 24
 """The number of prompts on one page of the table of samples."""
@@ -63,7 +64,7 @@ def training(
                     picture = address("file", made, path=row["path"])
                     strips[row["prompt"]].setdefault(step, (picture, row["passed"]))
     longest_first = sorted(strips.items(), key=lambda pair: -len(pair[1]))
-    base = site.commands.queue.open_base().recipe
+    base = resume(site.home.uri).recipe
     forms = list(base.stages)
     stage = stage if stage in forms else next(reversed(forms), "")
     return site.page(
@@ -125,10 +126,23 @@ def _read_activity(site: Site) -> dict[str, Any]:
 
 
 def _build_table(home: Snapshot, words: str, sort: str) -> dict[str, Any]:
-    every = build_rows(stored_models(open_for_request(home))[::-1], read_labels(home.project.home))
+    models = stored_models(open_for_request(home))
+    every = build_rows(models[::-1], read_labels(home.project.home), find_current_model(models))
     rows = sort_rows(filter_rows(every, words), sort)
     columns = choose_columns(rows)
-    shown = [(row.model.name, row.label, row.state, row.step, row.losses, row.is_best) for row in rows]
+    shown = [
+        (
+            row.model.name,
+            row.label,
+            row.state,
+            row.step,
+            row.losses,
+            row.is_best,
+            row.is_current,
+            row.model.stored.is_current,
+        )
+        for row in rows
+    ]
     return {
         "every": every,
         "rows": rows,

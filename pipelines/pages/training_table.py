@@ -34,6 +34,8 @@ class Row:
     step: int
     losses: Losses
     is_best: bool
+    is_current: bool
+    """Whether commands and the Generate page use this model if none is named."""
     settings: dict[str, Any]
     """The settings that the model was trained with, and the names of its `base` model and its `packs`."""
 
@@ -106,8 +108,10 @@ def get_title(folder: str, labels: Mapping[str, Label]) -> str:
     return labels.get(run_of(folder), Label()).name or name_of(folder)
 
 
-def build_rows(models: Sequence[StoredModel], labels: Mapping[str, Label]) -> list[Row]:
-    """Build the rows of all of a home's models, in the given order."""
+def build_rows(
+    models: Sequence[StoredModel], labels: Mapping[str, Label], current: StoredModel | None = None
+) -> list[Row]:
+    """Build the rows of all of a home's models, in the given order, and mark the `current` model."""
     best, rows = find_best(models), []
     for model in models:
         folder = model.place.folder
@@ -125,6 +129,7 @@ def build_rows(models: Sequence[StoredModel], labels: Mapping[str, Label]) -> li
                 step=standing.step if standing else model.length,
                 losses=read_model_losses(model),
                 is_best=folder in best,
+                is_current=model is current,
                 settings=read_settings(model) | {key: value for key, value in inputs.items() if value},
             )
         )
@@ -147,7 +152,7 @@ def filter_rows(rows: Sequence[Row], words: str) -> list[Row]:
     """Return the rows in which each word occurs in a name, the note, the state, a mark, or a `key=value`."""
 
     def describe(row: Row) -> str:
-        marks = ["best"] * row.is_best + ["pinned"] * row.label.pinned
+        marks = ["best"] * row.is_best + ["current"] * row.is_current + ["pinned"] * row.label.pinned
         return " ".join([row.model.name, row.label.name, row.label.note, row.state, *marks]).casefold()
 
     def matches(row: Row, word: str) -> bool:

@@ -8,7 +8,7 @@
 # docs/evaluation.md explains variants and seeds. As written, the trainings are too short to beat chance,
 # so raise `steps`.
 
-format: 2
+format: 3
 name: ablation-backbone
 seeds: [0, 1, 2]
 variants:

@@ -5,7 +5,7 @@
 #
 # docs/evaluation.md#ablations explains variants and seeds; docs/findings.md has the result.
 
-format: 2
+format: 3
 name: ablation-tokenizer
 seeds: [0, 1, 2]
 variants:

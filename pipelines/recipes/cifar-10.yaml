@@ -8,7 +8,7 @@
 #
 # docs/findings.md#against-var-and-diffusion has the results; demo.yaml explains each section.
 
-format: 2
+format: 3
 name: cifar-10
 seed: 0
 

@@ -6,7 +6,7 @@
 # Change a setting for one run with `nextscale demo --set stages.alignment.steps=20`, or copy the file
 # and run the copy with `nextscale run --recipe my.yaml`. Misspelt keys are errors; they are never ignored.
 
-format: 2        # selects the defaults; keep this line in a copy, so that later releases use the same ones
+format: 3        # selects the defaults; keep this line in a copy, so that later releases use the same ones
 name: demo
 seed: 0          # for everything random: shuffles, self-correction, initial weights
 

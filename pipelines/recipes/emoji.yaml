@@ -7,7 +7,7 @@
 #
 # demo.yaml explains each section.
 
-format: 2
+format: 3
 name: emoji
 seed: 0
 

@@ -7,7 +7,7 @@
 #
 # docs/findings.md#against-var-and-diffusion has the results; demo.yaml explains each section.
 
-format: 2
+format: 3
 name: fashion-mnist-fast
 seed: 0
 

@@ -8,7 +8,7 @@
 # The two trainings are sized for about nine minutes on one core. To train longer, multiply `tokenizer.pixel.steps` and
 # `stages.pretrain.steps`. fashion-mnist-fast.yaml learns faster; demo.yaml explains each section.
 
-format: 2
+format: 3
 name: fashion-mnist
 seed: 0
 

@@ -7,7 +7,7 @@
 # The image tokenizer, the levels, the dialogue format and the sampling settings come from the model.
 # See docs/pretrained.md.
 
-format: 2
+format: 3
 name: finetune
 seed: 0
 
@@ -65,3 +65,30 @@ evaluation:
   stages: [finetune]
   prompts: captions     # a sample of your captions
   samples_per_prompt: 4
+
+fit:                    # adapts the values above to the model and the sources: docs/recipes.md
+  recommendations: true # the model's finetune.json, if it has one
+  pad: true             # pad images with a plain background, instead of cropping them
+  sources:              # you chose this data too, so less is rejected than by the defaults for web data
+    edit:
+      beside_images: true
+      curation:
+        target: {add: 1, remove: 1, replace: 1, recolour: 1, move: 1, resize: 1, background: 1, lighting: 1, zoom: 1, viewpoint: 1, text: 1, style: 1, other: 1}
+        met: 0
+        max_changed: 1
+        max_bad: 1
+        filters: {min_side: 32, max_size_difference: null}
+    subject:
+      curation:
+        filters: {min_side: 32, min_entropy: 0, min_sharpness: 0, max_border: 1, max_frame: 1}
+        encoder: {kind: transformers, model: facebook/dinov2-small}   # most models have no semantic encoder
+        min_similarity: auto
+    understanding:
+      curation: {rewritten: 0, knowledge: 0, inverted: 0, text_rich: null}
+    video:
+      curation:
+        crop_bars: true
+        filters: {min_side: 32, max_looks_rank: 1, max_clarity_rank: 1}
+        classes: {}
+        source_scores: {min_aesthetic: null, min_clarity: null, min_motion: null}
+        max_frames: 3   # a pack has room for only two images and 1,024 further tokens

@@ -10,12 +10,11 @@
 #
 # For photographs, photos.yaml gives far better images.
 #
-# As written, this is the paper's pipeline at 256 pixels, which is slow on a CPU. In a new home, `--recipe folder`
-# therefore adapts the settings to your images and your machine. On a CPU, it chooses 64 pixels and a training of
-# minutes; see docs/photos.md. The recipe runs as written if you pass `--fit off`, if you run a copy of this file,
-# or if you set `levels` or the tokenizer's preset.
+# The sections above `fit` are the paper's pipeline at 256 pixels, which is slow on a CPU. `fit` adapts them to your
+# images and your machine: on a CPU, it chooses 64 pixels and a training of minutes. `--fit off` skips it, and so
+# does a cluster. See docs/recipes.md.
 
-format: 2        # selects the defaults; keep this line in a copy, so that later releases use the same ones
+format: 3        # selects the defaults; keep this line in a copy, so that later releases use the same ones
 name: folder
 seed: 0
 
@@ -179,3 +178,91 @@ evaluation:
   samples_per_prompt: 4
   sampling:
     guidance: 3.0
+
+fit:
+  pixels: &any [32, 64, 128, 256]
+  max_cpu_pixels: 64
+  assumes:              # the sizes below are those of this file's tokenizer, trained from scratch
+    - tokenizer.preset
+    - tokenizer.pretrained
+    - tokenizer.autoencoder
+    - tokenizer.level
+    - tokenizer.semantic.pretrained
+    - tokenizer.pixel.start_from
+    - tokenizer.decoder.start_from
+    - levels.256.cell
+    - levels.256.scales
+  rules:
+    tokenizer:          # a small tokenizer with only the pixel branch
+      when: {pixels: *any}
+      values:
+        tokenizer.sizes: {codebook_size: 2048, pixel_width: 16, multipliers: [1, 2], latent_channels: 64}
+        tokenizer.codebook_fit: damped
+        tokenizer.batch_size: 16
+        tokenizer.workers: 1                # starting a second worker takes as much time as it saves
+        tokenizer.threads: $threads
+        tokenizer.losses.clamp: true
+        tokenizer.pixel: {steps: 300, learning_rate: 1e-3, warmup_steps: 20}
+        tokenizer.joint: null
+        tokenizer.decoder: null
+        tokenizer.min_psnr: 10              # small images have more detail per pixel,
+        tokenizer.min_codebook_use: 0.002   # and a small dataset uses few codes
+    square:             # with few images, a model would learn each caption only at its own image's aspect ratio
+      when: {pixels: *any}
+      values: {levels.256.schedule: [1, 2, 3, 4, 6, 8], levels.256.scales: null, levels.256.pad: true}   # 130 tokens
+    pixels_32:
+      when: {pixels: [32]}
+      values: {levels.256.cell: 4, tokenizer.sizes.stem: 2, curation.t2i.filters.min_side: 16}
+    pixels_64:
+      when: {pixels: [64]}
+      values: {levels.256.cell: 8, tokenizer.sizes.stem: 4, curation.t2i.filters.min_side: 32}
+    pixels_128:
+      when: {pixels: [128]}
+      values: {levels.256.cell: 8, tokenizer.sizes.stem: 4}
+    pixels_256:
+      when: {pixels: [256]}
+      values: {levels.256.cell: 16, tokenizer.sizes.stem: 8}
+    large:
+      when: {pixels: [128, 256]}
+      values: {levels.256.schedule: [1, 2, 3, 4, 6, 8, 12, 16], tokenizer.pixel.steps: 3000}   # 530 tokens
+    aspect_ratios:
+      when: {pixels: [256], min_images: 10000}
+      values: {levels.256.schedule: table14, levels.256.scales: 12, levels.256.pad: false}
+    transformer:        # train from scratch, until a few hundred images are memorised
+      when: {pixels: *any}
+      assumes: [model.pretrained]
+      values:
+        model.input_features: accumulated
+        model.extra_inputs: [position, neighbours]
+        model.separate_heads: true
+        tokens.self_correction.probability: 0
+        stages.pretrain_256.steps: 1400
+        stages.pretrain_256.learning_rate: 2e-3
+        stages.pretrain_256.decay: 0.6
+        stages.pretrain_256.final_learning_rate: 0.02
+        stages.pretrain_256.scale_reweight: 0.5
+        stages.pretrain_256.checkpoint_every: 200
+        stages.pretrain_256.packing.fill: 0.29      # about eight images a step,
+        stages.pretrain_256.packing.oversize: alone # and a pack still has room for a long caption or a video
+        evaluation.prompts: captions
+        evaluation.sampling: {guidance: 1.3, temperature: 0.8, final_temperature: 0.1}
+    large_transformer:
+      when: {pixels: [128, 256]}
+      assumes: [model.pretrained]
+      values: {stages.pretrain_256.steps: 5000, stages.pretrain_256.packing.fill: 0.95}
+    no_alignment:       # there is no language model to align with
+      when: {pixels: *any}
+      assumes: [model.pretrained, stages.pretrain_256.start_from, stages.alignment.min_workers]
+      values: {stages.alignment.steps: 1, stages.alignment.workers: 1}
+    workers:            # a step on a few small images is too short to split between processes
+      when: {pixels: [32, 64]}
+      assumes: [model.pretrained, stages.pretrain_256.workers, stages.pretrain_256.min_workers]
+      values: {stages.pretrain_256.workers: 1, stages.pretrain_256.packs_per_step: 1, stages.pretrain_256.threads: $threads}
+    held_out:           # distances from real images need a few dozen that were not trained on
+      when: {pixels: *any}
+      values: {stages.alignment.packing.held_out: 0.12, stages.pretrain_256.packing.held_out: 0.12}
+    encoder:            # for subject pairs; without it, they get an encoder that is trained here
+      when: {pixels: *any, model: facebook/dinov2-small}
+      assumes: [curation.t2i.embedding]
+      values:
+        curation.subject.encoder: {kind: transformers, model: facebook/dinov2-small, precision: full}

@@ -10,7 +10,7 @@
 # your images show, and needs many of them. The learning rates and training lengths are starting points: this
 # recipe has not run on a GPU yet.
 
-format: 2
+format: 3
 name: one-gpu
 seed: 0
 device: cuda

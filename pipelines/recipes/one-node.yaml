@@ -9,7 +9,7 @@
 # tells you what to change; see docs/gpus.md. The learning rates and training lengths are starting points: this
 # recipe has not run on GPUs yet.
 
-format: 2
+format: 3
 name: one-node
 seed: 0
 device: cuda

@@ -9,7 +9,7 @@
 # addresses. The learning rates and the numbers of tokens and documents come from Table 2. Where the paper leaves
 # a setting open, our choice is marked with `ours`. Numbers such as (6.4) are sections of the paper.
 
-format: 2
+format: 3
 name: paper-7b
 seed: 0
 launcher: ray_jobs

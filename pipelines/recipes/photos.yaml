@@ -6,17 +6,9 @@
 # No tokenizer is trained: a published autoencoder gets a multi-scale codebook. See docs/photos.md; demo.yaml
 # explains each section.
 #
-# In a new home, `--recipe photos` adds these settings. Add them yourself if you copy this file:
-#
-#     model.passes: 16                              # sample each scale in passes, which keeps detail sharp
-#     curation.t2i.main_subject: {max_images: 400}  # crop to the subject, and keep the most typical photos
-#     stages.pretrain.steps: 1400
-#     tokens.views.flip: false                      # this and the next line only for more than 200 photos
-#     stages.pretrain.packing.held_out: 0.1
-#
-# With a GPU, it keeps all photos, and trains a larger transformer at 256 pixels.
+# The section `fit` at the end adapts the other values to your machine and photos: see docs/recipes.md.
 
-format: 2
+format: 3
 name: photos
 seed: 0
 
@@ -28,6 +20,7 @@ curation:
     filters: {min_side: 64, max_border: 1, max_frame: 1}   # a clear sky is no border
     captions:
       fallback: "{folder} photo"   # roses/1.jpg without a caption gets "roses photo"
+    main_subject: {}   # crop each photo to its subject; null keeps it whole
   understanding: {inverted: 1, rewritten: 0, knowledge: 0, text_rich: null}   # each image, then its caption
 
 # To let a model write the missing captions instead, in about five core-seconds each:
@@ -53,12 +46,13 @@ model:
   context_mode: final
   extra_inputs: [position, neighbours, prompt]
   separate_heads: true
+  passes: 16            # sample each scale in passes, which keeps detail sharp
 
 stages:
   pretrain:
     level: photo
     mixture: {t2i: 0.87, understanding: 0.13}
-    steps: 3000
+    steps: 3000           # on a cluster; the fit sets the steps on a single machine
     packs_per_step: 1
     workers: 1
     optimizer: muon
@@ -76,3 +70,41 @@ evaluation:
   sampling: {guidance: 1.2, final_guidance: 2, temperature: 0.6, final_temperature: 0.35, text_temperature: 0.1}
 
 metrics: {samples: 32, searched: 1000}
+
+fit:
+  pixels: [128, 256]    # a smaller photograph has too few of the autoencoder's 8x8 cells
+  max_cpu_pixels: 128
+  rules:
+    level:
+      when: {pixels: [256]}
+      values:
+        levels.photo.schedule: [1, 2, 3, 4, 6, 8, 16, 32]
+        curation.t2i.filters.min_side: 128
+        curation.t2i.main_subject.min_side: 224
+    gpu:
+      when: {device: cuda}
+      values: {tokens.device: cuda}
+    transformer:
+      when: {device: cuda}
+      assumes: [model.pretrained]
+      values:
+        model.sizes: {hidden: 512, layers: 8, heads: 8, kv_heads: 8, intermediate: 1408}
+        stages.pretrain.steps: 20000
+        stages.pretrain.learning_rate: 4e-3
+        stages.pretrain.warmup_steps: 200
+        stages.pretrain.checkpoint_every: 1000
+        stages.pretrain.packing.max_tokens: 32768
+    cpu:                # two cores take less than 45 minutes for these photos and steps
+      when: {device: cpu}
+      values:
+        curation.t2i.main_subject.max_images: 400   # the most typical ones
+        stages.pretrain.steps: 1400
+    workers:
+      when: {device: cpu}
+      assumes: [stages.pretrain.workers]
+      values: {stages.pretrain.threads: $threads}
+    many_photos:
+      when: {device: cpu, min_images: 201}
+      values:
+        tokens.views.flip: false                # a mirror image takes as long to encode as another photo
+        stages.pretrain.packing.held_out: 0.1   # the Fréchet distance, precision and recall need 32 photos

@@ -5,7 +5,7 @@
 #     nextscale export --home ./edits -o ./scenes-edits
 #     nextscale run --recipe scenes-crowded --home ./crowded
 
-format: 2
+format: 3
 name: scenes-crowded
 seed: 0
 

@@ -4,7 +4,7 @@
 #     nextscale run --recipe scenes-edits --home ./edits
 #     nextscale export --home ./edits -o my-model
 
-format: 2
+format: 3
 name: scenes-edits
 seed: 0
 

@@ -7,7 +7,7 @@
 # `builtin` has already been trained with this recipe, and then with scenes-stories.yaml. To train on scenes
 # that it has not seen, change the seeds of the sources.
 
-format: 2
+format: 3
 name: scenes-more
 seed: 0
 

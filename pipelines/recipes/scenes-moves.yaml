@@ -5,7 +5,7 @@
 #     nextscale run --recipe scenes-moves --home ./crowded     # the same home already has most of the data
 #     nextscale export --home ./crowded -o my-model
 
-format: 2
+format: 3
 name: scenes-moves
 seed: 0
 

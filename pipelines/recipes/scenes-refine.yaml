@@ -6,7 +6,7 @@
 #
 # demo.yaml explains the other sections.
 
-format: 2
+format: 3
 name: scenes-refine
 seed: 0
 

@@ -4,7 +4,7 @@
 #     nextscale run --recipe scenes-stories --home ./stories
 #     nextscale export --home ./stories -o my-model
 
-format: 2
+format: 3
 name: scenes-stories
 seed: 0
 

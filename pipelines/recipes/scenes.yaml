@@ -7,7 +7,7 @@
 # demo.yaml explains each section. `builtin` went through these stages in several runs (see its model card),
 # and then through scenes-more.yaml, which shows how to continue training it.
 
-format: 2
+format: 3
 name: scenes
 seed: 0
 

@@ -1,15 +1,17 @@
 """Open a home for the command line, the Python API and the web UI, and find its recipe and its models.
 
 Read `home.py` first: its `Workspace` pairs a home with a recipe, and most functions here take one.
-`drafting.py` reads the recipe that a command should use, and `resolve.py` finds the model that a name refers
-to.
+`fit.py` reads the recipe that a command should use, from the layers that `drafting.py` collects and
+`recipe_draft.py` resolves. `resolve.py` finds the model that a name refers to.
 
 The package uses these terms:
 
 - A *home* is the output directory or bucket prefix of a project. It holds all outputs, the run history and a
   copy of the latest recipe.
 - A *recipe* is the YAML config file of a project. A *shipped* recipe or model comes with the package.
-- A *fit* is a set of overrides that adapts a shipped recipe to the user's images and machine (`fit.py`).
+- A *layer* is one source of a recipe's values: its file, the base model, the fit, or the user's settings.
+- A *fit* is the layer that adapts a recipe to the user's images and machine, as its section `fit` asks.
+- An *experiment* is a run whose settings the home does not store, unless the user *adopts* them.
 - A *variant* is an ablation: a named set of overrides in a recipe. The *baseline* is the recipe without them,
   and a *run* is the baseline or a variant with one seed (`variants.py`).
 - A *stored model* is a transformer that was trained in the home, under the current recipe or an earlier one

@@ -1,105 +1,53 @@
-"""Adapt the recipe `finetune` to its model and sources, with overrides that precede the user's own."""
+"""Derive the layers that follow a recipe's sources and its base model, as its `fit` section asks.
+
+Unlike the image size, these are derived again whenever the user's settings change.
+"""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
-from nextscale.infra.yaml_model import _parse_override_value, _split
-from nextscale.jobs.curate.edit.settings import even_target
+from nextscale.assets.home.history.layers import Layers, Recommendations
+from nextscale.infra import storage
+from nextscale.jobs.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.models.finetune_defaults import read_finetune_settings
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.merge import flatten, get_value, is_same_value, is_within
 from nextscale.jobs.sources.settings import Sources
+from nextscale.pipelines.workspace.recipe_changes import to_json
+from nextscale.pipelines.workspace.recipe_draft import Draft
 
-FINETUNE = "finetune"
+_STAGE = "finetune"
+"""The stage for which a model's `finetune.json` recommends settings."""
 
-CURATION_BY_FAMILY: dict[str, dict[str, Any]] = {
-    "edit": {
-        "target": even_target() | {"other": 1},
-        "met": 0,
-        "max_changed": 1,
-        "max_bad": 1,
-        "filters": {"min_side": 32, "max_size_difference": None},
-    },
-    "subject": {
-        "filters": {"min_side": 32, "min_entropy": 0, "min_sharpness": 0, "max_border": 1, "max_frame": 1},
-        # Most models come without a semantic encoder, and there are no captioned images to train one on.
-        "encoder": {"kind": "transformers", "model": "facebook/dinov2-small"},
-        "min_similarity": "auto",
-    },
-    "understanding": {"rewritten": 0, "knowledge": 0, "inverted": 0, "text_rich": None},
-    "video": {
-        "crop_bars": True,
-        "filters": {"min_side": 32, "max_looks_rank": 1, "max_clarity_rank": 1},
-        "classes": {},
-        "source_scores": {"min_aesthetic": None, "min_clarity": None, "min_motion": None},
-        "max_frames": 3,  # A pack has room for only two images and 1,024 further tokens.
-    },
-}
-"""The curation of each family that `finetune` can train on without captioned images.
-
-The user has chosen the data, so these settings reject less than the defaults, which are meant for web data.
-"""
+_LOCATION_KEYS = ("kind", "uri", "parts", "target")
+"""The keys of a source that say which data it is."""
 
 _PLACEHOLDER = {"kind": "mix", "parts": {"placeholder": {"kind": "scenes", "count": 16}}}
 """The `t2i` source of a recipe without captioned images. Every recipe needs one, but it is not trained on."""
 
 
-def for_model(recipe: Recipe) -> dict[str, Any]:
-    """Return the settings that the pretrained model's own files recommend for fine-tuning it, if any."""
-    if FINETUNE not in recipe.stages or not recipe.model.pretrained:
-        return {}
-    return read_finetune_settings(recipe.model.pretrained, has_lora=bool(recipe.stages[FINETUNE].lora))
+def adapt_to_sources_and_model(draft: Draft) -> Draft:
+    """Return a draft with the base model's recommendations, and the fit's values for its sources and levels.
 
-
-def for_sources(overrides: Sequence[str], stored: Recipe | None, *, resumes: bool) -> dict[str, Any]:
-    """Return the settings that add the families of new sources in the overrides to the training.
-
-    Edits are always added. The other families are added only if there are no captioned images.
-
-    Args:
-        stored: the home's recipe, or None for a new home.
-        resumes: whether the overrides apply to `stored`, and not to the shipped file.
+    Raises:
+        UserError: the recipe is invalid, or the model's recommendations cannot be read.
     """
-    given: dict[str, Any] = {key: _parse_override_value(text) for key, text in map(_split, overrides)}
-    resumed = stored if resumes else None
-    sources = {
-        family: source
-        for family in CURATION_BY_FAMILY
-        if (source := _read_source(given, family)) and not (resumed and getattr(resumed.sources, family))
-    }
-    has_images = _has_images(given, resumed)
-    # A home that has already used such a source with the default curation keeps its outputs, unless the
-    # recipe would then have nothing to train on.
-    can_keep = "sources.t2i" not in given or "edit" in sources
-    is_older = stored and stored.name == FINETUNE and not has_placeholder(stored)
-    kept = stored.sources.given() if stored and is_older and can_keep else {}
-    families = [one for one in sources if one == "edit" or not (has_images or one in kept)]
-    if not families:
-        return {}
-    trained = resumed.stages[FINETUNE].mixture if resumed and FINETUNE in resumed.stages else {}
-    settings: dict[str, Any] = {f"curation.{family}": CURATION_BY_FAMILY[family] for family in families} | {
-        "stages.finetune.mixture": ({"t2i": 1} if has_images else trained) | dict.fromkeys(families, 1),
-        "stages.finetune.packing.repeat_scarce": True,
-    }
-    if "subject" in families and sources["subject"].get("columns.subject"):
-        # The table says that its images show one subject, however different the scenes around it are.
-        settings["curation.subject.min_similarity"] = -1
-    if has_images or resumed:
-        return settings
-    settings |= {
-        "sources.t2i": _PLACEHOLDER,
-        "evaluation.stages": [],
-        "metrics": None,
-    }
-    if families == ["edit"] and sources["edit"].get("uri") and sources["edit"].get("kind") != "table":
-        # These edits are image files, so the tokenizer's evaluation can show how well it reconstructs them.
-        settings["sources.t2i"] = {"uri": str(sources["edit"]["uri"]), "caption_key": ""}
-        settings["curation.t2i.captions.fallback"] = "an image of an edit"
-    else:
-        settings["data_cards"] = True  # The default is false if the `t2i` source is synthetic.
-    return settings
+    section, bare = draft.fit_section, draft
+    if draft.layers.adaptations or draft.layers.recommendations:
+        bare = draft.with_layers(adaptations={}, recommendations=None)
+    if not (section.sources or section.recommendations or section.pad):
+        return bare
+    adaptations = _join_sources(bare, draft.known.current if draft.is_named else draft.layers)
+    adapted = bare.with_layers(adaptations=adaptations)
+    recipe = adapted.resolve()
+    padding = {f"levels.{stage.level}.pad": True for stage in recipe.stages.values() if section.pad}
+    recommendations = _find_recommendations(draft, recipe) if section.recommendations else None
+    if recommendations and "replay.share" in recommendations.values:
+        adaptations |= _keep_replay(adapted, recipe)
+    return adapted.with_layers(adaptations=adaptations | padding, recommendations=recommendations)
 
 
 def has_placeholder(recipe: Recipe) -> bool:
@@ -107,41 +55,86 @@ def has_placeholder(recipe: Recipe) -> bool:
     return recipe.sources.t2i == Sources.model_validate({"t2i": _PLACEHOLDER}).t2i
 
 
-def flatten_override(key: str, value: Any) -> Iterator[tuple[str, Any]]:
-    """Yield the dotted keys to which an override gives a value, each with that value."""
-    if isinstance(value, dict) and value:
-        for name, one in value.items():
-            yield from flatten_override(f"{key}.{name}", one)
-    elif value is not None:
-        yield key, value
+def _find_recommendations(draft: Draft, recipe: Recipe) -> Recommendations | None:
+    """Return the settings that a recipe's base model recommends, or None if the recipe fine-tunes none.
 
-
-def _read_source(given: Mapping[str, Any], family: str) -> dict[str, Any]:
-    """Return the settings that overrides give to a family's source, by their dotted keys below the source."""
-    prefix = f"sources.{family}."
-    values = (pair for key, value in given.items() for pair in flatten_override(key, value))
-    own = {key.removeprefix(prefix): value for key, value in values if key.startswith(prefix)}
-    return own if "uri" in own or given.get(f"sources.{family}") else {}
-
-
-def _has_images(given: Mapping[str, Any], resumed: Recipe | None) -> bool:
-    """Return whether the recipe has captioned images, from the overrides, the home or the default folder."""
-    if any(key.startswith("sources.t2i") and value is not None for key, value in given.items()):
-        return True
-    if resumed:
-        return not has_placeholder(resumed)
-    return os.path.isdir("pictures") and "sources.t2i" not in given
-
-
-def padded(recipe: Recipe, stored: Recipe | None) -> dict[str, Any]:
-    """Return the override that makes fine-tuning pad, not crop, images that have a plain background.
-
-    The result is empty if the home has already run `finetune` with cropping, or if the recipe has no such
-    stage.
+    The home's copy is used if it has one, so that an upgrade of a shipped model changes nothing. Only naming
+    the recipe reads the file of the user's own model again.
     """
-    if FINETUNE not in recipe.stages:
+    if _STAGE not in recipe.stages or not (model := recipe.model.pretrained):
+        return None
+    has_lora, current = bool(recipe.stages[_STAGE].lora), draft.known.current
+    earlier = current.recommendations if current and find_shipped(model) else None
+    for kept in (draft.layers.recommendations, earlier):
+        if kept and (kept.model, kept.has_lora) == (model, has_lora):
+            return kept
+    return Recommendations(model=model, has_lora=has_lora, values=read_finetune_settings(model, has_lora))
+
+
+def _keep_replay(draft: Draft, recipe: Recipe) -> dict[str, Any]:
+    """Return the recipe's own `replay.share` if the user asks for replay by changing its other keys."""
+    earlier, new = (
+        [one for one in settings if not is_within(one.key, "replay")]
+        for settings in (draft.layers.settings, draft.given)
+    )
+    if recipe.replay is None or (earlier, new) == (draft.layers.settings, list(draft.given)):
         return {}
-    name = recipe.stages[FINETUNE].level
-    if stored and stored.name == FINETUNE and name in stored.levels and not stored.levels[name].pad:
+    plain = replace(draft.with_layers(settings=earlier), given=new).resolve().replay
+    if plain is None or (plain.images, plain.prompts) == (recipe.replay.images, recipe.replay.prompts):
         return {}
-    return {f"levels.{name}": recipe.levels[name].model_dump(mode="json") | {"pad": True}}
+    return {"replay.share": plain.share}
+
+
+def _join_sources(draft: Draft, earlier: Layers | None) -> dict[str, Any]:
+    """Return the settings that train on the families of `fit.sources` whose sources are set."""
+    values, stages = draft.unfitted.values, draft.written.get("stages")
+    rules = {
+        family: rule
+        for family, rule in draft.fit_section.sources.items()
+        if rule and isinstance(get_value(values, f"sources.{family}"), dict)
+    }
+    has_images = bool(rules) and _has_images(draft, earlier)
+    if not (
+        rules := {family: rule for family, rule in rules.items() if rule.beside_images or not has_images}
+    ):
+        return {}
+    settings: dict[str, Any] = {f"curation.{family}": rule.curation for family, rule in rules.items()}
+    for stage in stages if isinstance(stages, dict) else ():
+        settings[f"stages.{stage}.mixture"] = dict.fromkeys(["t2i"] * has_images + list(rules), 1)
+        settings[f"stages.{stage}.packing.repeat_scarce"] = True
+    if "subject" in rules and get_value(values, "sources.subject.columns.subject"):
+        # The table says that its images show one subject, however different the scenes around it are.
+        settings["curation.subject.min_similarity"] = -1
+    if has_images:
+        return settings
+    settings |= {"sources.t2i": _PLACEHOLDER, "evaluation.stages": [], "metrics": None}
+    edits = get_value(values, "sources.edit")
+    if list(rules) == ["edit"] and edits.get("uri") and edits.get("kind") != "table":
+        # These edits are image files, so the tokenizer's evaluation can show how well it reconstructs them.
+        settings["sources.t2i"] = {"uri": str(edits["uri"]), "caption_key": ""}
+        settings["curation.t2i.captions.fallback"] = "an image of an edit"
+    else:
+        settings["data_cards"] = True  # The default is false if the `t2i` source is synthetic.
+    return settings
+
+
+def _has_images(draft: Draft, earlier: Layers | None) -> bool:
+    """Return whether the recipe has captioned images: the user's, or else those that its file names.
+
+    Args:
+        earlier: the layers of the home's recipe. If the fit has provided their `t2i` source, a setting that
+            only repeats a value of that source names no images.
+    """
+    if get_value(draft.unfitted.values, "sources.t2i") is None:
+        return False
+    was_provided = earlier is not None and "sources.t2i" in earlier.adaptations
+    provided = to_json(draft.stored.recipe) if draft.stored and was_provided else {}
+    for setting in (*draft.layers.settings, *draft.given):
+        for key, value in flatten(setting.value, setting.key):
+            is_location = any(is_within(key, f"sources.t2i.{name}") for name in _LOCATION_KEYS)
+            if is_location and not is_same_value(value, get_value(provided, key)):
+                return True
+    if not draft.is_named:  # The file's relative path may have meant another working directory.
+        return not was_provided
+    uri = get_value(draft.written, "sources.t2i.uri")
+    return not isinstance(uri, str) or storage.is_remote(uri) or os.path.isdir(os.path.expanduser(uri))

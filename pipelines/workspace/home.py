@@ -9,11 +9,12 @@ from __future__ import annotations
 import os
 import shlex
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from nextscale.assets.home.history.fit import Fit, find_fit, store_fit
+from nextscale.assets.home.history.fit import Fit
+from nextscale.assets.home.history.layers import HomeLayers, store_layers
 from nextscale.assets.home.history.moved_paths import follow_move
 from nextscale.assets.home.history.recipes import CURRENT as CURRENT
 from nextscale.assets.home.history.recipes import (
@@ -62,11 +63,13 @@ class Workspace:
     home: str
     recipe: Recipe
     fit: Fit | None = None
-    """The settings that were chosen automatically for the recipe `folder` or `photos`, stored with it."""
+    """The image size and the settings that were chosen for the machine and the images, if the recipe asks."""
     fit_note: str = ""
     """A message for the user that says whether the recipe was fitted to the data and machine, and why."""
-    fitted_recipe: str = "folder"
-    """The name of the shipped recipe that `fit` belongs to. An override may change `recipe.name`."""
+    layers: HomeLayers | None = field(default=None, compare=False, repr=False)
+    """The layers to store with the recipe, or None to leave the home's layers as they are."""
+    notes: tuple[str, ...] = ()
+    """Messages for the user about settings that change other values, or that have no effect."""
 
     def stored(self, areas: Sequence[str] | None = None) -> list[StoredOutput]:
         """Return the outputs of all recipes in the home, upstream first, or only those in `areas`."""
@@ -206,22 +209,10 @@ class Workspace:
             UserError: the home is not writable.
         """
         self.remember_outputs()
-        self._trust_what_was_added()
-        # The first fit is stored before the recipe, or a kill in between would leave a home that seems to
-        # have started without a fit. A later fit is stored after the recipe, because until then the old fit
-        # is needed to know which overrides to undo.
-        if self.fit and find_fit(self.home, self.fitted_recipe) is None:
-            store_fit(self.home, self.fit, self.fitted_recipe)
-        self._store_recipe()
-        if self.fit:
-            store_fit(self.home, self.fit, self.fitted_recipe)
-
-    def return_to_recipe(self) -> None:
-        """Make a recipe from the home's history the current recipe again.
-
-        Unlike `keep_recipe`, this does not mark its plug-ins as trusted, because the user has not named them.
-        """
-        self.remember_outputs()
+        if self.layers is None:
+            self._trust_what_was_added()
+        else:  # The layers come first, because they also describe the previous recipe.
+            store_layers(self.home, self.layers)
         self._store_recipe()
 
     def _trust_what_was_added(self) -> None:

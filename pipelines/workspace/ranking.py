@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -50,5 +51,7 @@ def find_best(models: Iterable[StoredModel]) -> set[str]:
         stage = model.stored.recipe.stages.get(model.stage) if model.stored.recipe else None
         loss = read_model_losses(model).held_out if model.place.manifest else None
         if stage and model.packs and loss is not None:
-            groups[model.packs, stage.scale_reweight].append((loss, model.place.folder))
+            groups[model.packs, stage.scale_reweight].append(
+                (math.inf if math.isnan(loss) else loss, model.place.folder)
+            )
     return {min(group)[1] for group in groups.values() if len(group) > 1}

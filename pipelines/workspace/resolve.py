@@ -15,7 +15,7 @@ import re
 import shlex
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
@@ -127,6 +127,22 @@ def expand_name(home: str, text: str) -> str:
     return f"{find_named_run(home, name) or name}{at}{step}"
 
 
+def expand_start_names(home: str, values: dict[str, Any]) -> dict[str, Any]:
+    """Return a recipe's values, before validation, with `expand_name` applied to each `start_from`.
+
+    A model's name takes precedence over a folder of the same name in the working directory.
+    """
+
+    def expand(training: Any) -> Any:
+        start = training.get("start_from") if isinstance(training, dict) else None
+        return training | {"start_from": expand_name(home, start)} if isinstance(start, str) else training
+
+    found = {key: expand(one) if key == "reinforcement" else one for key, one in values.items()}
+    if isinstance(stages := values.get("stages"), dict):
+        found["stages"] = {name: expand(stage) for name, stage in stages.items()}
+    return found
+
+
 def _home_of(text: str) -> str | None:
     """Extract the home from the path of a stored model. Return None if the text is not such a path."""
     found = _ID.fullmatch(split_step(text)[0])
@@ -155,12 +171,31 @@ def stored_models(workspace: Workspace) -> list[StoredModel]:
     return sorted((StoredModel(workspace, one, checkpoints) for one in trainings), key=lambda one: one.date)
 
 
+def find_current_model(models: Sequence[StoredModel], finished: bool = True) -> StoredModel | None:
+    """Return the model that commands use if none is named, among stored models that are ordered oldest first.
+
+    This is the last trained stage of the home's recipe. If the recipe has none, it is the newest model, or
+    the winner of the sweep that the newest model belongs to.
+
+    Args:
+        finished: whether to consider only models whose training has finished.
+    """
+    models = [one for one in models if one.place.manifest or not finished]
+    if current := [one for one in models if one.stored.is_current]:
+        return max(current, key=lambda one: one.workspace.recipe.trainings.index(one.stage))
+    if not models:
+        return None
+    from nextscale.pipelines.workspace.experiments import find_sweep_winner
+
+    return find_sweep_winner(models[-1], models)
+
+
 def choose_model(
     workspace: Workspace, name: str | None, stage: str | None, finished: bool = True, step: str | None = None
 ) -> StoredModel:
     """Select a stored model of the home by name, or else the last trained model of the current recipe.
 
-    If the current recipe has no model yet, return the newest stale model and print its name to stderr.
+    If the current recipe has no model yet, return a stale model and print its name to stderr.
 
     Args:
         workspace: the home and its recipe.
@@ -188,13 +223,11 @@ def choose_model(
     models = [one for one in models if stage in (None, one.stage)]
     if name is not None:
         return _find_by_name(models, name, workspace.home, finished)
-    models = [one for one in models if one.place.manifest or not finished]
-    if current := [one for one in models if one.stored.is_current]:
-        return max(current, key=lambda one: recipe.trainings.index(one.stage))
-    if models:
-        others = "`nextscale models` lists all models"
-        print(f"model: {models[-1].name}, which is stale; the recipe has none yet. {others}", file=sys.stderr)
-        return models[-1]
+    if model := find_current_model(models, finished):
+        if not model.stored.is_current:
+            others = "`nextscale models` lists all models"
+            print(f"model: {model.name}, which is stale; the recipe has none yet. {others}", file=sys.stderr)
+        return model
     if not finished:
         raise UserError("no training stage has a checkpoint yet", workspace.home, "Wait for the first one")
     choice = f" --select training/{stage}" if stage else ""

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.history.recipes import archive, is_archived, recipe_id
 from nextscale.assets.planner.grouping import stage_of
 from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe
@@ -33,6 +34,14 @@ def selection_of(recipe: Recipe, stage: str) -> str:
     """Return the `--select` value for a stage's packs, training and evaluations, without its benchmarks."""
     own = (one for one in job_assets(recipe) if stage_of(one) == stage and one.group != "benchmarks")
     return ",".join(one.key for one in own)
+
+
+def archive_recipe(workspace: Workspace) -> str:
+    """Make sure that the home's history has the workspace's recipe, and return the recipe's id."""
+    workspace.remember_outputs()
+    if not is_archived(workspace.home, workspace.recipe):
+        archive(workspace.home, workspace.recipe)
+    return recipe_id(workspace.recipe)
 
 
 def prepare_continuation(model: StoredModel, more: int) -> Workspace:

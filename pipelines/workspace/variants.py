@@ -23,6 +23,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe.variants_section import BASELINE
+from nextscale.pipelines.workspace.resolve import expand_start_names
 
 
 @dataclass(frozen=True)
@@ -80,7 +81,8 @@ def with_checked_variants(
         seen[name] = outputs
         for key in changes:
             value = _at(variant, key)
-            if value != _at(written, key) or any(plugins_in(value)):
+            # A model's name is replaced too, because the user may rename the model.
+            if value != _at(written, key) or any(plugins_in(value)) or key.endswith(".start_from"):
                 changes[key] = TypeAdapter(Any).dump_python(value, mode="json", exclude_unset=True)
     return recipe.model_copy(update={"variants": variants})
 
@@ -143,7 +145,7 @@ def apply_changes(recipe: Recipe, changes: dict[str, Any], path: str, home: str)
     for key, value in changes.items():
         yaml_model._set(values, key, deepcopy(value))
     typed = {key: json.dumps(value, ensure_ascii=False) for key, value in changes.items()}
-    changed = yaml_model._validate(Recipe, path, None, values, typed, context)
+    changed = yaml_model._validate(Recipe, path, None, expand_start_names(home, values), typed, context)
     job_assets(changed)
     return changed
 

@@ -42,7 +42,8 @@ def test_only_embeddings_of_published_encoders_are_outdated(name, corrected):
 
 def test_a_home_keeps_the_threshold_that_it_began_with(tmp_path):
     assert draft(str(tmp_path), "folder").recipe.curation.subject.min_similarity == "auto"
-    begin(str(tmp_path), "folder", ["curation.subject.min_similarity=0.3"])
+    begin(str(tmp_path), "folder", ["format=2", "curation.subject.min_similarity=0.3"])
+    (tmp_path / "recipes/layers.json").unlink()  # as a release before 0.5.0 left it
     assert draft(str(tmp_path), "folder").recipe.curation.subject.min_similarity == 0.3
 
 

@@ -192,9 +192,13 @@ def test_what_is_wrong_with_a_cluster_is_said_before_anything_runs(hosts: Hosts,
             command, env=os.environ | hosts.environment | variables, capture_output=True, text=True
         )
         say(done.stderr.strip())
-        assert (done.returncode, done.stderr.count("\n")) == (1, 1)
+        # A check that takes long prints its phase, such as "checking what the run needs...", before the
+        # error.
+        *progress, error = done.stderr.splitlines()
+        assert (done.returncode, [line for line in progress if not line.endswith("...")]) == (1, [])
+        assert error.startswith("error: ")
         assert not (hosts.folder / "s3" / BUCKET / "other/curated").exists()
-        return done.stderr
+        return error
 
     assert "RAY_AUTH_TOKEN" in refusal(RAY_AUTH_TOKEN="wrong")
     assert "the cluster has none" in refusal("--set=device=cuda")

@@ -39,6 +39,8 @@ def test_pages_of_the_demo(browser, tmp_path):
         field.clear()
         field.send_keys("60")
         save("thresholds", "min_sharpness: 60", "near_duplicate")
+        show("/recipe?key=stages.sft", 620)
+        save("recipe", "demo.yaml:")
         show("/training", 900)
         click(browser, "sft/", "[data-model] a")
         save("model", "mean of the last 2 steps", "step 40")

@@ -149,6 +149,16 @@ class Visit:
         assert self.models()[:2] == ["rate-3e-3", "rate-3e-4"]
         assert self.read_all("[data-setting=learning_rate]") == ["0.003", "0.0003", "0.0015"]
 
+    def adopt(self):
+        self.browser.get(f"{self.address}/training")
+        assert self.project.recipe("stages.finetune.learning_rate")[0]["value"] == 0.0015
+        (best,) = self.read_all("[data-model]:has(.best) th a")
+        self.press("Adopt", "[data-model]:has(.best) button")
+        self.wait(lambda: not self.read_all("[data-model]:has(.best) button"), "the model to be adopted")
+        self.wait(lambda: not self.read_all(".queue li"), "the queue to be empty")
+        assert self.read_all("[data-model]:has(.current) th a") == [best]
+        assert self.project.recipe("stages.finetune.steps")[0]["origin"] == f"adopted from {best}"
+
     def compare(self):
         self.browser.get(f"{self.address}/training")
         self.find("#sort-held-out-loss").send_keys(Keys.ENTER)
@@ -272,6 +282,7 @@ def test_web_ui(browser, tmp_path):
         visit.materialize()
         visit.schedule()
         visit.sweep()
+        visit.adopt()
         visit.compare()
         visit.label()
         visit.export()

@@ -17,7 +17,7 @@ JOBS = {"training__sft": "train_sft", "training__rl": "train_rl", "simulate": "c
 @pytest.fixture(scope="module")
 def project(tmp_path_factory):
     recipe = load_recipe()
-    return Project(recipe, str(tmp_path_factory.mktemp("home")), change_stage=lambda *_: recipe)
+    return Project(recipe, str(tmp_path_factory.mktemp("home")), change_stages=lambda *_: recipe)
 
 
 @pytest.fixture(scope="module")
@@ -68,8 +68,10 @@ def test_a_fraction_is_not_rounded(launch):
 
 def test_the_recipe_gets_numbers(project):
     changes = []
-    watched = replace(project, change_stage=lambda *change: changes.append(change) or project.recipe)
+    watched = replace(project, change_stages=lambda *change: changes.append(change) or project.recipe)
     apply_launch_hyperparameters(
         watched, typed("training__sft", "learning_rate: 1e-4, steps: 1e3, mixture: {t2i: 1e0}")
     )
-    assert repr(changes) == repr([("sft", {"learning_rate": 1e-4, "steps": 1000, "mixture": {"t2i": 1.0}})])
+    assert repr(changes) == repr(
+        [({"sft": {"learning_rate": 1e-4, "steps": 1000, "mixture": {"t2i": 1.0}}}, False)]
+    )

@@ -20,6 +20,7 @@ COMMAND = str(Path(sys.executable).with_name("nextscale"))
 SETTINGS = (
     "sources.t2i={kind: folder, uri: ./photos, shard_records: 8}",  # a single shard would not need Ray
     "levels.photo.schedule=[1, 2, 4]",
+    "curation.t2i.main_subject=null",
     "tokenizer.autoencoder=./autoencoder",
     "tokenizer.sizes.codebook_size=32",
     "tokens={views: {count: 2}, min_psnr: 0, self_correction: {top_k: 4}}",

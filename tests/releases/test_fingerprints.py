@@ -14,6 +14,7 @@ from tests.releases.old_homes import RELEASES
 from nextscale.assets.compat.first_release.fingerprints import BEFORE_IT, LATER_STAGE, OldHome
 from nextscale.assets.compat.first_release.settings import settings_of, version_of
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.history.recipes import replace_current
 from nextscale.assets.partitions import partition_keys
 from nextscale.infra.manifest import fingerprint
 from nextscale.infra.section import Section
@@ -21,9 +22,8 @@ from nextscale.jobs.fingerprints.new_settings import FINGERPRINTED
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.train.settings import Stage
-from nextscale.pipelines.compat.shipped_recipes import _WATERMARKED, undo_recipe_changes
+from nextscale.pipelines.compat.shipped_recipes import _WATERMARKED
 from nextscale.pipelines.workspace.drafting import SHIPPED, draft
-from nextscale.pipelines.workspace.home import resume
 
 HERE = Path(__file__).parent
 RECORDED = {release: json.loads(record(release).read_text()) for release in RELEASES}
@@ -31,6 +31,13 @@ FIRST, SECOND = RECORDED.pop("0.1.0"), RECORDED["0.1.1"]
 KEPT = [
     (one, name) for one in RECORDED for name in RECORDED[one] if one >= "0.3.0" or name not in _WATERMARKED
 ]
+
+
+def store_without_layers(home, path, settings):
+    """Store a recipe as releases before 0.5.0 did."""
+    recipe = draft(str(home), str(path), ["format=2", *settings]).recipe
+    replace_current(str(home), recipe)
+    return recipe
 
 
 def changed(recipe, recorded):
@@ -44,7 +51,9 @@ def changed(recipe, recorded):
 
 @pytest.mark.parametrize(("release", "name"), KEPT)
 def test_shipped_recipes_keep_the_fingerprints_of_a_release(release, name):
-    assert changed(read_recipe(str(SHIPPED / f"{name}.yaml")), RECORDED[release][name]) == []
+    # The file of `photos` now has the passes and the cropping that its fit used to add.
+    folder = SHIPPED / "format-2" if name == "photos" else SHIPPED
+    assert changed(read_recipe(str(folder / f"{name}.yaml")), RECORDED[release][name]) == []
 
 
 @pytest.mark.parametrize("name", _WATERMARKED)
@@ -52,8 +61,8 @@ def test_a_home_keeps_its_watermark_limit(tmp_path, name):
     path, recorded = str(SHIPPED / f"{name}.yaml"), RECORDED["0.2.0"][name]
     assert "t2i/filtered" in changed(read_recipe(path), recorded)
     then = [f"curation.{family}.scores.watermark.max=0.5" for family in _WATERMARKED[name]]
-    draft(str(tmp_path), name, then).keep_recipe()
-    assert changed(read_recipe(path, undo_recipe_changes(name, resume(str(tmp_path)))), recorded) == []
+    store_without_layers(tmp_path, path, then)
+    assert changed(draft(str(tmp_path), name).recipe, recorded) == []
 
 
 def test_a_home_that_began_with_the_papers_recipe_keeps_its_fingerprints(tmp_path):
@@ -66,19 +75,17 @@ def test_a_home_that_began_with_the_papers_recipe_keeps_its_fingerprints(tmp_pat
         "tokens.only_used=false",
     )
     old = str(SHIPPED / "0.1.1" / "paper-7b.yaml")
-    before = draft(str(tmp_path), old, [*then, "curation.t2i.selection={min_aesthetic: 5}"])
-    before.keep_recipe()
-    assert draft(str(tmp_path), "paper-7b").recipe == before.recipe
-    overrides = undo_recipe_changes("paper-7b", resume(str(tmp_path)))
-    assert changed(read_recipe(old, overrides), SECOND["paper-7b"]) == []
+    before = store_without_layers(tmp_path, old, [*then, "curation.t2i.selection={min_aesthetic: 5}"])
+    assert draft(str(tmp_path), "paper-7b").recipe == before
+    assert changed(draft(str(tmp_path), "paper-7b").recipe, SECOND["paper-7b"]) == []
 
 
 @pytest.mark.parametrize("own", ["across_drops=true", "selection.min_similarity=0.9"])
 def test_so_does_one_that_changed_a_key_which_the_recipe_has_changed_too(tmp_path, own):
     off = ("across_drops=false", "similar_across_drops=false", "selection.min_similarity=null", own)
-    before = draft(str(tmp_path), "paper-7b", ["tokens.only_used=false", *(f"curation.t2i.{x}" for x in off)])
-    before.keep_recipe()
-    assert draft(str(tmp_path), "paper-7b", [f"curation.t2i.{own}"]).recipe == before.recipe
+    settings = ["tokens.only_used=false", *(f"curation.t2i.{x}" for x in off)]
+    before = store_without_layers(tmp_path, "paper-7b", settings)
+    assert draft(str(tmp_path), "paper-7b", [f"curation.t2i.{own}"]).recipe == before
 
 
 def test_a_new_setting_changes_no_fingerprint_until_it_is_set(monkeypatch):

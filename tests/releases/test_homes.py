@@ -516,7 +516,7 @@ def test_a_migration_that_is_killed_anywhere_ends_the_same(old, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "newer", ["format: 3\n", "# Stored by nextscale 9.0.0\nformat: 2\nz_loss: 0.0\n"], ids=["format", "key"]
+    "newer", ["format: 4\n", "# Stored by nextscale 9.0.0\nformat: 2\nz_loss: 0.0\n"], ids=["format", "key"]
 )
 def test_a_home_of_a_newer_release_is_refused_and_left_alone(open_project, newer):
     old = open_project("0.1.1")

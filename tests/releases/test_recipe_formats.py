@@ -121,7 +121,7 @@ def test_a_stored_recipe_loads_as_the_same_one(number, tmp_path):
 
 def test_shipped_recipes_state_their_format():
     stated = {path: yaml.safe_load(path.read_text()).get("format") for path in SHIPPED.rglob("*.yaml")}
-    assert stated == {path: 1 if path.parent.name == "format-1" else 2 for path in stated}
+    assert stated == {path: {"format-1": 1, "recipes": 3}.get(path.parent.name, 2) for path in stated}
 
 
 def test_a_recipe_that_shows_no_format_has_the_second_and_is_warned_about_once():
@@ -170,7 +170,7 @@ def test_the_preset_demo_shows_the_first_format_and_names_its_successor(tmp_path
     assert meanings(recipe) == FIRST
     with pytest.deprecated_call(match="scenes-128"):
         overridden = read_recipe(str(SHIPPED / "folder.yaml"), ["tokenizer.preset=demo"])
-    assert (overridden.format, overridden.tokenizer.preset) == (2, recipe.tokenizer.preset)
+    assert (overridden.format, overridden.tokenizer.preset) == (3, recipe.tokenizer.preset)
     with pytest.deprecated_call(match="scenes-128"):
         config = TokenizerConfig.preset("demo")
     assert config == TokenizerConfig.preset(recipe.tokenizer.preset)
@@ -216,8 +216,8 @@ def test_what_only_the_first_format_allows(override, path, value):
     [
         (
             "name:",
-            "newer_key: 1\nformat: 3\nname:",
-            ":3: format: 3 is from a newer release.* Upgrade nextscale$",
+            "newer_key: 1\nformat: 4\nname:",
+            ":3: format: 4 is from a newer release.* Upgrade nextscale$",
         ),
         ("name:", "format: 0\nname:", ":2: format: "),
         ("name:", "format: [1]\nname:", ":2: format: "),

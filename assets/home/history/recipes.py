@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from contextlib import suppress
 from typing import Any
 
 import yaml
@@ -22,7 +21,7 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe.formats import FORMAT
 
 CURRENT = "recipes/current.yaml"
-_HISTORY = "recipes/history"
+HISTORY = "recipes/history"
 _FITTED = frozenset({"gradient_checkpointing", "zero_stage", "pictures_per_batch"})
 """The recipe keys that are chosen automatically to fit the GPUs if they are unset.
 
@@ -118,18 +117,6 @@ def recipe_id(recipe: Recipe) -> str:
     return digest(recipe.model_dump_json(exclude={"forgotten"}))[:16]
 
 
-def recipe_names(home: str) -> set[str]:
-    """Return the names of the home's current recipe and all its earlier recipes, skipping damaged files."""
-    history = storage.join(home, _HISTORY)
-    earlier = [file.uri for file in storage.list_files(history)] if storage.is_there(history) else []
-    uris = [storage.join(home, CURRENT), storage.join(home, LEGACY_RECIPE), *earlier]
-    names = set()
-    for uri in (uri for uri in uris if uri.endswith(".yaml")):
-        with suppress(yaml.YAMLError, ValueError, KeyError, TypeError):
-            names.add(load_stored(storage.find_bytes(uri) or b"")["name"])
-    return names
-
-
 def is_archived(home: str, recipe: Recipe) -> bool:
     """Return whether a recipe is already stored in the home's history."""
     return storage.exists(archived_uri(home, recipe_id(recipe)))
@@ -147,7 +134,7 @@ def archive(home: str, recipe: Recipe) -> None:
 
 def archived_uri(home: str, name: str) -> str:
     """Return the URI of the file in the home's history for the recipe with the id `name`."""
-    return storage.join(home, _HISTORY, f"{name}.yaml")
+    return storage.join(home, HISTORY, f"{name}.yaml")
 
 
 def read_archived(home: str, name: str) -> Recipe | None:

@@ -10,8 +10,8 @@ PHOTOS = str(SHIPPED / "photos.yaml")
 
 
 def test_passes_are_read_from_an_override_and_are_not_stored_unless_set():
-    assert read_recipe(PHOTOS, ["model.passes=16"]).model.options()["passes"] == 16
-    assert "passes" not in read_recipe(PHOTOS).model.model_dump()
+    assert read_recipe(PHOTOS, ["model.passes=8"]).model.options()["passes"] == 8
+    assert "passes" not in read_recipe(str(SHIPPED / "folder.yaml")).model.model_dump()
 
 
 @pytest.mark.parametrize("value", ["3", "0", "32", "-4", "many"])

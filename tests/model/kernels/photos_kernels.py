@@ -17,6 +17,7 @@ import numpy as np
 import torch
 from fake_gpu import CARDS, fake_gpu, move_to_gpu
 
+from nextscale.jobs.recipe import read_recipe
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import square
 from nextscale.model.transformer.attention import pack_attention
@@ -24,12 +25,13 @@ from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.decoder import Decoder
 from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 from nextscale.model.transformer.positions import rotations
-from nextscale.pipelines.workspace.fit_photos import _FOR_A_GPU
+from nextscale.pipelines.workspace.drafting import SHIPPED
 
-LENGTH = _FOR_A_GPU["stages.pretrain.packing.max_tokens"]
+FOR_A_GPU = read_recipe(str(SHIPPED / "photos.yaml")).fit.rules["transformer"].values
+LENGTH = FOR_A_GPU["stages.pretrain.packing.max_tokens"]
 CONFIG = replace(
     TransformerConfig.preset("tiny", text_vocabulary=256, codebook_size=512, codebook_width=16, end_id=0),
-    **_FOR_A_GPU["model.sizes"] | {"layers": 1},  # All layers share their kernels.
+    **FOR_A_GPU["model.sizes"] | {"layers": 1},  # All layers share their kernels.
     passes=16,
 )
 TENSOR_CORE_INSTRUCTION = re.compile(r"\b(mma\.sync|wgmma\.mma_async|tcgen05\.mma)\b")

@@ -18,7 +18,6 @@ from tests.published import SD_VAE
 from tests.waiting import JOB_DEADLINE_SECONDS, child_process, wait_until
 
 import nextscale
-from nextscale.assets.home.history.fit import Fit, store_fit
 from nextscale.infra.notices import Notice
 from nextscale.jobs.estimate.rates import Rates
 from nextscale.jobs.formats.schemas import read_format
@@ -31,6 +30,7 @@ from nextscale.pipelines.workspace.work_estimate import recipe_work
 SMALL = [
     "sources.t2i.uri=photos",
     "levels.photo.schedule=[1, 2, 4]",
+    "curation.t2i.main_subject=null",
     "tokenizer.autoencoder=we/vae",
     "tokenizer.sizes.codebook_size=32",
     "tokens={views: {count: 4, crop: 0.8}, min_psnr: 0, self_correction: {top_k: 4}}",
@@ -258,7 +258,7 @@ def test_crops_can_be_switched_off(photos, tmp_path):
     ).recipe.curation.t2i.main_subject
     draft_with_fit(home, "photos", [source]).keep_recipe()
     as_written = draft_with_fit(str(tmp_path / "other"), "photos", [source], "off").recipe
-    assert not as_written.curation.t2i.main_subject
+    assert as_written.curation.t2i.main_subject.max_images is None
     assert draft_with_fit(home, None, [], "off").recipe == as_written
 
 
@@ -269,7 +269,9 @@ def test_a_home_from_before_passes_keeps_its_settings_until_it_is_fitted_again(p
         "stages.pretrain.packs_per_step": 1,
         "stages.pretrain.threads": 2,
     }
-    store_fit(home, Fit(pixels=128, reason="a CPU", parts={"level": {}, "workers": workers}), "photos")
+    fit = {"format": 1, "pixels": 128, "reason": "a CPU", "parts": {"level": {}, "workers": workers}}
+    (tmp_path / "home/recipes").mkdir(parents=True)
+    (tmp_path / "home/recipes/fit-photos.json").write_text(json.dumps(fit))
     old = draft_with_fit(home, "photos", source)
     assert (old.recipe.model.passes, old.recipe.curation.t2i.main_subject) == (None, None)
     assert old.recipe.stages["pretrain"].steps == 3000

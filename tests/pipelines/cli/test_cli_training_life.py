@@ -318,6 +318,10 @@ def test_the_launchpad_takes_hyperparameters(trained, home, monkeypatch):
 
     with pytest.raises(dg.Failure, match=r"learning_rate: .* greater than or equal to 0"):
         launch(learning_rate=-1.0)
+    before = resume(None).recipe
+    with pytest.raises(dg.Failure, match="not finite"):
+        launch(learning_rate=1e8, steps=30)
+    assert resume(None).recipe == before, "a launch that fails changes nothing"
     launch(learning_rate=1e-4, steps=2, lora_rank=2, mixture={"t2i": 2.0}, start_from=f"{trained[1]}@best")
     stage = resume(None).recipe.stages["finetune"]
     assert (stage.learning_rate, stage.steps, stage.lora.rank) == (1e-4, 2, 2)

@@ -66,8 +66,11 @@ def names(home):
 
 def test_a_name_works_wherever_a_model_is_named(home, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    (tmp_path / "good").mkdir()  # A folder does not hide the model.
     model = find_stored("good", home, None)
+    for setting in (S + "start_from=good", f"variants={{warm: {{{S}start_from: good}}}}"):
+        assert f"{model.place.folder}/model" in draft(home, None, [setting]).recipe.model_dump_json()
+    assert model.at("3").weights in draft(home, None, [S + "start_from=good@3"]).recipe.model_dump_json()
+    (tmp_path / "good").mkdir()  # A folder does not hide the model.
     assert nextscale.load("good@3", home=home).transformer is not None
     assert list(nextscale.Project(home=home).compare("good@3", model.name)["variants"]) == [
         "good@3",

@@ -11,9 +11,10 @@ from nextscale.infra.errors import UserError
 from nextscale.pipelines.pages import running_command
 from nextscale.pipelines.pages.commands import Commands
 from nextscale.pipelines.pages.launch_queue import MAX_REQUESTS
-from nextscale.pipelines.pages.launch_request import Hyperparameters, LaunchRequest, archive_current_recipe
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.pages.launch_request import Hyperparameters, LaunchRequest
+from nextscale.pipelines.workspace.drafting import begin, draft
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.retrain import archive_recipe
 
 pytestmark = pytest.mark.integration
 
@@ -47,7 +48,7 @@ def serve(home):
 
 
 def request(home, name, **given):
-    recipe = archive_current_recipe(resume(str(home)))
+    recipe = archive_recipe(resume(str(home)))
     return LaunchRequest(
         action="train", target="sft", recipe=recipe, name=name, given=Hyperparameters(**given)
     )
@@ -112,9 +113,7 @@ def test_a_restart_resumes_the_running_request_and_keeps_the_others(home, is_int
 def test_a_request_keeps_what_was_forgotten_since_its_recipe_was_archived(home):
     queued = request(home, "a")
     begin(str(home), None, ["forgotten=['0123456789abcdef']"])
-    with serve(home) as queue:
-        queue.submit([queued])
-    assert list(resume(str(home)).recipe.forgotten) == ["0123456789abcdef"]
+    assert list(draft(str(home), queued.recipe).recipe.forgotten) == ["0123456789abcdef"]
 
 
 def test_a_request_inherits_nothing_from_the_launch_before_it(home):
@@ -124,14 +123,11 @@ def test_a_request_inherits_nothing_from_the_launch_before_it(home):
         started(home, 1)
         begin(str(home), None, ["stages.sft.learning_rate=0.5", "stages.alignment.steps=3"])  # as "a" would
         assert resume(str(home)).recipe != before
-        assert queue.open_base().recipe.model_dump() == before.model_dump(), "nor does one that is made now"
         end(home, queue)
         started(home, 2)
-    assert resume(str(home)).recipe.model_dump() == before.model_dump()
-    assert json.loads((home / "started").read_text().splitlines()[1])[3:] == [
-        "--set=stages.sft.steps=7",
-        "--name=b",
-    ]
+    _, mode, base, _, _, *own = json.loads((home / "started").read_text().splitlines()[1])
+    assert (mode, own) == ("--experiment", ["--set=stages.sft.steps=7", "--name=b"])
+    assert draft(str(home), base.removeprefix("--recipe=")).recipe == before
 
 
 def test_a_request_whose_base_is_gone_fails_in_one_line_and_the_next_one_runs(home):
@@ -171,7 +167,7 @@ def test_a_taken_name_and_too_many_requests_are_refused(home):
     ],
 )
 def test_a_queue_that_came_with_the_home_can_do_no_more_than_the_forms(home, foreign):
-    recipe = archive_current_recipe(resume(str(home)))
+    recipe = archive_recipe(resume(str(home)))
     (home / "dagster/queue.json").write_text(
         json.dumps({"requests": [foreign | {"recipe": recipe, "id": "0" * 16}]})
     )

@@ -49,7 +49,7 @@ def test_the_users_settings_win_and_a_lora_gets_only_the_general_ones(model):
         ),
         ('{"without_lora": {"sources.t2i.uri": "elsewhere"}}', "may not set 'sources.t2i.uri'"),
         ('{"always": []}', "cannot be read"),
-        ('{"always": {"stages.finetune.steps": "many"}}', "rejects a recommended value.*steps"),
+        ('{"always": {"stages.finetune.steps": "many"}}', "stages.finetune.steps: .* valid integer"),
         ("{", "cannot be read"),
         ('{"format": 2}', "[Uu]pgrade"),
         (" " * 70_000 + "{}", "more than 65,536 bytes"),

@@ -11,7 +11,6 @@ from nextscale.jobs.tokenizer.check import check_tokenizer
 from nextscale.model import hub
 from nextscale.pipelines.api.first_samples import split_samples_first
 from nextscale.pipelines.api.project import _keep_semantic_if_selected
-from nextscale.pipelines.workspace import home as workspace_module
 from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
 from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace
@@ -123,11 +122,13 @@ def test_a_home_that_began_without_a_fit_gets_none(home, images, tmp_path, befor
         (tmp_path / "home/tokens/t2i/t2i-0000--256").mkdir(parents=True)
     else:
         begin(home, str(SHIPPED / "format-1/folder.yaml") if before == "0.1.0" else "folder", [source])
+    if before == "0.1.0":
+        (tmp_path / "home/recipes/layers.json").unlink()
     if before.startswith("another"):
         begin(home, "demo")
     workspace = started(home, source)
     assert workspace.recipe == draft(home, "folder", [source]).recipe
-    assert "--fit auto" in workspace.fit_note
+    assert "began without a fit. To change it: --fit" in workspace.fit_note
     assert side(started(home, source, asked="auto")) == 64
 
 
@@ -140,7 +141,6 @@ def test_a_home_of_the_demo_is_new_to_the_recipe(home, images):
     "override",
     [
         "tokenizer.preset=nextflow",
-        "tokenizer.joint.steps=40",
         "tokenizer.semantic={pretrained: google/siglip2-so400m-patch16-naflex}",
         "tokenizer={pretrained: builtin}",
         "levels.256.scales=10",
@@ -154,7 +154,7 @@ def test_settings_for_the_written_tokenizer_mean_what_they_did(home, images, ove
     for recipe in ("folder", None):
         workspace = draft_with_fit(home, recipe, [source, override])
         assert workspace.recipe == meant
-        assert "since you set" in workspace.fit_note
+    assert "since you set" in draft_with_fit(home, "folder", [source, override]).fit_note
     with pytest.raises(UserError, match="cannot be combined with"):
         draft_with_fit(home, "folder", [source, override], "64")
 
@@ -166,7 +166,7 @@ def test_settings_for_the_written_tokenizer_mean_what_they_did(home, images, ove
         ("tokenizer.pixel={steps: 5}", lambda recipe: recipe.tokenizer.pixel),
         ("stages.pretrain_256.steps=9", lambda recipe: recipe.stages["pretrain_256"].steps),
         ("stages.pretrain_256.workers=2", lambda recipe: recipe.stages["pretrain_256"].packs_per_step),
-        ("model.preset=small", lambda recipe: (recipe.model, recipe.stages["alignment"].steps)),
+        ("tokenizer.joint.steps=40", lambda recipe: recipe.tokenizer.joint),
         ("model.pretrained=we/llama", lambda recipe: (recipe.model, recipe.stages["alignment"].steps)),
         ("stages.alignment.packing.held_out=0.05", lambda recipe: recipe.stages["alignment"].packing),
         ("stages.alignment.packing={max_tokens: 999}", lambda recipe: recipe.stages["alignment"].packing),
@@ -216,15 +216,7 @@ def test_a_fit_that_cannot_be_had(home, recipe, asked, told):
         draft_with_fit(home, recipe, [], asked)
 
 
-def test_a_damaged_record_is_not_replaced_by_another_choice(home, images, tmp_path):
-    source = images((400, 300))
-    started(home, source)
-    (tmp_path / "home/recipes/fit.json").write_text("{")
-    with pytest.raises(UserError, match="damaged"):
-        draft_with_fit(home, "folder", [source])
-
-
-def test_a_new_fit_yields_to_a_model_that_the_home_was_given_earlier(home, images):
+def test_a_new_fit_keeps_a_model_that_the_home_was_given_earlier(home, images):
     first = started(home, images((64, 64)), "model.preset=small").recipe
     refitted = started(home, recipe=None, asked="32")
     assert side(refitted) == 32
@@ -238,20 +230,3 @@ def test_settings_that_need_the_written_alignment_keep_it(home, images, override
     assert (
         draft_with_fit(home, "folder", [images((64, 64)), override]).recipe.stages["alignment"].steps == 100
     )
-
-
-@pytest.mark.parametrize("killed_after", ["store_fit", "replace_current"])
-def test_a_kill_while_the_fit_changes_is_mended_by_the_same_command(home, images, monkeypatch, killed_after):
-    source = images((64, 64))
-    started(home, source)
-    write = getattr(workspace_module, killed_after)
-
-    def dying(*arguments):
-        write(*arguments)
-        raise KeyboardInterrupt
-
-    with monkeypatch.context() as patch:
-        patch.setattr(workspace_module, killed_after, dying)
-        with pytest.raises(KeyboardInterrupt):
-            started(home, recipe=None, asked="off")
-    assert side(started(home, recipe=None, asked="off")) == side(draft(None, "folder", [source]))

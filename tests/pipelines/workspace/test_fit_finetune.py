@@ -16,6 +16,13 @@ from nextscale.pipelines.workspace.variants import differences
 S = "stages.finetune."
 
 
+def begin_before_layers(home, *settings):
+    """Store `finetune` as a release did that had neither layers nor a fit for it."""
+    recipe = begin(str(home), "finetune", ["format=2", *settings]).recipe
+    (home / "recipes/layers.json").unlink()
+    return recipe
+
+
 @pytest.mark.parametrize(
     "changes",
     [
@@ -43,7 +50,7 @@ def test_settings_that_were_changed_one_by_one_give_the_recipe_of_all_at_once(tm
 
 
 def test_a_home_that_cropped_goes_on_cropping(tmp_path):
-    before = begin(str(tmp_path), "finetune").recipe
+    before = begin_before_layers(tmp_path)
     assert (
         draft_with_fit(str(tmp_path), "finetune").recipe
         == before
@@ -105,7 +112,7 @@ def test_a_second_family_joins_the_mixture_and_the_placeholder_does_not(tmp_path
 def test_a_home_that_curated_videos_with_the_defaults_keeps_them(tmp_path, monkeypatch, images):
     monkeypatch.chdir(tmp_path)
     own = [*images, "sources.video.uri=a"]
-    before = begin("home", "finetune", own).recipe
+    before = begin_before_layers(tmp_path / "home", *own)
     assert draft_with_fit("home", "finetune", own).recipe == before
     assert not has_placeholder(before)
 

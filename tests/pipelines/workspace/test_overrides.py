@@ -126,8 +126,8 @@ def test_a_held_out_that_the_user_set_is_never_lowered(read, tmp_path):
     [
         ("demo", "alignment", 0, [0] * 5),
         ("folder", "alignment", 0, [0, 0]),
-        ("folder", "alignment", 0.05, [0.05, 0.02]),
-        ("folder", "pretrain_256", 0.01, [0.02, 0.01]),
+        ("folder", "alignment", 0.05, [0.05, 0.05]),
+        ("folder", "pretrain_256", 0.01, [0.12, 0.01]),
         ("folder", "pretrain_256", 0.05, [0.12, 0.05]),
         ("folder", "pretrain_256", 0.2, [0.2, 0.2]),
     ],

@@ -1,0 +1,119 @@
+"""This module stores the layers from which a home's recipe was merged, in `recipes/layers.json`.
+
+`recipes/current.yaml` remains what runs. The layers say where its values came from, so that a later command
+can change one layer and leave the others alone, also after an upgrade.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Self
+
+from pydantic import BaseModel, JsonValue, field_validator
+
+from nextscale.assets.home.history.fit import Fit
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.formats import require_json_format
+from nextscale.jobs.recipe.merge import Setting, drop_replaced
+
+FILE = "recipes/layers.json"
+FORMAT = 1
+_MAX_BYTES = 64_000_000
+
+
+class RecipeFile(BaseModel, frozen=True, extra="forbid"):
+    """A recipe's YAML file, as it was when a command read it."""
+
+    path: str
+    text: str
+    assumed_format: int | None = None
+    """The recipe format to use if the text states none."""
+    kept: list[Setting] = []
+    """The values in which the home's recipe has differed from this text since before an upgrade."""
+
+
+class Recommendations(BaseModel, frozen=True, extra="forbid"):
+    """The settings that a base model recommends, by dotted key, for fine-tuning with or without a LoRA."""
+
+    model: str
+    has_lora: bool
+    values: dict[str, JsonValue]
+
+
+class Layers(BaseModel, frozen=True, extra="forbid"):
+    """The layers of one recipe above the format's defaults, from the lowest to the highest."""
+
+    file: RecipeFile
+    recommendations: Recommendations | None = None
+    fit: Fit | None = None
+    """The part of the fit that was chosen once, for the machine and the images."""
+    adaptations: dict[str, JsonValue] = {}
+    """The part of the fit that follows the recipe's sources and levels, by dotted key."""
+    settings: list[Setting] = []
+    """The user's settings, oldest first."""
+    recipe: str = ""
+    """The id of the recipe that the layers gave when they were stored."""
+    is_inferred: bool = False
+    """Whether the layers were inferred for a home that had none, and still lack the user's settings."""
+
+    @field_validator("settings")
+    @classmethod
+    def _check_keys(cls, settings: list[Setting]) -> list[Setting]:
+        if not all(name for one in settings for name in one.key.split(".")):
+            raise ValueError("a key is not of the form key.subkey")
+        return settings
+
+    def with_settings(self, settings: Sequence[Setting]) -> Self:
+        """Return the layers with more settings of the user, which replace earlier ones for the same keys."""
+        return self.model_copy(update={"settings": drop_replaced([*self.settings, *settings])})
+
+
+class HomeLayers(BaseModel, frozen=True, extra="forbid"):
+    """The layers of a home's recipe, and the files and fits that the home keeps for its other recipes."""
+
+    format: int = FORMAT
+    current: Layers | None = None
+    previous: Layers | None = None
+    """The layers before the last change. They still apply if a kill kept the new recipe from being stored."""
+    shipped: dict[str, RecipeFile] = {}
+    """The file of each shipped recipe that the home has run, as it was at first. An upgrade changes none."""
+    fits: dict[str, Fit] = {}
+    """The fit that was chosen for each `fit` section, by a hash of that section."""
+
+    def find_layers(self, recipe: str) -> Layers | None:
+        """Return the layers that belong to the home's stored recipe, given that recipe's id."""
+        ids = [one.recipe if one else None for one in (self.current, self.previous)]
+        return self.previous if ids[0] != recipe == ids[1] else self.current
+
+
+def read_layers(home: str) -> HomeLayers | None:
+    """Read a home's layers, or return None if it has stored none.
+
+    Raises:
+        UserError: the file is damaged, or a newer release wrote it.
+    """
+    uri = storage.join(home, FILE)
+    if (data := storage.find_bytes(uri)) is None:
+        return None
+    try:
+        if len(data) > _MAX_BYTES:
+            raise ValueError(f"more than {_MAX_BYTES:,} bytes")
+        stored = HomeLayers.model_validate(json.loads(require_json_format(data, FORMAT, "the file", uri)))
+        if stored.current is None:
+            raise ValueError("no layers")
+    except (ValueError, RecursionError) as error:
+        fix = "Restore it, or move it away. `nextscale run` without --recipe then keeps the current recipe"
+        raise UserError("the file of the recipe's layers is damaged", uri, fix) from error
+    return stored
+
+
+def store_layers(home: str, layers: HomeLayers) -> None:
+    """Save a home's layers, unless they are unchanged.
+
+    Raises:
+        UserError: the existing file is damaged. It is left as it is.
+    """
+    if read_layers(home) != layers:
+        storage.publish_bytes(storage.join(home, FILE), json.dumps(layers.model_dump(), indent=1).encode())

@@ -1,0 +1,66 @@
+"""Look up the default of a recipe key, in the form in which a recipe's file would state it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, get_args, get_origin
+
+from pydantic import BaseModel
+from pydantic.fields import FieldInfo
+from pydantic_core import to_jsonable_python
+
+from nextscale.infra.yaml_model import _has_tag
+from nextscale.jobs.recipe import Recipe
+
+TAGS = ("kind", "mode")
+"""The discriminator keys, whose value selects one of several section types."""
+
+
+def find_default(values: Any, key: str) -> Any:
+    """Return the default of a dotted key, or None if the key is unknown or has no default.
+
+    `values` are a recipe's values before validation. Their tags select the types of the sections on the way.
+    """
+    annotation: Any = Recipe
+    default = None
+    for name in key.split("."):
+        tags = [values[tag] for tag in TAGS if tag in values] if isinstance(values, dict) else []
+        kinds = sorted(_list_kinds(annotation), key=lambda kind: not _is_tagged(kind, tags))
+        kind = next((one for one in kinds if get_origin(one) is dict or name in one.model_fields), None)
+        if kind is None:
+            return None
+        if get_origin(kind) is dict:
+            annotation, default = get_args(kind)[1], None
+        else:
+            field = kind.model_fields[name]
+            annotation, default = field.annotation, get_default(field)
+        values = values.get(name) if isinstance(values, dict) else None
+    return default_to_json(default)
+
+
+def get_default(field: FieldInfo) -> Any:
+    """Return a field's default, or None if it has none. Other keys are assumed to be unset."""
+    return None if field.is_required() else field.get_default(call_default_factory=True, validated_data={})
+
+
+def default_to_json(value: Any) -> Any:
+    """Convert a default to JSON as a recipe would write it. A section keeps only its tag and the keys set."""
+    if isinstance(value, BaseModel):
+        stated = [name for name in type(value).model_fields if name in (*TAGS, *value.model_fields_set)]
+        return {name: default_to_json(getattr(value, name)) for name in stated}
+    if isinstance(value, dict):
+        return {key: default_to_json(one) for key, one in value.items()}
+    return to_jsonable_python(value)
+
+
+def _list_kinds(annotation: Any) -> Iterator[Any]:
+    """Yield the section classes and mapping types that an annotation allows."""
+    if get_origin(annotation) is dict or (isinstance(annotation, type) and issubclass(annotation, BaseModel)):
+        yield annotation
+    else:
+        for option in get_args(annotation):
+            yield from _list_kinds(option)
+
+
+def _is_tagged(kind: Any, tags: list[Any]) -> bool:
+    return get_origin(kind) is not dict and any(_has_tag(kind, tag) for tag in tags)

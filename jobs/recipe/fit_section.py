@@ -1,0 +1,89 @@
+"""Define the recipe's `fit` section, which says how the recipe adapts to a machine and to its data.
+
+`pipelines/workspace/fit.py` applies the section. The recipe that results has the fitted values and no `fit`.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal, Self
+
+from pydantic import BeforeValidator, Field, JsonValue, model_validator
+
+from nextscale.infra.safe_yaml import convert_unquoted
+from nextscale.infra.section import Section
+
+THREADS = "$threads"
+"""A rule's placeholder for the number of threads that suits a small training on this machine."""
+
+JoiningFamily = Literal["edit", "subject", "understanding", "video"]
+"""The families that `fit.sources` can add to a training."""
+
+Side = Annotated[int, Field(ge=1, le=2**14)]
+
+
+def _parse_settings(settings: Any) -> Any:
+    for key in map(str, settings if isinstance(settings, dict) else ()):
+        if not all(key.split(".")):
+            raise ValueError(f"{key!r} is not of the form key.subkey")
+        if key.partition(".")[0] in ("fit", "format"):
+            raise ValueError(f"a fit cannot set {key!r}")
+    return convert_unquoted(settings)
+
+
+class FitConditions(Section):
+    """The conditions of a rule, which must all hold. On a cluster, the size and the device are unknown."""
+
+    pixels: list[Side] | None = None
+    """The chosen image size must be one of these."""
+    device: Literal["cpu", "cuda"] | None = None
+    """The trainings must run on this device."""
+    min_images: int | None = Field(default=None, ge=1)
+    """The source `t2i` must have at least this many images."""
+    model: str | None = None
+    """This Hugging Face model must be cached, or available for download."""
+
+
+class FitRule(Section):
+    """Settings that a fit applies under some conditions."""
+
+    when: FitConditions = FitConditions()
+    assumes: list[str] = Field(default=[])
+    """The dotted keys from which the rule's values are derived. If you change one, the rule is left out."""
+    values: Annotated[dict[str, JsonValue], BeforeValidator(_parse_settings)]
+    """The settings, by the dotted keys of `--set`. `$threads` stands for the number of cores, up to four."""
+
+
+class FittedSource(Section):
+    """How a family joins the training once its source is set."""
+
+    curation: Annotated[dict[str, JsonValue], BeforeValidator(convert_unquoted)] = Field(default={})
+    """The family's section of `curation`."""
+    beside_images: bool = False
+    """Whether the family also joins if there are captioned images. Otherwise it joins only without them."""
+
+
+class FitSection(Section):
+    """The ways in which a recipe adapts to the machine, the data and the base model: docs/recipes.md."""
+
+    pixels: list[Side] = Field(default=[], max_length=16)
+    """The image sizes, in pixels per side, among which a new home chooses. `--fit` names one of them."""
+    max_cpu_pixels: Side | None = None
+    """The largest size that is chosen without a GPU. Null: no limit."""
+    assumes: list[str] = Field(default=[])
+    """The dotted keys from which all rules are derived. If you change one, the recipe runs as written."""
+    rules: dict[str, FitRule] = Field(default={}, max_length=100)
+    """The rules by name. Those whose conditions hold in a new home are applied in this order."""
+    recommendations: bool = False
+    """Whether to apply the settings that `model.pretrained` recommends for the stage `finetune`."""
+    pad: bool = False
+    """Whether to set `pad` in the level of each stage, even if the level comes from `model.pretrained`."""
+    sources: dict[JoiningFamily, FittedSource | None] = Field(default={})
+    """The families that join every stage's mixture once their source is set. `sources.t2i` may be null."""
+
+    @model_validator(mode="after")
+    def _check(self) -> Self:
+        if self.rules and not self.pixels:
+            raise ValueError("rules need `pixels`, the image sizes to choose from")
+        if self.pixels and self.max_cpu_pixels and self.max_cpu_pixels < min(self.pixels):
+            raise ValueError("max_cpu_pixels is below every size in `pixels`")
+        return self

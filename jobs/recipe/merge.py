@@ -1,0 +1,182 @@
+"""Merge the layers of a recipe, and keep the origin of each value.
+
+A *layer* is a list of settings with one source. A value comes from the last layer that sets it. The functions
+are pure, and work on values before validation, in which numbers may still be text.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from copy import deepcopy
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any, Literal, Self
+
+from pydantic import BaseModel
+
+from nextscale.infra.yaml_model import _parse_override_value, _set, _split
+from nextscale.jobs.recipe.defaults import find_default
+
+LayerName = Literal["default", "file", "base model", "fit", "user", "derived"]
+Values = dict[str, Any]
+
+SET = "--set"
+"""The origin of a setting from the command line or the Python API."""
+
+_parse_once = lru_cache(maxsize=1024)(_parse_override_value)  # A command merges its layers several times.
+
+_REPLACED_BY = {"model.pretrained": ("model.preset", "model.sizes")}
+"""The keys that lose their earlier values when another key is set, because the two exclude each other."""
+
+
+class Setting(BaseModel, frozen=True, extra="forbid"):
+    """A value for a dotted key, as the text that `--set` takes, and a description of where it came from."""
+
+    key: str
+    text: str
+    origin: str = SET
+
+    @classmethod
+    def parse(cls, override: str) -> Self:
+        """Parse `dotted.key=value`, or raise a `UserError` if the text has another form."""
+        key, text = _split(override)
+        return cls(key=key, text=text)
+
+    @property
+    def value(self) -> Any:
+        """The parsed text, which must not be modified."""
+        return _parse_once(self.text)
+
+
+def make_settings(values: Mapping[str, Any], origin: str) -> list[Setting]:
+    """Convert JSON values by dotted key into settings."""
+    texts = {key: json.dumps(value, ensure_ascii=False) for key, value in values.items()}
+    return [Setting(key=key, text=text, origin=origin) for key, text in texts.items()]
+
+
+@dataclass(frozen=True)
+class Layer:
+    """Settings from one source, in the order in which they apply."""
+
+    name: LayerName
+    settings: Sequence[Setting]
+    is_new: bool = False
+    """Whether the user has given these settings in the present command, and not in an earlier one."""
+
+
+@dataclass(frozen=True)
+class Origin:
+    """The layer that set a value, and its setting. A value of the recipe's file has no setting."""
+
+    layer: Layer
+    setting: Setting | None = None
+
+
+@dataclass(frozen=True)
+class Merged:
+    """The values of a recipe before validation, and the origin of each by its dotted key."""
+
+    values: Values
+    origins: dict[str, Origin]
+
+
+def merge(written: Values, layers: Iterable[Layer], keeps_defaults: bool) -> Merged:
+    """Apply layers of settings to the values of a recipe's file. No argument is modified.
+
+    A setting replaces the value or the whole section at its key. If the user sets a key in a section that the
+    fit has switched off, the section first gets back the values of the file.
+
+    Args:
+        keeps_defaults: whether setting one entry of a default mapping, such as `mixture.edit`, keeps the
+            other entries. Recipes before format 3 lose them.
+    """
+    values, in_file = deepcopy(written), Origin(Layer("file", ()))
+    origins = {key: in_file for key, _ in flatten(written)}
+
+    def replace(key: str, value: Any, origin: Origin) -> None:
+        _set(values, key, deepcopy(value))
+        for old in [old for old in origins if overlaps(old, key)]:
+            del origins[old]
+        origins.update((inner, origin) for inner, _ in flatten(value, key))
+
+    for layer in layers:
+        for setting in layer.settings:
+            for section in _list_sections(setting.key):
+                now = get_value(values, section, ...)
+                if now is None and layer.name == "user" and origins.get(section, in_file).layer.name == "fit":
+                    replace(section, get_value(written, section), in_file)
+                elif (
+                    now is ...
+                    and keeps_defaults
+                    and isinstance(default := find_default(values, section), dict)
+                ):
+                    replace(section, default, Origin(Layer("default", ())))
+            replace(setting.key, setting.value, Origin(layer, setting))
+            for key in _REPLACED_BY.get(setting.key, ()) if setting.value else ():
+                # Validation refuses two such keys in one command.
+                is_new = any(one.layer.is_new for inner, one in origins.items() if is_within(inner, key))
+                if get_value(values, key) is not None and not is_new:
+                    replace(key, None, Origin(Layer("derived", ()), setting))
+    return Merged(values, origins)
+
+
+def drop_replaced(settings: Sequence[Setting]) -> list[Setting]:
+    """Return the settings without any that a later one replaces entirely."""
+    return [
+        one
+        for number, one in enumerate(settings)
+        if not any(is_within(one.key, later.key) for later in settings[number + 1 :])
+    ]
+
+
+def flatten(value: Any, key: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield the dotted key and the value of everything in nested mappings. An empty mapping is a value."""
+    if isinstance(value, dict) and value:
+        for name, inner in value.items():
+            yield from flatten(inner, f"{key}.{name}" if key else str(name))
+    else:
+        yield key, value
+
+
+def get_value(values: Any, key: str, missing: Any = None) -> Any:
+    """Return the value at a dotted key of nested mappings, or `missing` if there is none."""
+    for name in key.split("."):
+        if not isinstance(values, Mapping) or name not in values:
+            return missing
+        values = values[name]
+    return values
+
+
+def is_within(key: str, section: str) -> bool:
+    """Return whether a dotted key is `section` itself, or lies in that section."""
+    return f"{key}.".startswith(f"{section}.")
+
+
+def overlaps(key: str, other: str) -> bool:
+    """Return whether one of two dotted keys lies within the other."""
+    return is_within(key, other) or is_within(other, key)
+
+
+def is_same_value(one: Any, other: Any) -> bool:
+    """Return whether two values are equal, if either may still have its numbers and booleans as text."""
+    return bool(_normalise(one) == _normalise(other))
+
+
+def _normalise(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {str(key): _normalise(one) for key, one in value.items()}
+    if isinstance(value, list | tuple):
+        return [_normalise(one) for one in value]
+    if str(value).lower() in ("true", "false"):
+        return str(value).lower()
+    try:
+        return float(value)
+    except (TypeError, ValueError, OverflowError):
+        return value
+
+
+def _list_sections(key: str) -> list[str]:
+    """Return the dotted keys of the sections that contain a key, outermost first."""
+    names = key.split(".")
+    return [".".join(names[:end]) for end in range(1, len(names))]

@@ -1,0 +1,68 @@
+"""Make a model's settings those of the project, and keep Dagster's records in step with the home's recipe."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from nextscale.assets.execution.sources import report_drops
+from nextscale.assets.home.incomplete_outputs import is_incomplete
+from nextscale.assets.planner.plan import materialize_stale
+from nextscale.assets.planner.status import FILES_CHANGED
+from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe import Recipe
+from nextscale.pipelines.workspace.drafting import adopt_recipe
+from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.recipe_changes import list_changes
+from nextscale.pipelines.workspace.stored_model import StoredModel
+
+
+def adopt_model(model: StoredModel) -> dict[str, Any]:
+    """Make the recipe that trained a model the home's recipe, and return the changed values by dotted key.
+
+    Nothing is trained, and nothing changes if the model belongs to the home's recipe already.
+
+    Raises:
+        UserError: the model is a checkpoint, its recipe was not recorded, or the home is read-only.
+    """
+    before = model.workspace
+    if model.step:
+        raise UserError(
+            "is a checkpoint, and settings belong to a whole training", model.name, "Omit the step"
+        )
+    if model.stored.recipe is None:
+        raise UserError("its recipe was not recorded", model.name, "Name the model with --model instead")
+    before.require_writable()
+    if model.stored.is_current:
+        record_finished_outputs(
+            before, before.recipe
+        )  # An interrupted adoption may have stored only the recipe.
+        return {}
+    recipe = model.stored.recipe.model_copy(update={"forgotten": before.recipe.forgotten})
+    record_finished_outputs(adopt_recipe(before.home, recipe, f"adopted from {model.title}"), before.recipe)
+    return list_changes(before.recipe, recipe)
+
+
+def record_finished_outputs(workspace: Workspace, other: Recipe) -> None:
+    """Check and record a recipe's finished outputs, whose assets Dagster last saw with the recipe `other`.
+
+    Dagster keeps only the latest output of each asset, so these outputs would show as stale. No job runs.
+    """
+    project, theirs = workspace.project(), other.sources.given()
+    # A source's latest listing is stored without its URI, so the other recipe may have replaced it.
+    if families := [
+        name for name, one in workspace.recipe.sources.given().items() if theirs.get(name, one) != one
+    ]:
+        with workspace.open_instance() as instance, suppress(UserError):
+            report_drops(project, instance, families)
+    statuses = workspace.statuses()
+    unchecked = {one.asset for one in statuses if one.state == "stale"}
+    for one in (one for one in statuses if one.asset in unchecked):
+        manifest = project.find_manifest(one.folder) if one.folder else None
+        if manifest is None or is_incomplete(manifest) or one.why == FILES_CHANGED:
+            unchecked.discard(one.asset)
+    if unchecked:
+        drops = workspace.drops()
+        # A check that fails is recorded, and `nextscale status` shows it.
+        with workspace.open_instance() as instance, suppress(UserError):
+            list(materialize_stale(project, instance, ",".join(sorted(unchecked)), drops))

@@ -1,0 +1,51 @@
+"""Implement `nextscale adopt`, which makes a model's settings those of the project."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from nextscale.infra.terminal_text import printable
+from nextscale.pipelines.cli.options import HomeOption
+
+
+def adopt(
+    model: Annotated[
+        str, typer.Argument(help="The model, by its name in `nextscale models`.", metavar="MODEL")
+    ],
+    home: HomeOption = None,
+) -> None:
+    """Make the recipe that trained a model the home's recipe, for example after a sweep.
+
+    `generate`, `serve` and `export` then use that model, or a later stage that was trained from it. Nothing
+    is trained or deleted: `nextscale run` trains the later stages, and adopting the previous model goes back.
+
+    Examples:
+
+    - `nextscale run --set stages.sft.learning_rate=1e-4 --experiment --name low-rate`
+    - `nextscale adopt low-rate`
+    """
+    from nextscale.pipelines.api.adoption import adopt_model
+    from nextscale.pipelines.api.console import stdout_to_stderr
+    from nextscale.pipelines.api.suggested_commands import command
+    from nextscale.pipelines.workspace.comparison import format_yaml
+    from nextscale.pipelines.workspace.home import resume
+    from nextscale.pipelines.workspace.resolve import find_current_model, find_stored, stored_models
+
+    stored = find_stored(model, home, None, finished=False)
+    with stdout_to_stderr():
+        changes = adopt_model(stored)
+    for key, value in changes.items():
+        print(printable(f"{key}: {format_yaml(value)}"))
+    workspace = resume(stored.workspace.home)
+    models = stored_models(workspace)
+    if not any(one.stored.is_current and one.place.folder == stored.place.folder for one in models):
+        print(printable(f"{stored.title} stays stale, because its data has changed since it was trained"))
+    elif not changes:
+        print(printable(f"{stored.title} has the home's settings already"))
+    if current := find_current_model(models):
+        print(printable(f"current model: {current.title}"))
+    trained = {one.stage for one in models if one.stored.is_current and one.place.manifest}
+    if left := [stage for stage in workspace.recipe.trainings if stage not in trained]:
+        print(printable(f"to train {', '.join(left)} with these settings: {command(workspace.home, 'run')}"))

@@ -1,0 +1,87 @@
+"""Implement `nextscale recipe`, which shows a recipe's values and where each came from."""
+
+from __future__ import annotations
+
+import json
+import sys
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from nextscale.infra.terminal_text import printable
+from nextscale.pipelines.cli.options import (
+    FitOption,
+    HomeOption,
+    JsonOption,
+    RecipeOption,
+    SetOption,
+    UnsetOption,
+)
+
+
+def recipe(
+    key: Annotated[
+        str | None,
+        typer.Argument(help="Show this key or section alone, including its defaults.", metavar="[KEY]"),
+    ] = None,
+    name: RecipeOption = None,
+    settings: SetOption = None,
+    unset: UnsetOption = None,
+    fit: FitOption = None,
+    home: HomeOption = None,
+    out: Annotated[
+        Path | None,
+        typer.Option(
+            "--out",
+            "-o",
+            help="Write a short recipe file with these values, which builds the same outputs in a new home.",
+            metavar="FILE",
+        ),
+    ] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show the values of a recipe that differ from the defaults, and where each came from.
+
+    A value comes from the last of these that sets it: the format's defaults, the recipe file, the base
+    model's recommendations, the fit, and your settings. The command shows what `nextscale run` would use with
+    the same options, and changes nothing in the home.
+
+    Examples:
+
+    - `nextscale recipe`: the home's recipe
+    - `nextscale recipe stages.pretrain.steps`
+    - `nextscale recipe model --recipe photos --set model.preset=small`
+    - `nextscale recipe -o mine.yaml`
+    """
+    from nextscale.infra.errors import UserError
+    from nextscale.pipelines.workspace.recipe_report import explain_recipe, write_short_recipe
+
+    if out and key:
+        raise UserError("writes the whole recipe", "--out", f"Leave out {key}")
+    report = explain_recipe(home, name, settings or (), fit, unset or (), key)
+    if out:
+        write_short_recipe(report.workspace, out)
+    if as_json:
+        about = {"home": report.workspace.home, "recipe": report.workspace.recipe.name, "notes": report.notes}
+        print(json.dumps(about | {"values": [asdict(one) for one in report.values]}))
+        return
+    if out:
+        print(printable(str(out)))
+    else:
+        _print_values(
+            [(one.key, json.dumps(one.value, ensure_ascii=False), one.origin) for one in report.values]
+        )
+    for line in report.notes:
+        print(printable(line), file=sys.stderr)
+    if (settings or unset or fit) and not out:
+        print("nothing was stored: `nextscale run` with the same options applies them", file=sys.stderr)
+
+
+def _print_values(rows: list[tuple[str, str, str]]) -> None:
+    """Print a line for each value. A long value is never cut or wrapped, so that `grep` finds it whole."""
+    settings = [printable(f"{key}={value}") for key, value, _ in rows]
+    width = max((len(one) for one in settings if len(one) <= 60), default=0)
+    for setting, (_, _, origin) in zip(settings, rows, strict=True):
+        print(f"{setting:<{width}}  # {printable(origin)}")

@@ -1,0 +1,102 @@
+# The recipe `photos` of releases 0.3.0 and 0.4.0, for the homes that ran it. It gets passes and cropping from its fit.
+
+format: 2
+name: photos
+seed: 0
+
+sources:
+  t2i: {kind: folder, uri: ./pictures, shard_records: 64, drop_shards: 256}
+
+curation:
+  t2i:
+    filters: {min_side: 64, max_border: 1, max_frame: 1}   # a clear sky is no border
+    captions:
+      fallback: "{folder} photo"   # roses/1.jpg without a caption gets "roses photo"
+  understanding: {inverted: 1, rewritten: 0, knowledge: 0, text_rich: null}   # each image, then its caption
+
+# To let a model write the missing captions instead, in about five core-seconds each:
+# vlm: {kind: transformers, model: HuggingFaceTB/SmolVLM-256M-Instruct}
+
+levels:
+  photo: {schedule: [1, 2, 3, 4, 6, 8, 16], cell: 8}   # 386 tokens
+
+tokenizer:
+  autoencoder: stabilityai/sd-vae-ft-mse   # MIT licence, 335 MB
+  sizes: {codebook_size: 512}
+
+tokenizer_evaluation: {pictures: 8}   # a core takes seconds for each
+
+tokens:
+  views: {count: 18}
+  self_correction: {probability: 0.5, share: 0.5, top_k: 8}
+
+model:
+  preset: tiny
+  sizes: {hidden: 128, layers: 4, heads: 2, kv_heads: 2, intermediate: 336}
+  input_features: accumulated
+  context_mode: final
+  extra_inputs: [position, neighbours, prompt]
+  separate_heads: true
+
+stages:
+  pretrain:
+    level: photo
+    mixture: {t2i: 0.87, understanding: 0.13}
+    steps: 3000
+    packs_per_step: 1
+    workers: 1
+    optimizer: muon
+    learning_rate: 1e-2
+    decay: 0.6            # a run with more steps resumes from before the decay
+    final_learning_rate: 0.02
+    scale_reweight: 0.5
+    checkpoint_every: 250
+    packing: {max_tokens: 3264, fill: 1.0, held_out: 0.04, repeat_scarce: true, min_balance: 0}
+
+evaluation:
+  stages: [pretrain]
+  prompts: captions
+  samples_per_prompt: 3
+  sampling: {guidance: 1.2, final_guidance: 2, temperature: 0.6, final_temperature: 0.35, text_temperature: 0.1}
+
+metrics: {samples: 32, searched: 1000}
+
+fit:
+  pixels: [128, 256]    # a smaller photograph has too few of the autoencoder's 8x8 cells
+  max_cpu_pixels: 128
+  rules:
+    passes: {values: {model.passes: 16}}
+    subject: {values: {curation.t2i.main_subject: {}}}
+    level:
+      when: {pixels: [256]}
+      values:
+        levels.photo.schedule: [1, 2, 3, 4, 6, 8, 16, 32]
+        curation.t2i.filters.min_side: 128
+        curation.t2i.main_subject.min_side: 224
+    gpu:
+      when: {device: cuda}
+      values: {tokens.device: cuda}
+    transformer:
+      when: {device: cuda}
+      assumes: [model.pretrained]
+      values:
+        model.sizes: {hidden: 512, layers: 8, heads: 8, kv_heads: 8, intermediate: 1408}
+        stages.pretrain.steps: 20000
+        stages.pretrain.learning_rate: 4e-3
+        stages.pretrain.warmup_steps: 200
+        stages.pretrain.checkpoint_every: 1000
+        stages.pretrain.packing.max_tokens: 32768
+    cpu:                # two cores take less than 45 minutes for these photos and steps
+      when: {device: cpu}
+      values:
+        curation.t2i.main_subject.max_images: 400   # the most typical ones
+        stages.pretrain.steps: 1400
+    workers:
+      when: {device: cpu}
+      assumes: [stages.pretrain.workers]
+      values: {stages.pretrain.threads: $threads}
+    many_photos:
+      when: {device: cpu, min_images: 201}
+      values:
+        tokens.views.flip: false                # a mirror image takes as long to encode as another photo
+        stages.pretrain.packing.held_out: 0.1   # the Fréchet distance, precision and recall need 32 photos

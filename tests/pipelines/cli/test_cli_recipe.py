@@ -1,0 +1,91 @@
+"""`nextscale recipe`, the Python API and the Recipe page show the same values with the same origins."""
+
+import html
+import json
+import re
+
+import pytest
+from tests.pipelines.pages.test_pages import visit
+
+import nextscale
+from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.fit import draft_with_fit
+from nextscale.pipelines.workspace.home import resume
+
+STEPS, MARKUP = "stages.pretrain.steps", "<img src=x onerror=alert(1)>"
+
+
+@pytest.fixture
+def home(tmp_path):
+    draft_with_fit(str(tmp_path / "home"), "photos", [f"{STEPS}=77", f"name={MARKUP}"]).keep_recipe()
+    return tmp_path / "home"
+
+
+def test_each_value_is_printed_with_its_origin(home, in_process):
+    lines = [" ".join(line.split()) for line in in_process("recipe").stdout.splitlines()]
+    line = int(next(one for one in lines if one.startswith("model.passes=16 # photos.yaml:")).split(":")[1])
+    assert "passes: 16" in (SHIPPED / "photos.yaml").read_text().splitlines()[line - 1]
+    assert {f"{STEPS}=77 # --set", "curation.t2i.main_subject.max_images=400 # fit: rule cpu"} <= set(lines)
+    assert not any(one.startswith("stages.pretrain.zero_stage") for one in lines)
+    assert (
+        in_process("recipe", "stages.pretrain.zero_stage").stdout
+        == "stages.pretrain.zero_stage=1  # default\n"
+    )
+
+
+def test_options_are_previewed_and_not_stored(home, in_process, tmp_path):
+    files = {one: one.read_bytes() for one in home.rglob("*") if one.is_file()}
+    assert "1400  # fit" in in_process("recipe", STEPS, "--unset", STEPS).stdout
+    done = in_process("recipe", "model", "--set", "model.preset=small")
+    assert "hidden by model.sizes" in done.stderr
+    assert "nothing was stored" in done.stderr
+    assert {one: one.read_bytes() for one in home.rglob("*") if one.is_file()} == files
+    assert in_process("recipe", "--recipe", "demo", "--home", "new").returncode == 0
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["stages.pretrain.stpes"], f"Did you mean '{STEPS}'?"),
+        (["steps"], f"Did you mean '{STEPS}'?"),
+        (["modle"], "Did you mean 'model'?"),
+        (["reinforcement.steps"], "because reinforcement is null"),
+        ([""], "unknown key ''"),
+        (["x" * 100_000], "List the keys with: nextscale recipe"),
+        (["--home", "empty"], "nextscale recipe --recipe photos"),
+        (["--recipe", "photos", "--unset", "seed"], "Leave out --recipe"),
+        (["-o", "home"], "exists already"),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+def test_bad_input_is_one_line_with_a_fix(home, in_process, arguments, message):
+    done = in_process("recipe", *arguments)
+    assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
+    assert message in done.stderr
+
+
+def test_a_short_recipe_replaces_only_a_file_that_the_command_wrote(home, in_process, tmp_path):
+    for steps in (77, 78):
+        assert in_process("recipe", "-o", "out/mine.yaml", f"--set={STEPS}={steps}").returncode == 0
+        assert f"steps: {steps}\n" in (tmp_path / "out/mine.yaml").read_text()
+    (tmp_path / "own.yaml").write_text("name: own")
+    assert in_process("recipe", "-o", "own.yaml").returncode == 1
+    assert (tmp_path / "own.yaml").read_text() == "name: own"
+
+
+@pytest.mark.integration
+def test_the_command_the_api_and_the_page_agree_and_the_page_takes_back_a_setting(home, in_process, tmp_path):
+    values = json.loads(in_process("recipe", "--json").stdout)["values"]
+    assert values == nextscale.Project(home=home).recipe()
+    in_process("recipe", "-o", "mine.yaml")
+    with visit(home) as visitor:
+        page = visitor.read("/recipe")
+        rows = re.findall(r'data-key="(.*?)".*?"auto">(.*?)</code>.*?<bdi>(.*?)</bdi>', page)
+        shown = [(key, json.loads(html.unescape(text)), origin) for key, text, origin in rows]
+        assert shown == [(one["key"], one["value"], one["origin"]) for one in values]
+        assert MARKUP not in page
+        assert visitor.get("/recipe.yaml").text == (tmp_path / "mine.yaml").read_text()
+        assert "Did you mean" in visitor.get("/recipe?key=stpes").text
+        visitor.post("/recipe/unset", data={"key": STEPS}).raise_for_status()
+    assert resume(str(home)).recipe.stages["pretrain"].steps == 1400

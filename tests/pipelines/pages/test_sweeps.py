@@ -1,0 +1,131 @@
+"""An experiment leaves the project's recipe and its current model alone, until the user adopts it."""
+
+import json
+import re
+import shutil
+
+import pytest
+from tests.pipelines.cli.conftest import in_process  # noqa: F401
+from tests.pipelines.cli.test_cli_training_life import COLOURS, SMALL, S, ring
+from tests.pipelines.pages.test_pages import visit
+
+import nextscale
+from nextscale.infra.errors import UserError
+from nextscale.pipelines.pages.launch_queue import LaunchQueue
+from nextscale.pipelines.pages.launch_request import prepare_command
+from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.resolve import find_stored, stored_models
+
+pytestmark = pytest.mark.usefixtures("ray_session")
+
+LATER = "stages.later={level: demo, steps: 2, workers: 1, learning_rate: 7e-4, packing: {max_tokens: 300}}"
+SWEEP = {"stage": "finetune", "learning_rate": "1e-5, 0", "name": "rate"}
+
+
+@pytest.fixture(scope="module")
+def trained(ray_session, tmp_path_factory):
+    """A home with two stages, whose models are `first` and `last`."""
+    root = tmp_path_factory.mktemp("sweeps")
+    (root / "rings").mkdir()
+    for number, colour in enumerate(COLOURS):
+        ring(number).save(root / f"rings/{number}.png")
+        (root / f"rings/{number}.txt").write_text(f"a {colour} ring")
+    own = [f"sources.t2i.uri={root}/rings", S + "packing.held_out=0.3", S + "learning_rate=3e-4", LATER]
+    project = nextscale.Project("finetune", root / "home", [*SMALL, *own, "evaluation.stages=[]"])
+    project.build("training/finetune", name="first")
+    project.build(name="last")
+    return root / "home"
+
+
+@pytest.fixture
+def home(trained, tmp_path):
+    return str(shutil.copytree(trained, tmp_path / "home", symlinks=True))
+
+
+@pytest.fixture
+def click(home, in_process, monkeypatch):  # noqa: F811
+    """`click(path, form)` posts a form, runs the queued commands in this process, and returns their codes."""
+    monkeypatch.setattr(LaunchQueue, "advance", lambda _: None)
+
+    def post(path, form):
+        with visit(home) as visitor:
+            visitor.post(path, data=form).raise_for_status()
+            queue, codes = visitor.site.commands.queue, []
+            for request in queue.read():
+                codes.append(in_process(*prepare_command(home, request)).returncode)
+                queue.cancel(request.id)
+        return codes
+
+    return post
+
+
+def read_current_everywhere(home, run):
+    """The current model of `generate`, `models`, the table of trainings and the Generate page."""
+    listed = [one["name"] for one in json.loads(run("models", "--json").stdout)["models"] if one["current"]]
+    with visit(home) as visitor:
+        rows = visitor.read("/training/all").split("<tr ")
+        offered = re.search(r"<option.*?>\w+: (.*?)</option>", visitor.read("/draw"))[1]
+    marked = [re.search("<bdi>(.*?)</bdi>", row)[1] for row in rows if "badge current" in row]
+    return [find_stored(None, home, None).title, *listed, *marked, offered]
+
+
+def list_states(home):
+    return {one.state for one in nextscale.Project(home=home).status()}
+
+
+def test_a_sweep_changes_nothing_until_a_result_is_adopted(home, click, in_process):  # noqa: F811
+    before = resume(home).recipe
+    assert click("/training/launch", SWEEP) == [0, 0]
+    assert (resume(home).recipe, list_states(home)) == (before, {"fresh"})
+    assert read_current_everywhere(home, in_process) == ["last"] * 4
+    assert click("/training/continue", {"model": "rate-0", "steps": 1}) == [0]
+    assert resume(home).recipe == before
+
+    assert in_process("clean", "--stale", "--yes").returncode == 0
+    assert [one.title for one in stored_models(resume(home))] == ["first", "last", "rate-1e-5"]
+
+    assert click("/training/adopt", {"model": "rate-1e-5"}) == [0]
+    assert read_current_everywhere(home, in_process) == ["rate-1e-5"] * 4
+    (rate,) = nextscale.Project(home=home).recipe(S + "learning_rate")
+    assert (rate["value"], rate["origin"]) == (1e-5, "adopted from rate-1e-5")
+    stale = {one.asset for one in nextscale.Project(home=home).status() if one.state != "fresh"}
+    assert stale == {"training/later"}
+
+    assert nextscale.Project(home=home).adopt("last") == {S + "learning_rate": 3e-4}
+    assert (resume(home).recipe, list_states(home)) == (before, {"fresh"})
+    assert "has the home's settings already" in in_process("adopt", "first").stdout
+
+
+def test_a_single_launch_becomes_the_recipe_only_if_it_succeeds(home, click):
+    before = resume(home).recipe
+    assert click("/training/launch", {"stage": "finetune", "learning_rate": "1e8", "steps": "30"}) == [1]
+    assert (resume(home).recipe, list_states(home)) == (before, {"fresh"})
+    assert click("/training/launch", {"stage": "finetune", "steps": "4"}) == [0]
+    assert resume(home).recipe.stages["finetune"].steps == 4
+
+
+def test_an_experiment_on_other_data_leaves_the_project_fresh(home, in_process, trained, tmp_path):  # noqa: F811
+    shutil.copytree(trained.parent / "rings", tmp_path / "fewer", ignore=shutil.ignore_patterns("0.*"))
+    done = in_process("run", "--experiment", "--set=sources.t2i.uri=fewer", "--select=training/finetune")
+    assert re.search(r"adopt it: .*nextscale adopt finetune/\w{8}", done.stdout), done.stderr
+    assert list_states(home) == {"fresh"}
+    name = re.search(r"adopt (finetune/\w+)", done.stdout)[1]
+    assert f"current model: {name}" in in_process("adopt", name).stdout
+    assert "current model: last" in in_process("adopt", "last").stdout
+
+
+def test_run_with_a_setting_still_changes_the_recipe_at_once(home):
+    with pytest.raises(UserError, match="not finite"):
+        nextscale.Project(None, home, [S + "learning_rate=1e8", S + "steps=30"]).build("training/finetune")
+    assert resume(home).recipe.stages["finetune"].steps == 30
+
+
+def test_without_a_model_of_the_recipe_the_winner_of_the_sweep_is_current(home, click, in_process):  # noqa: F811
+    nextscale.Project(None, home, [S + "steps=5"]).build("packs/finetune")
+    assert click("/training/launch", SWEEP) == [0, 0]
+    assert read_current_everywhere(home, in_process) == ["rate-1e-5"] * 4
+
+
+def test_an_experiment_needs_a_recipe_to_build_on(tmp_path):
+    with pytest.raises(UserError, match="no recipe to experiment on"):
+        nextscale.Project("demo", tmp_path).build(experiment=True)

@@ -1,0 +1,120 @@
+"""Commands resolve to the recipes that release 0.4.0 recorded for them, in new homes and in its own homes."""
+
+import pytest
+import yaml
+from tests.releases.resolved_recipes import CASES, Command, execute, read_record, write_images
+from tests.releases.test_fingerprints import RECORDED, changed
+
+import nextscale
+from nextscale.assets.home.history.recipes import replace_current
+from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.recipe.merge import flatten, is_within
+from nextscale.pipelines.compat.shipped_recipes import EARLIER_RECIPES, read_earlier_recipe
+from nextscale.pipelines.workspace.drafting import SHIPPED, draft
+
+pytestmark = pytest.mark.integration
+
+QUALITY = "model.passes curation.t2i.main_subject"
+ON_A_CPU = "stages.pretrain.steps stages.pretrain.threads"
+FOLDER_MODEL = "model tokens.self_correction stages evaluation"
+CORRECTED = {
+    # Passes and cropping are in the file.
+    "photos, off": QUALITY,
+    "photos, by path": f"{QUALITY} {ON_A_CPU}",
+    # A setting replaces only its own value, and leaves the rest of the fit alone.
+    "photos, the same cell": f"{QUALITY} {ON_A_CPU}",
+    "photos, schedule": f"{QUALITY} {ON_A_CPU}",
+    "photos, gpu, preset": "model.sizes stages.pretrain",
+    "photos, language model": ON_A_CPU,
+    "folder, no padding": f"{FOLDER_MODEL} levels tokenizer curation",
+    "folder, preset": FOLDER_MODEL,
+    "folder, the same workers": "stages.pretrain_256.packs_per_step stages.pretrain_256.threads",
+    "folder, less held out": "stages.alignment.packing.held_out",
+    "finetune, flowers, the same replay": "replay.share",
+    # The user's settings come after a new fit.
+    "photos, steps, then refitted": "stages.pretrain.steps",
+    # A source is enough to curate its family.
+    "photos, edits": "curation.edit",
+    "one-gpu, edits": "curation.edit",
+}
+"""The keys and sections in which a command's recipe differs from the recorded one on purpose."""
+
+
+@pytest.fixture
+def recorded(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    write_images(tmp_path)
+    return read_record("0.4.0", tmp_path)
+
+
+def restore(files, home):
+    for name, text in files.items():
+        (home / name).parent.mkdir(parents=True, exist_ok=True)
+        (home / name).write_text(text)
+    return home
+
+
+def differing_keys(one, other):
+    one, other = (dict(flatten(yaml.safe_load(text))) for text in (one, other))
+    return sorted(key for key in one | other if one.get(key) != other.get(key))
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_a_command_gives_the_recorded_recipe(recorded, tmp_path, name):
+    case = recorded[name]
+    recipe = execute(CASES[name][-1], restore(case["before"], tmp_path / case["home"]))
+    corrected = [*CORRECTED.get(name, "").split(), *["format"] * (not case["before"])]
+    sections = {
+        next((one for one in corrected if is_within(key, one)), key)
+        for key in differing_keys(recipe, case["recipe"])
+    }
+    assert sections == set(corrected)
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_a_home_that_is_run_again_as_before_keeps_its_recipe(recorded, tmp_path, name):
+    case = recorded[name]
+    home = restore(case["after"], tmp_path / case["home"])
+    plain = Command(None, ())
+    for command in (plain, CASES[name][-1], CASES[name][-1], Command(None, ("seed=0",)), plain):
+        assert differing_keys(execute(command, home), case["recipe"]) == []
+    assert (home / "recipes/current.yaml").read_text() == case["after"]["recipes/current.yaml"]
+
+
+@pytest.mark.parametrize("name", EARLIER_RECIPES)
+def test_a_home_gets_each_shipped_recipe_with_the_recorded_fingerprints(tmp_path, name):
+    """Before a shipped recipe changes, its file must be copied to `pipelines/recipes/format-2/`."""
+    (tmp_path / "then.yaml").write_text(read_earlier_recipe(SHIPPED, name, None).text)
+    replace_current(str(tmp_path), read_recipe(str(tmp_path / "then.yaml")))
+    recipe = draft(str(tmp_path), name).recipe
+    assert (recipe.format, changed(recipe, RECORDED["0.4.0"][name])) == (2, [])
+
+
+def test_every_recipe_of_the_release_is_listed():
+    assert sorted(EARLIER_RECIPES) == sorted(RECORDED["0.4.0"])
+
+
+def test_an_earlier_home_gets_the_corrections_for_settings_that_it_has_not_run(recorded, tmp_path):
+    case = recorded["photos"]
+    home = restore(case["after"], tmp_path / case["home"])
+    for recipe, source in ((None, ()), ("photos", ("sources.t2i.uri=few",))):
+        same = execute(Command(recipe, (*source, "levels.photo.cell=8")), home)
+        assert differing_keys(same, case["recipe"]) == []
+    mixed = ("sources.edit.uri=edits", "stages.pretrain.mixture={t2i: 1, edit: 1}")
+    assert yaml.safe_load(execute(Command(None, mixed), home))["curation"]["edit"]
+
+
+def test_an_earlier_home_can_take_back_a_setting(recorded, tmp_path):
+    case = recorded["photos, steps"]
+    home = str(restore(case["after"], tmp_path / case["home"]))
+    (steps,) = nextscale.Project(home=home).recipe("stages.pretrain.steps")
+    assert (steps["value"], steps["origin"]) == (77, "an earlier run")
+    (steps,) = nextscale.Project(home=home, unset=["stages.pretrain.steps"]).recipe("stages.pretrain.steps")
+    assert (steps["value"], steps["layer"]) == (1400, "fit")
+
+
+def test_a_damaged_fit_is_not_replaced_by_another_choice(recorded, tmp_path):
+    home = restore(recorded["folder"]["after"] | {"recipes/fit.json": "{"}, tmp_path / "home")
+    with pytest.raises(UserError, match=r"fit\.json: the file is damaged"):
+        execute(CASES["folder"][0], home)
