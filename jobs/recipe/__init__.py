@@ -170,7 +170,7 @@ class Recipe(Section):
     """The times at which Dagster's schedule `nightly` updates the packs, once enabled: docs/scheduling.md."""
     forgotten: list[SampleId] = Field(default_factory=list)
     """Sample ids to exclude from all packs. `nextscale forget` adds to a separate list in the home."""
-    fit: FitSection | None = Field(default=None, exclude=True)
+    fit: FitSection | None = Field(default=None, exclude_if=is_none)
     """The ways in which a run adapts this recipe to the machine, the data and the base model; null: none."""
 
     @model_validator(mode="after")

@@ -10,9 +10,10 @@ from nextscale.assets.home.incomplete_outputs import is_incomplete
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.assets.planner.status import FILES_CHANGED
 from nextscale.infra.errors import UserError
+from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.drafting import adopt_recipe
-from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.home import Workspace, resume, was_begun
 from nextscale.pipelines.workspace.recipe_changes import list_changes
 from nextscale.pipelines.workspace.stored_model import StoredModel
 
@@ -43,13 +44,26 @@ def adopt_model(model: StoredModel) -> dict[str, Any]:
     return list_changes(before.recipe, recipe)
 
 
+def require_experiment_base(workspace: Workspace, option: str) -> None:
+    """Raise a `UserError` about `option` if an experiment could not leave the home's recipe as it is."""
+    if not was_begun(workspace.home):
+        fix = "Run the recipe once without it, for example with --select t2i/captioned"
+        raise UserError("the home has no recipe to experiment on", option, fix)
+    own = resume(workspace.home).recipe.sources.given()
+    for family, source in workspace.recipe.sources.given().items():
+        # A home takes such a source for its own source after a move, and would list its files anew.
+        if own.get(family, source) != source and as_compared(own[family]) == as_compared(source):
+            what = f"cannot read sources.{family} from another place, because the home has one listing of it"
+            raise UserError(what, option, "Use another home, or leave out this option")
+
+
 def record_finished_outputs(workspace: Workspace, other: Recipe) -> None:
     """Check and record a recipe's finished outputs, whose assets Dagster last saw with the recipe `other`.
 
     Dagster keeps only the latest output of each asset, so these outputs would show as stale. No job runs.
     """
     project, theirs = workspace.project(), other.sources.given()
-    # A source's latest listing is stored without its URI, so the other recipe may have replaced it.
+    # The other recipe's sources have replaced the latest listing, or the drops that Dagster knows.
     if families := [
         name for name, one in workspace.recipe.sources.given().items() if theirs.get(name, one) != one
     ]:

@@ -25,7 +25,7 @@ from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.terminal_text import printable
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe.variants_section import BASELINE
-from nextscale.pipelines.api.adoption import record_finished_outputs
+from nextscale.pipelines.api.adoption import record_finished_outputs, require_experiment_base
 from nextscale.pipelines.api.announcements import (
     describe_unused_sources,
     print_reuse_report,
@@ -44,7 +44,7 @@ from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.suggested_commands import command
 from nextscale.pipelines.api.views import make_view
 from nextscale.pipelines.workspace.experiments import mark_experiment
-from nextscale.pipelines.workspace.home import Workspace, resume, was_begun
+from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.variants import Run, runs_of
 
 
@@ -160,13 +160,9 @@ def build_experiment(
     """Build like `build`, but leave the home's recipe as it is. With `adopts`, a success replaces it.
 
     Raises:
-        UserError: the home has no recipe yet, or the run failed.
+        UserError: `require_experiment_base` refuses the experiment, or the run failed.
     """
-    if not was_begun(workspace.home):
-        fix = "Run the recipe once without it, for example with --select t2i/captioned"
-        raise UserError(
-            "the home has no recipe to experiment on", "--adopt" if adopts else "--experiment", fix
-        )
+    require_experiment_base(workspace, "--adopt" if adopts else "--experiment")
     try:
         made = build(workspace, select, rebuild, label, is_experiment=True)
         if adopts:

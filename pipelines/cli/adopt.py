@@ -23,7 +23,7 @@ def adopt(
 
     Examples:
 
-    - `nextscale run --set stages.sft.learning_rate=1e-4 --experiment --name low-rate`
+    - `nextscale run --recipe demo --set stages.sft.learning_rate=1e-4 --experiment --name low-rate`
     - `nextscale adopt low-rate`
     """
     from nextscale.pipelines.api.adoption import adopt_model

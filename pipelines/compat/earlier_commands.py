@@ -5,12 +5,14 @@ Those releases left out a part of the fit as soon as a setting named one of cert
 
 from __future__ import annotations
 
-from contextlib import suppress
+import math
 
 from nextscale.assets.home.history.recipes import is_archived
 from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe.merge import flatten, is_within
 from nextscale.pipelines.compat.earlier_defaults import keep_earlier_defaults
+from nextscale.pipelines.workspace.recipe_changes import list_changes
 from nextscale.pipelines.workspace.recipe_draft import Draft
 
 _MODEL = "model.preset model.pretrained"
@@ -30,9 +32,16 @@ _KEYS_BY_PART = {
 }
 """The keys that left out each part of a fit. A key that ends in `=` had to be set as a whole section."""
 
+_PART_OF_RULE = dict.fromkeys(("cpu_transformer", "large_transformer", "no_alignment"), "transformer")
+"""The part to which a rule of today's files belonged, if its name differs. `--fit` chooses such rules."""
+
 
 def keep_earlier_reading(draft: Draft) -> Draft:
-    """Return the draft as earlier releases read it, if the home has run that recipe, or else unchanged."""
+    """Return the draft as earlier releases read it, if the home has run it that way, or else unchanged.
+
+    This also holds for such a command with further settings, whose earlier reading is nearer to the home's
+    current recipe than today's.
+    """
     if not (draft.is_named and draft.stored and draft.written.get("format") in ("1", "2")):
         return draft
     keys = [key for one in draft.given for key, value in flatten(one.value, one.key) if value is not None]
@@ -43,7 +52,11 @@ def keep_earlier_reading(draft: Draft) -> Draft:
 
     fit, base = draft.layers.fit, draft.layers.recommendations
     if fit:
-        parts = {name: one for name, one in fit.parts.items() if not is_set(_KEYS_BY_PART.get(name, ""))}
+        parts = {
+            name: one
+            for name, one in fit.parts.items()
+            if not is_set(_KEYS_BY_PART.get(_PART_OF_RULE.get(name, name), ""))
+        }
         if is_set(_KEYS_OF_WHOLE_FIT):
             fit = fit.model_copy(update={"pixels": None, "parts": {}, "reason": "this home ran without it"})
         else:
@@ -53,9 +66,20 @@ def keep_earlier_reading(draft: Draft) -> Draft:
             update={"values": {k: v for k, v in base.values.items() if k != "replay.share"}}
         )
     earlier = draft.with_layers(fit=fit, recommendations=base)
-    with suppress(UserError):
-        if earlier.layers != draft.layers:
-            recipe = keep_earlier_defaults(earlier, earlier.resolve())[1]
-            if recipe == draft.stored.recipe or is_archived(draft.home, recipe):
-                return earlier
-    return draft
+    return (
+        earlier if earlier.layers != draft.layers and _was_run(earlier, draft, draft.stored.recipe) else draft
+    )
+
+
+def _was_run(earlier: Draft, today: Draft, stored: Recipe) -> bool:
+    """Return whether a home has run a command's earlier reading, or one nearer to it than to today's."""
+    distances = []
+    for reading in (earlier, today):
+        try:
+            recipe = keep_earlier_defaults(reading, reading.resolve())[1]
+        except UserError:
+            return reading is today
+        if reading is earlier and is_archived(today.home, recipe):
+            return True
+        distances.append(len(list_changes(stored, recipe)) if recipe.name == stored.name else math.inf)
+    return distances[0] < distances[1]

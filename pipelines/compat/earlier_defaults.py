@@ -24,7 +24,7 @@ def keep_earlier_defaults(draft: Draft, recipe: Recipe) -> tuple[Draft, Recipe]:
     Args:
         recipe: the recipe that the draft resolves to.
     """
-    if recipe.format >= 3 or not draft.is_named:
+    if not draft.is_named:
         return draft, recipe
     if not (values := _keep_text_tokenizer(recipe, draft.home) | _keep_reports_off(recipe, draft.stored)):
         return draft, recipe
@@ -57,7 +57,7 @@ def _keep_reports_off(recipe: Recipe, stored: Workspace | None) -> dict[str, Any
 
     Otherwise an upgrade would add missing assets to a finished home.
     """
-    if stored is None or stored.recipe.name != recipe.name:
+    if recipe.format >= 3 or stored is None or stored.recipe.name != recipe.name:
         return {}
     unset = [key for key in ("metrics", "data_cards") if key not in recipe.model_fields_set]
     return {key: value for key in unset if not (value := getattr(stored.recipe, key))}

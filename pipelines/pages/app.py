@@ -94,7 +94,6 @@ def create_app(site: Site) -> ASGIApp:
         composition,
         thresholds,
         data_cards,
-        recipe,
         training,
         model_page,
         watching,
@@ -108,6 +107,7 @@ def create_app(site: Site) -> ASGIApp:
         app.include_router(module.routes)
     if not site.read_only:
         app.include_router(launch.routes)
+        app.include_router(recipe.routes)  # A recipe names paths and servers, which visitors need not see.
         app.include_router(draw.routes)
         app.mount("/v1", create_api(draw.HomeModels(site.home)))
     app.mount("/static", StaticFiles(directory=Path(__file__).parent / "static"))

@@ -71,7 +71,7 @@ fit:                    # adapts the values above to the model and the sources: 
   pad: true             # pad images with a plain background, instead of cropping them
   sources:              # you chose this data too, so less is rejected than by the defaults for web data
     edit:
-      beside_images: true
+      beside_images: true   # the other families join only if there are no captioned images
       curation:
         target: {add: 1, remove: 1, replace: 1, recolour: 1, move: 1, resize: 1, background: 1, lighting: 1, zoom: 1, viewpoint: 1, text: 1, style: 1, other: 1}
         met: 0

@@ -182,10 +182,9 @@ evaluation:
 fit:
   pixels: &any [32, 64, 128, 256]
   max_cpu_pixels: 64
-  assumes:              # the sizes below are those of this file's tokenizer, trained from scratch
+  assumes:              # the rules suit this file's tokenizer; none applies if you change one of these keys
     - tokenizer.preset
     - tokenizer.pretrained
-    - tokenizer.autoencoder
     - tokenizer.level
     - tokenizer.semantic.pretrained
     - tokenizer.pixel.start_from
@@ -209,7 +208,11 @@ fit:
         tokenizer.min_codebook_use: 0.002   # and a small dataset uses few codes
     square:             # with few images, a model would learn each caption only at its own image's aspect ratio
       when: {pixels: *any}
-      values: {levels.256.schedule: [1, 2, 3, 4, 6, 8], levels.256.scales: null, levels.256.pad: true}   # 130 tokens
+      values: {levels.256.schedule: [1, 2, 3, 4, 6, 8], levels.256.pad: true}   # 130 tokens
+    no_scales:          # only table14 has `scales`
+      when: {pixels: *any}
+      assumes: [levels.256.schedule]   # the rule is left out if you change this key
+      values: {levels.256.scales: null}
     pixels_32:
       when: {pixels: [32]}
       values: {levels.256.cell: 4, tokenizer.sizes.stem: 2, curation.t2i.filters.min_side: 16}

@@ -86,7 +86,7 @@ fit:
       values: {tokens.device: cuda}
     transformer:
       when: {device: cuda}
-      assumes: [model.pretrained]
+      assumes: [model.pretrained]   # the rule is left out if you change this key
       values:
         model.sizes: {hidden: 512, layers: 8, heads: 8, kv_heads: 8, intermediate: 1408}
         stages.pretrain.steps: 20000

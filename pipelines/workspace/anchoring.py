@@ -31,7 +31,10 @@ T = TypeVar("T", Stage, Reinforcement)
 
 @dataclass(frozen=True)
 class Anchor:
-    """The values, by dotted key, that stand for `written` as long as the layers give that value at `key`."""
+    """The resolved form of a relative path, a plug-in or a model's name.
+
+    `values`, by dotted key, replace `written` while the layers still give it at `key`.
+    """
 
     key: str
     written: Any

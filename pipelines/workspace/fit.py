@@ -65,7 +65,7 @@ def apply_fit(
     draft = adapt_to_sources_and_model(draft)
     if not draft.fit_section.pixels:
         return keep_earlier_reading(draft.with_layers(fit=None))
-    if asked or draft.is_named or any(one.key.startswith("fit") for one in draft.given):
+    if asked or draft.is_named or draft.fit_key != _find_stored_key(draft):
         fit = None if asked else draft.known.fits.get(draft.fit_key)
         fit = fit or choose_fit(draft, asked or "auto", downloads, has_gpu)
         draft = draft.with_layers(fit=fit).with_known(fits=draft.known.fits | {draft.fit_key: fit})
@@ -92,6 +92,12 @@ def describe_fit(draft: Draft, recipe: Recipe) -> str:
     return note + "\nfor photographs, --recipe photos gives far better images" * (
         not recipe.tokenizer.is_frozen
     )
+
+
+def _find_stored_key(draft: Draft) -> str:
+    """Return the hash of the `fit` section that the home's recipe had before the present command."""
+    layers = draft.known.find_layers(recipe_id(draft.stored.recipe)) if draft.stored else None
+    return Draft(draft.home, layers or draft.layers).fit_key
 
 
 def _reopen(stored: Workspace) -> Workspace:

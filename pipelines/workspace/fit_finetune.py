@@ -134,7 +134,8 @@ def _has_images(draft: Draft, earlier: Layers | None) -> bool:
             is_location = any(is_within(key, f"sources.t2i.{name}") for name in _LOCATION_KEYS)
             if is_location and not is_same_value(value, get_value(provided, key)):
                 return True
-    if not draft.is_named:  # The file's relative path may have meant another working directory.
-        return not was_provided
     uri = get_value(draft.written, "sources.t2i.uri")
+    # The file's relative path may have meant another working directory.
+    if not draft.is_named and (was_provided or any(one.written == uri for one in draft.anchors)):
+        return not was_provided
     return not isinstance(uri, str) or storage.is_remote(uri) or os.path.isdir(os.path.expanduser(uri))

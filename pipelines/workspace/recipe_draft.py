@@ -30,6 +30,7 @@ from nextscale.jobs.recipe.merge import (
     drop_replaced,
     get_value,
     is_same_value,
+    is_within,
     make_settings,
     merge,
     overlaps,
@@ -148,9 +149,12 @@ class Draft:
         """Return the user's earlier and new settings, without a `null` for a source that the fit replaces."""
         # Every recipe needs a `t2i` source, so the fit provides a placeholder if the user wants none.
         replaced = self.layers.adaptations.keys() & {"sources.t2i"}
+        kept = [
+            one for one in self.layers.settings if not any(is_within(one.key, new.key) for new in self.given)
+        ]
         earlier, new = (
             [one for one in settings if not (one.key in replaced and one.value is None)]
-            for settings in (self.layers.settings, self.given)
+            for settings in (kept, self.given)
         )
         return [Layer("user", earlier), Layer("user", new, is_new=True)]
 

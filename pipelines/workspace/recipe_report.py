@@ -76,8 +76,9 @@ def write_short_recipe(workspace: Workspace, path: Path) -> None:
     """Write `format_recipe_file` to a file.
 
     Raises:
-        UserError: the path exists, and is not a file that this function wrote.
+        UserError: the path exists with another content.
     """
-    if path.exists() and not (path.is_file() and path.read_bytes().startswith(_HEADER.encode())):
+    data = format_recipe_file(workspace).encode()
+    if path.exists() and not (path.is_file() and path.read_bytes() == data):
         raise UserError("exists already", str(path), "Choose another name, or remove it")
-    storage.publish_bytes(storage.absolute(str(path)), format_recipe_file(workspace).encode())
+    storage.publish_bytes(storage.absolute(str(path)), data)

@@ -59,6 +59,9 @@ def list_values(draft: Draft, recipe: Recipe, key: str | None = None) -> list[Re
     Raises:
         UserError: the recipe has no such key.
     """
+    if key is not None and is_within(key, "fit"):
+        what = "the section `fit` is applied before a run, so only its values remain"
+        raise UserError(what, "KEY", f"See its rules in {draft.locate('fit')}")
     if key is not None:
         require_key(recipe, key, "KEY")
     values = apply_anchors(draft.merged.values, draft.anchors)[0]
@@ -136,7 +139,7 @@ def _walk(key: str, value: Any, default: Any) -> Iterator[tuple[str, Any, bool]]
         for name, field in type(value).model_fields.items():
             # A tag is never a default where it selects the type of its section.
             own = getattr(default, name) if is_alike else ... if name in TAGS else get_default(field)
-            found += [] if field.exclude else _walk(prefix + name, getattr(value, name), own)
+            found += _walk(prefix + name, getattr(value, name), own)
         if not is_alike and all(is_default for *_, is_default in found):
             yield key, {}, False
     elif value and has_dotted_entries(value):

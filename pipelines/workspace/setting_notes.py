@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILY_SPECS
 from nextscale.jobs.recipe import Recipe
@@ -34,15 +35,21 @@ def describe_settings(draft: Draft, recipe: Recipe) -> list[str]:
             continue
         without = _resolve_without(draft, setting)
         changes = list_changes(without, recipe) if without else {}
-        if without and not changes:
-            continue
         if derived := [key for key in changes if not overlaps(key, setting.key)]:
             named, others = derived[:_MAX_NAMED], len(derived) - _MAX_NAMED
             more = f" and {others} more (see `nextscale recipe`)" if others > 0 else ""
             lines.append(f"derived: {setting.key} also changes {', '.join(named)}{more}")
         keys = [key for key, value in flatten(setting.value, setting.key) if value is not None]
         lines += [f"warning: {line}" for key in keys for line in _describe_hidden(key, recipe)][:1]
+        if changes and setting.key in ("device", "launcher") and _has_earlier_fit(draft):
+            lines.append(
+                f"fit: the home keeps its fit. To choose one for the new {setting.key}, add --fit auto"
+            )
     return lines
+
+
+def _has_earlier_fit(draft: Draft) -> bool:
+    return bool(draft.layers.fit and draft.known.current and draft.known.current.fit == draft.layers.fit)
 
 
 def _replaces(later: Setting, earlier: Setting) -> bool:
@@ -56,8 +63,10 @@ def _replaces(later: Setting, earlier: Setting) -> bool:
 def _resolve_without(draft: Draft, setting: Setting) -> Recipe | None:
     """Return the recipe that the command would give without one setting, or None if that is invalid."""
     try:
-        others = [one for one in draft.given if one.key != setting.key]
-        return adapt_to_sources_and_model(replace(draft, given=others)).resolve()
+        others = replace(draft, given=[one for one in draft.given if one.key != setting.key])
+        if is_within(setting.key, "fit"):
+            others = others.with_layers(fit=draft.known.fits.get(others.fit_key))
+        return adapt_to_sources_and_model(others).resolve()
     except UserError:
         return None
 
@@ -91,5 +100,9 @@ def _describe_hidden_weights(key: str, recipe: Recipe) -> Iterator[str]:
         fixed = ", ".join(f"{size} {value}" for size, value in to_json(sizes).items() if value is not None)
         fix = f"For the preset's own sizes, add --set {section}.sizes=null"
         yield from [f"{key} is hidden by {section}.sizes ({fixed}). {fix}"] * bool(fixed)
+    if is_within(key, "tokenizer.semantic") and all(
+        one.key != "tokenizer/semantic" for one in job_assets(recipe)
+    ):
+        yield f"{key} has no effect, because neither tokenizer.joint nor curation needs a semantic encoder"
     if key == "model.pretrained" and first and recipe.stages[first].start_from:
         yield f"{key} gives no weights, because stages.{first}.start_from is set"

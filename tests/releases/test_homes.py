@@ -121,7 +121,8 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     recipe = {
         old.home / "recipes/current.yaml",
         old.home / "recipes/home",
-    }  # they name the project's new place
+        *old.home.glob("raw/*/stamps/*"),
+    }  # they name the project's new place, and the new inodes of its files
     assert {path: one for path, one in stored.items() if path not in recipe}.items() <= old.files().items()
     assert old.status() == outputs
     if old.release == "0.1.1":  # which refuses keys that it does not know

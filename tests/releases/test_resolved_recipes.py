@@ -1,5 +1,7 @@
 """Commands resolve to the recipes that release 0.4.0 recorded for them, in new homes and in its own homes."""
 
+from dataclasses import replace
+
 import pytest
 import yaml
 from tests.releases.resolved_recipes import CASES, Command, execute, read_record, write_images
@@ -118,3 +120,13 @@ def test_a_damaged_fit_is_not_replaced_by_another_choice(recorded, tmp_path):
     home = restore(recorded["folder"]["after"] | {"recipes/fit.json": "{"}, tmp_path / "home")
     with pytest.raises(UserError, match=r"fit\.json: the file is damaged"):
         execute(CASES["folder"][0], home)
+
+
+@pytest.mark.parametrize("name", ["folder, preset", "folder, language model", "photos, language model"])
+def test_a_command_that_left_out_parts_of_the_fit_still_does_with_more_options(recorded, tmp_path, name):
+    case, (command,) = recorded[name], CASES[name]
+    home = restore(case["after"], tmp_path / case["home"])
+    for _ in range(2):
+        assert differing_keys(execute(replace(command, fit="auto"), home), case["recipe"]) == []
+    more = replace(command, settings=(*command.settings, "seed=1"))
+    assert differing_keys(execute(more, home), case["recipe"]) == ["seed"]

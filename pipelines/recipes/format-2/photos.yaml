@@ -90,10 +90,11 @@ fit:
       when: {device: cpu}
       values:
         curation.t2i.main_subject.max_images: 400   # the most typical ones
-        stages.pretrain.steps: 1400
+    cpu_transformer:
+      when: {device: cpu}
+      values: {stages.pretrain.steps: 1400}
     workers:
       when: {device: cpu}
-      assumes: [stages.pretrain.workers]
       values: {stages.pretrain.threads: $threads}
     many_photos:
       when: {device: cpu, min_images: 201}

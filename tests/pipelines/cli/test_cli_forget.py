@@ -378,13 +378,12 @@ def test_packs_whose_tokens_are_gone_wait(built: Path, tmp_path: Path, say: Say)
 
 def test_a_source_that_changed_since_does_not_keep_documents(built: Path, tmp_path: Path, say: Say) -> None:
     home, sample = traced_home.copied(built, tmp_path), sample_of(built)
-    changed = (tmp_path / "pictures").resolve() / traced_home.BAD
-    aside = changed.rename(tmp_path / "aside")
-    try:
-        code, out, _ = say(home, "forget", sample, "--yes")
-        again = say(home, "forget", sample, "--yes")
-    finally:
-        aside.rename(changed)
+    (tmp_path / "pictures").unlink()  # Other tests would notice a change of the shared folder.
+    shutil.copytree(built.parent / "pictures", tmp_path / "pictures")
+    traced_home.current(home)
+    (tmp_path / "pictures" / traced_home.BAD).unlink()
+    code, out, _ = say(home, "forget", sample, "--yes")
+    again = say(home, "forget", sample, "--yes")
     assert (code, again[0]) == (0, 0)
     assert "waits for" not in out
     assert sample in read_forgotten(str(home))

@@ -51,6 +51,7 @@ def test_options_are_previewed_and_not_stored(home, in_process, tmp_path):
         (["steps"], f"Did you mean '{STEPS}'?"),
         (["modle"], "Did you mean 'model'?"),
         (["reinforcement.steps"], "because reinforcement is null"),
+        (["fit.rules"], "See its rules in"),
         ([""], "unknown key ''"),
         (["x" * 100_000], "List the keys with: nextscale recipe"),
         (["--home", "empty"], "nextscale recipe --recipe photos"),
@@ -65,13 +66,10 @@ def test_bad_input_is_one_line_with_a_fix(home, in_process, arguments, message):
     assert message in done.stderr
 
 
-def test_a_short_recipe_replaces_only_a_file_that_the_command_wrote(home, in_process, tmp_path):
-    for steps in (77, 78):
-        assert in_process("recipe", "-o", "out/mine.yaml", f"--set={STEPS}={steps}").returncode == 0
-        assert f"steps: {steps}\n" in (tmp_path / "out/mine.yaml").read_text()
-    (tmp_path / "own.yaml").write_text("name: own")
-    assert in_process("recipe", "-o", "own.yaml").returncode == 1
-    assert (tmp_path / "own.yaml").read_text() == "name: own"
+def test_a_short_recipe_replaces_no_other_file(home, in_process, tmp_path):
+    for steps, code in ((78, 0), (78, 0), (79, 1)):
+        assert in_process("recipe", "-o", "out/mine.yaml", f"--set={STEPS}={steps}").returncode == code
+        assert "steps: 78\n" in (tmp_path / "out/mine.yaml").read_text()
 
 
 @pytest.mark.integration

@@ -326,6 +326,6 @@ def test_the_launchpad_takes_hyperparameters(trained, home, monkeypatch):
     stage = resume(None).recipe.stages["finetune"]
     assert (stage.learning_rate, stage.steps, stage.lora.rank) == (1e-4, 2, 2)
     assert {one.state for one in nextscale.Project().status() if "finetune" in one.asset} == {"fresh"}
-    assert [one.name for one in stored_models(resume(None))][:-1] == [*trained[1:]]
+    assert [one.name for one in stored_models(resume(None)) if one.place.manifest][:-1] == [*trained[1:]]
     card = definitions.resolve_asset_graph().get(dg.AssetKey(["cards", "finetune"]))
     assert card.parent_keys == {dg.AssetKey(["packs", "finetune"])}

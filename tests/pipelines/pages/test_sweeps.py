@@ -3,14 +3,18 @@
 import json
 import re
 import shutil
+import threading
 
 import pytest
 from tests.pipelines.cli.conftest import in_process  # noqa: F401
 from tests.pipelines.cli.test_cli_training_life import COLOURS, SMALL, S, ring
 from tests.pipelines.pages.test_pages import visit
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_until
 
 import nextscale
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import StoppedError, UserError
+from nextscale.jobs.train.progress import running_trainings
+from nextscale.jobs.train.stopping import ask_to_stop
 from nextscale.pipelines.pages.launch_queue import LaunchQueue
 from nextscale.pipelines.pages.launch_request import prepare_command
 from nextscale.pipelines.workspace.home import resume
@@ -104,14 +108,33 @@ def test_a_single_launch_becomes_the_recipe_only_if_it_succeeds(home, click):
     assert resume(home).recipe.stages["finetune"].steps == 4
 
 
-def test_an_experiment_on_other_data_leaves_the_project_fresh(home, in_process, trained, tmp_path):  # noqa: F811
-    shutil.copytree(trained.parent / "rings", tmp_path / "fewer", ignore=shutil.ignore_patterns("0.*"))
-    done = in_process("run", "--experiment", "--set=sources.t2i.uri=fewer", "--select=training/finetune")
-    assert re.search(r"adopt it: .*nextscale adopt finetune/\w{8}", done.stdout), done.stderr
+def test_an_experiment_on_other_data_leaves_the_project_fresh(home, in_process):  # noqa: F811
+    refused = in_process("run", "--experiment", "--set=sources.t2i.uri=other")
+    assert "cannot read sources.t2i from another place" in refused.stderr
+    other = ["--set=sources.t2i.shard_records=2", "--set=sources.t2i.drop_shards=2"]
+    done = in_process("run", "--experiment", *other, "--select=training/finetune")
+    assert done.returncode == 0, done.stderr
     assert list_states(home) == {"fresh"}
-    name = re.search(r"adopt (finetune/\w+)", done.stdout)[1]
+    name = re.search(r"adopt it: .*nextscale adopt (finetune/\w+)", done.stdout)[1]
     assert f"current model: {name}" in in_process("adopt", name).stdout
     assert "current model: last" in in_process("adopt", "last").stdout
+    assert list_states(home) == {"fresh"}
+
+
+def test_a_launch_that_is_stopped_changes_nothing(home):
+    before, stopped = resume(home).recipe, threading.Event()
+
+    def stop():
+        ask_to_stop(
+            wait_until(lambda: running_trainings(home), "the training", seconds=JOB_DEADLINE_SECONDS)[0]
+        )
+        stopped.set()
+
+    threading.Thread(target=stop, daemon=True).start()
+    with pytest.raises(StoppedError):
+        nextscale.Project(None, home, [S + "steps=100000"]).build("training/finetune", adopt=True)
+    assert stopped.is_set()
+    assert (resume(home).recipe, list_states(home)) == (before, {"fresh"})
 
 
 def test_run_with_a_setting_still_changes_the_recipe_at_once(home):

@@ -23,7 +23,7 @@ from nextscale.model import hub
 from nextscale.pipelines.api.announcements import describe_unused_sources
 from nextscale.pipelines.project import project_from_environment
 from nextscale.pipelines.workspace import drafting
-from nextscale.pipelines.workspace.drafting import SHIPPED, shipped_recipes
+from nextscale.pipelines.workspace.drafting import SHIPPED, adopt_recipe, shipped_recipes
 from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.recipe_changes import list_changes, to_json
@@ -80,7 +80,7 @@ def find_keys_that_change_something(name, own, count):
 @pytest.mark.parametrize(
     "count", [pytest.param(2, id="sample"), pytest.param(40, marks=pytest.mark.integration, id="many")]
 )
-@pytest.mark.parametrize("name", shipped_recipes())
+@pytest.mark.parametrize("name", list(shipped_recipes()))
 def test_setting_a_key_to_its_value_changes_nothing(name, count):
     assert find_keys_that_change_something(name, (), count) == {}
 
@@ -113,7 +113,8 @@ def test_that_check_notices_a_recipe_whose_format_loses_defaults(tmp_path):
 )
 def test_a_new_home_gets_its_fit_if_a_setting_repeats_a_value(name, setting):
     same = read(name, IMAGES, setting, explains=True)
-    assert (same.recipe, same.notes) == (read(name, IMAGES).recipe, ())
+    assert same.recipe == read(name, IMAGES).recipe
+    assert not [line for line in same.notes if line.startswith("derived")]
 
 
 @pytest.mark.parametrize("has_gpu", [False, True])
@@ -164,6 +165,8 @@ def test_a_value_comes_from_the_last_layer_that_sets_it(tmp_path):
         ("photos", "stages.pretrain.epochs=2", [STEPS]),
         ("photos", "stages.pretrain.workers=2", ["stages.pretrain.threads"]),
         ("folder", "levels.256.pad=false", []),
+        ("folder", "levels.256.schedule=table14", ["levels.256.scales"]),
+        ("folder", "tokenizer.autoencoder=we/vae", []),
         ("folder", "model.preset=small", []),
         ("folder", "tokenizer.decoder.steps=40", []),
         ("folder", "curation.subject.min_similarity=0.5", []),
@@ -194,6 +197,8 @@ def test_a_setting_changes_only_derived_values_and_says_so(monkeypatch, name, se
         ("photos", ["seeds=[1, 2]", "seed=3"], "seeds is set"),
         ("photos", [f"{STEPS}=5", "stages.pretrain.epochs=1"], "stages.pretrain.epochs is set after it"),
         ("photos", ["tokens.views.count=5", "tokens={}"], "tokens is set after it"),
+        ("folder", ["tokenizer.semantic.steps=5"], "needs a semantic encoder"),
+        ("finetune", [FLOWERS, "replay.images=512"], "replay.share is 0"),
         ("finetune", ["replay.share=0", "replay.images=5"], "replay.share is 0"),
     ],
 )
@@ -281,6 +286,51 @@ def test_a_later_command_replaces_an_earlier_setting_that_excludes_it(earlier, l
     assert str(get_value(to_json(recipe), key)).removesuffix(".0") == value
     assert list_changes(recipe, run(None, "seed=1")) == {"seed": 1}
     assert explain(key)[key][1] == "--set"
+
+
+@pytest.mark.parametrize(
+    ("name", "setting"),
+    [
+        ("photos", "stages.pretrain.epochs=3"),
+        ("photos", "stages.pretrain.workers=2"),
+        ("photos", "model.pretrained=builtin"),
+        ("folder", "model.pretrained=builtin"),
+        ("folder", "levels.256.cell=16"),
+        ("finetune", FLOWERS),
+    ],
+)
+def test_an_adopted_recipe_needs_only_the_setting_that_made_it(name, setting):
+    before, key = run(name, IMAGES), setting.partition("=")[0]
+    values, home = explain(), resume("home").home
+    adopted = adopt_recipe(home, read(None, setting).recipe, "adopted")
+    assert [one.key for one in adopted.layers.current.settings] == ["sources.t2i.uri", key]
+    assert read(None, unset=[key]).recipe == before
+    adopt_recipe(home, before, "adopted")
+    assert explain() == values
+
+
+@pytest.mark.parametrize(
+    ("name", "first", "then", "unset"),
+    [
+        ("photos", ["model.preset=small"], "model.pretrained=builtin", "model.pretrained"),
+        ("finetune", [VIDEOS], IMAGES, "sources.t2i.uri"),
+        ("photos", [], "fit=null", "fit"),
+        ("photos", [], "fit.max_cpu_pixels=256", "fit"),
+    ],
+)
+def test_taking_back_a_setting_restores_what_was_derived_from_it(name, first, then, unset):
+    before = run(name, *first)
+    (changed := read(None, then, explains=True)).keep_recipe()
+    assert any(line.startswith("derived") for line in changed.notes)
+    assert read(None, unset=[unset]).recipe == before != changed.recipe
+
+
+def test_another_device_keeps_the_fit_and_says_so():
+    before = run("photos", IMAGES)
+    changed = read(None, "device=cuda", explains=True)
+    assert list_changes(before, changed.recipe) == {"device": "cuda"}
+    assert "add --fit auto" in changed.notes[0]
+    assert read(None, "device=cuda", asked="auto", explains=True).notes == ()
 
 
 def test_relative_paths_and_plug_ins_keep_their_meaning_in_another_folder_and_after_a_move(
