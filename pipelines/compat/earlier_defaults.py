@@ -7,7 +7,7 @@ from typing import Any
 
 from nextscale.assets.compat.text_tokenizers import was_trained
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.merge import make_settings
+from nextscale.jobs.recipe.merge import get_value, make_settings
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.recipe_draft import Draft
 
@@ -26,7 +26,7 @@ def keep_earlier_defaults(draft: Draft, recipe: Recipe) -> tuple[Draft, Recipe]:
     """
     if not draft.is_named:
         return draft, recipe
-    if not (values := _keep_text_tokenizer(recipe, draft.home) | _keep_reports_off(recipe, draft.stored)):
+    if not (values := _keep_text_tokenizer(draft, recipe) | _keep_reports_off(recipe, draft.stored)):
         return draft, recipe
     file = draft.layers.file
     kept = draft.with_layers(
@@ -38,14 +38,15 @@ def keep_earlier_defaults(draft: Draft, recipe: Recipe) -> tuple[Draft, Recipe]:
     return kept, kept.resolve()
 
 
-def _keep_text_tokenizer(recipe: Recipe, home: str) -> dict[str, Any]:
+def _keep_text_tokenizer(draft: Draft, recipe: Recipe) -> dict[str, Any]:
     """Return the setting of the built-in text tokenizer if the home has trained only with that tokenizer.
 
     Until 0.2.0, shipped recipes gave every pretrained model the built-in text tokenizer. A recipe that sets
     `model.text_tokenizer` keeps its value.
     """
-    model = recipe.model
-    if model.pretrained is None or "text_tokenizer" in model.model_fields_set:
+    model, home = recipe.model, draft.home
+    stated = [get_value(draft.merged.values, f"model.{key}") for key in ("pretrained", "text_tokenizer")]
+    if model.pretrained is None or model.text_tokenizer != model.pretrained or stated[0] == stated[1]:
         return {}
     before = recipe.model_copy(update={"model": model.model_copy(update={"text_tokenizer": "builtin"})})
     is_kept = was_trained(home, before) and not was_trained(home, recipe)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from nextscale.assets.home.forgotten import merge_forgotten
+from nextscale.assets.home.history.layers import Layers, RecipeFile
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.settings import resolve_home
@@ -14,6 +15,7 @@ from nextscale.jobs.recipe.merge import Setting
 from nextscale.pipelines.workspace.drafting import SHIPPED, finish_draft, start_draft
 from nextscale.pipelines.workspace.fit import apply_fit, describe_fit
 from nextscale.pipelines.workspace.home import Workspace, was_begun
+from nextscale.pipelines.workspace.recipe_draft import Draft
 from nextscale.pipelines.workspace.recipe_values import RecipeValue, format_short_recipe, list_values
 from nextscale.pipelines.workspace.setting_notes import describe_settings
 
@@ -54,14 +56,20 @@ def explain_recipe(
     draft = apply_fit(start_draft(home, recipe, overrides, unset), asked)
     workspace = finish_draft(draft)
     notes = [*describe_fit(draft, workspace.recipe).splitlines(), *describe_settings(draft, workspace.recipe)]
-    installed = SHIPPED / Path(draft.layers.file.path).name
-    is_shipped = any(one.text == draft.layers.file.text for one in draft.known.shipped.values())
-    if is_shipped and installed.is_file() and installed.read_text(encoding="utf-8") != draft.layers.file.text:
-        notes.append(
-            f"this home keeps {installed.name} as it first ran it. For today's, run a copy of {installed}"
-        )
+    notes += _describe_edition(draft)
     settings = draft.layers.with_settings(draft.given).settings
     return RecipeReport(workspace, list_values(draft, workspace.recipe, key), notes, settings)
+
+
+def _describe_edition(draft: Draft) -> list[str]:
+    """Return a note if the home keeps a shipped recipe whose values have changed since, else nothing."""
+    text, installed = draft.layers.file.text, SHIPPED / Path(draft.layers.file.path).name
+    if not installed.is_file() or all(one.text != text for one in draft.known.shipped.values()):
+        return []
+    today = Draft(draft.home, Layers(file=RecipeFile(path=str(installed), text=installed.read_text("utf-8"))))
+    if today.written | {"format": None} == draft.written | {"format": None}:
+        return []
+    return [f"this home keeps {installed.name} as it first ran it. For today's, run a copy of {installed}"]
 
 
 def format_recipe_file(workspace: Workspace) -> str:

@@ -39,7 +39,7 @@ def test_pages_of_the_demo(browser, tmp_path):
         field.clear()
         field.send_keys("60")
         save("thresholds", "min_sharpness: 60", "near_duplicate")
-        show("/recipe?key=stages.sft", 620)
+        show("/recipe", 560)
         save("recipe", "demo.yaml:")
         show("/training", 900)
         click(browser, "sft/", "[data-model] a")
