@@ -149,7 +149,7 @@ class ImageTokenizer(nn.Module):
         self.check(images_BCHW, schedule)
         if len(generators) != len(images_BCHW):
             raise ValueError(f"{len(images_BCHW)} images need as many generators, got {len(generators)}")
-        if correction.top_k > self.config.codebook_size:
+        if correction.probability and correction.top_k > self.config.codebook_size:
             raise ValueError(
                 f"top_k {correction.top_k} exceeds the codebook's {self.config.codebook_size} rows"
             )

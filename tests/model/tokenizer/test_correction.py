@@ -91,3 +91,11 @@ def test_arguments_that_do_not_fit_are_refused(
         tokenizer.encode_corrected(images, schedule, Correction(top_k=65), seeded(*range(8)))
     with pytest.raises(ValueError, match="share"):
         Correction(share=1.5)
+
+
+def test_an_image_that_is_only_read_needs_no_large_codebook(
+    tokenizer: ImageTokenizer, images: Tensor, schedule: ScaleSchedule
+) -> None:
+    off = Correction(probability=0, top_k=65)
+    targets, inputs = tokenizer.encode_corrected(images, schedule, off, seeded(*range(8)))
+    assert torch.equal(targets, inputs)
