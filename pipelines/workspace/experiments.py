@@ -23,9 +23,10 @@ def mark_experiment(home: str, folder: str) -> None:
 def find_winners(home: str, models: Sequence[StoredModel]) -> set[str]:
     """Return the folders of the best of all comparable trainings, and of the best of comparable experiments.
 
-    A sweep's winner thus counts even if the recipe's own model is better still.
+    A sweep's winner thus counts even if the recipe's own model is better still, or if all other runs of the
+    sweep have failed.
     """
-    return find_best(models) | find_best(_select_experiments(home, models))
+    return find_best(models) | find_best(_select_experiments(home, models), needs_rival=False)
 
 
 def find_sweep_winner(model: StoredModel, models: Sequence[StoredModel]) -> StoredModel:

@@ -40,11 +40,12 @@ def _read_finished_losses(folder: str, _content: str) -> Losses:
     return read_losses(folder)
 
 
-def find_best(models: Iterable[StoredModel]) -> set[str]:
+def find_best(models: Iterable[StoredModel], needs_rival: bool = True) -> set[str]:
     """Return the folder of the model with the lowest held-out loss in each group of comparable trainings.
 
     Finished trainings are comparable if they read the same packs, and so the same held-out data, and give
-    the scales the same weights in the loss. A training that is alone in its group is not returned.
+    the scales the same weights in the loss. With `needs_rival`, a training that is alone in its group is
+    not returned.
     """
     groups: dict[tuple[str, float], list[tuple[float, str]]] = defaultdict(list)
     for model in models:
@@ -54,4 +55,4 @@ def find_best(models: Iterable[StoredModel]) -> set[str]:
             groups[model.packs, stage.scale_reweight].append(
                 (math.inf if math.isnan(loss) else loss, model.place.folder)
             )
-    return {min(group)[1] for group in groups.values() if len(group) > 1}
+    return {min(group)[1] for group in groups.values() if len(group) > 1 or not needs_rival}

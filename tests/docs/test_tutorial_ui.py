@@ -145,7 +145,9 @@ class Visit:
         self.save("training")
         self.press("Cancel", "[aria-label='Cancel: rate-1e-3']")
         self.wait(lambda: not self.read_all(".queue li"), "the queue to be empty")
-        self.wait(lambda: self.read_all("[data-model] td:nth-child(2)") == ["finished"] * 3, "three models")
+        self.wait(
+            lambda: self.read_all("[data-model] td:nth-child(2) .badge") == ["finished"] * 3, "three models"
+        )
         assert self.models()[:2] == ["rate-3e-3", "rate-3e-4"]
         assert self.read_all("[data-setting=learning_rate]") == ["0.003", "0.0003", "0.0015"]
 

@@ -100,6 +100,13 @@ def test_a_sweep_changes_nothing_until_a_result_is_adopted(home, click, in_proce
     assert "has the home's settings already" in in_process("adopt", "first").stdout
 
 
+def test_clean_keeps_the_only_run_of_a_sweep_that_did_not_diverge(home, click, in_process):  # noqa: F811
+    assert click("/training/launch", SWEEP | {"learning_rate": "1e-5, 1e8"}) == [0, 1]
+    for arguments, left in ((["--stale"], ["rate-1e-5"]), (["rate-1e-5"], [])):
+        assert in_process("clean", *arguments, "--yes").returncode == 0
+        assert [one.title for one in stored_models(resume(home))] == ["first", "last", *left]
+
+
 def test_a_single_launch_becomes_the_recipe_only_if_it_succeeds(home, click):
     before = resume(home).recipe
     assert click("/training/launch", {"stage": "finetune", "learning_rate": "1e8", "steps": "30"}) == [1]
