@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.home.incomplete_outputs import is_incomplete
+from nextscale.assets.home.locate import Locator
+from nextscale.assets.home.project import Project
+from nextscale.assets.partitions import Drops
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.assets.planner.status import FILES_CHANGED
 from nextscale.infra.errors import UserError
+from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.drafting import adopt_recipe
+from nextscale.pipelines.workspace.experiments import mark_experiment
 from nextscale.pipelines.workspace.home import Workspace, resume, was_begun
 from nextscale.pipelines.workspace.recipe_changes import list_changes
 from nextscale.pipelines.workspace.stored_model import StoredModel
@@ -55,6 +61,17 @@ def require_experiment_base(workspace: Workspace, option: str) -> None:
         if own.get(family, source) != source and as_compared(own[family]) == as_compared(source):
             what = f"cannot read sources.{family} from another place, because the home has one listing of it"
             raise UserError(what, option, "Use another home, or leave out this option")
+
+
+def mark_trainings(project: Project, drops: Drops) -> Project:
+    """Return a project that marks each training as an experiment when its job starts."""
+
+    def watch(asset: str, partition: str | None) -> Reporter:
+        if asset.startswith("training/"):
+            mark_experiment(project.home, Locator(project, drops).place(asset).folder)
+        return project.watch(asset, partition) if project.watch else SilentReporter()
+
+    return replace(project, watch=watch)
 
 
 def record_finished_outputs(workspace: Workspace, other: Recipe) -> None:

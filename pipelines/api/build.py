@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import chain
+from typing import Literal
 
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
 from nextscale.assets.execution.memory_check import check_gpus_of
@@ -25,7 +26,7 @@ from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.terminal_text import printable
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe.variants_section import BASELINE
-from nextscale.pipelines.api.adoption import record_finished_outputs, require_experiment_base
+from nextscale.pipelines.api.adoption import mark_trainings, record_finished_outputs, require_experiment_base
 from nextscale.pipelines.api.announcements import (
     describe_unused_sources,
     print_reuse_report,
@@ -43,9 +44,10 @@ from nextscale.pipelines.api.launch_label import LaunchLabel
 from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.suggested_commands import command
 from nextscale.pipelines.api.views import make_view
-from nextscale.pipelines.workspace.experiments import mark_experiment
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.variants import Run, runs_of
+
+Adoption = Literal["at_start", "on_success", "never"]
 
 
 @dataclass
@@ -62,14 +64,8 @@ class _SharedData:
 
     Later runs get them as `Project.settled`, and so reuse them even if they are incomplete.
     """
-    is_experiment: bool = False
-    """Whether the command leaves the home's recipe as it is."""
-
-    def add(self, home: str, result: StageResult) -> None:
-        """Note an output that a run has built or reused, and mark a new training of an experiment as such."""
-        self.folders.add(result.folder)
-        if self.is_experiment and result.asset.startswith("training/") and not result.reused:
-            mark_experiment(home, result.folder)
+    adopts: Adoption = "at_start"
+    """The moment at which the command's recipe becomes the home's."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -108,19 +104,19 @@ def build(
     select: str | None = None,
     rebuild: str | None = None,
     label: LaunchLabel | None = None,
-    is_experiment: bool = False,
+    adopts: Adoption = "at_start",
 ) -> RunResult:
     """Build the selected assets and their upstream assets. After a failure, finished outputs are kept.
 
     If the recipe has variants or several seeds, build the selection for every run, and return the outputs of
     the first run. The last training of the first run gets the `label`. The recipe becomes the home's current
-    recipe, unless the run is an experiment.
+    recipe only if `adopts` is `at_start`; `build_experiment` handles the other cases.
 
     Raises:
         UserError: a run failed. A failure of any run but the first is raised only after all runs were tried.
     """
     first, *others = runs_of(workspace.recipe, workspace.home)
-    shared = _SharedData(is_experiment=is_experiment)
+    shared = _SharedData(adopts=adopts)
     if not others:
         return _build(workspace, select, rebuild, shared, label=label)
     _check_variants(workspace, others, select)
@@ -164,7 +160,7 @@ def build_experiment(
     """
     require_experiment_base(workspace, "--adopt" if adopts else "--experiment")
     try:
-        made = build(workspace, select, rebuild, label, is_experiment=True)
+        made = build(workspace, select, rebuild, label, "on_success" if adopts else "never")
         if adopts:
             workspace.keep_recipe()
         return replace(made, is_experiment=not adopts)
@@ -235,8 +231,8 @@ def _build(
         report_drops(project, instance, needed)
         project = replace(share_listings(project, needed, shared.listings), settled=shared.folders)
         drops = find_drops(project, instance)
-        if label:
-            project = label.attach(project, drops, chosen)
+        project = mark_trainings(project, drops) if shared.adopts == "never" else project
+        project = label.attach(project, drops, chosen) if label else project
         view.show_phase("checking what the run needs")
         total, pending = print_reuse_report(project, instance, {asset.key for asset in chosen})
         view.position.expect(total, ((one.asset, one.partition) for one in pending))
@@ -245,7 +241,7 @@ def _build(
         _start_lone_worker(project, to_make, drops)
         _check_needs(project, to_make)
         # The recipe is stored only now, because one that cannot even start must not replace the home's.
-        if is_own and not shared.is_experiment:
+        if is_own and shared.adopts == "at_start":
             workspace.keep_recipe()
         # This must follow `keep_recipe`, which marks the user's plug-ins as trusted.
         check_plugins_of(project, to_make)
@@ -254,7 +250,7 @@ def _build(
             warns=is_own and (workspace.layers is not None or any(one.group == "training" for one in chosen)),
         )
         parts: Sequence[str | None] = [selection]
-        if first := is_own and not shared.is_experiment and first_samples(workspace, chosen, left):
+        if first := is_own and shared.adopts == "at_start" and first_samples(workspace, chosen, left):
             view.show_phase("estimating the time")
             print_forecast(workspace, chosen, left, first)
             parts = split_samples_first(chosen, first)
@@ -265,7 +261,7 @@ def _build(
             # This also counts outputs that were reused without a Dagster step.
             view.position.finish(result.asset, result.partition)
             results.append(result)
-            shared.add(project.home, result)
+            shared.folders.add(result.folder)
             if label and result.reused:  # No job has started, so none has stored the label.
                 label.store(project, drops, chosen, result.asset)
             if result.asset == first:

@@ -27,6 +27,7 @@ from nextscale.pipelines.pages.launch_request import Hyperparameters, LaunchRequ
 from nextscale.pipelines.pages.site import Here, link
 from nextscale.pipelines.pages.thresholds import _form
 from nextscale.pipelines.workspace.comparison import Variant
+from nextscale.pipelines.workspace.experiments import is_experiment
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.retrain import archive_recipe, prepare_continuation, selection_of
 from nextscale.pipelines.workspace.variants import differences
@@ -105,7 +106,7 @@ def start_continuation(
     prepare_continuation(found, steps)  # Validate the request now, so that the page shows any error.
     given = Hyperparameters(steps=steps or None)
     site.commands.queue.submit(
-        [LaunchRequest(action="continue", target=found.name, given=given, adopts=found.stored.is_current)]
+        [LaunchRequest(action="continue", target=found.name, given=given, adopts=not is_experiment(found))]
     )
     return RedirectResponse("/training", 303)
 

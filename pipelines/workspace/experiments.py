@@ -16,8 +16,13 @@ _FOLDER = "recipes/experiments"
 
 
 def mark_experiment(home: str, folder: str) -> None:
-    """Record that an experiment has built the training in an output folder."""
+    """Record that an experiment has started the training in an output folder."""
     storage.publish_bytes(storage.join(home, _FOLDER, run_of(folder)), b"")
+
+
+def is_experiment(model: StoredModel) -> bool:
+    """Return whether an experiment has trained a model whose settings the home has not adopted."""
+    return not model.stored.is_current and bool(_select_experiments(model.workspace.home, [model]))
 
 
 def find_winners(home: str, models: Sequence[StoredModel]) -> set[str]:

@@ -85,13 +85,14 @@ def describe_fit(draft: Draft, recipe: Recipe) -> str:
     sides = {math.isqrt(level.pixels) for level in recipe.levels.values()}
     # With several aspect ratios, the largest image has a little more than the square's pixels.
     is_kept = fit.pixels is None or any(fit.pixels <= side < 1.2 * fit.pixels for side in sides)
-    size = f"{fit.pixels} pixels{', but you have changed the level' * (not is_kept)}" if fit.pixels else "off"
+    size = f"{fit.pixels} pixels" if fit.pixels else "off"
+    size += "" if is_kept else ", but you have changed the level"
     note = (
         f"fit: {size}; {fit.reason}. To change it: --fit {', '.join(map(str, section.pixels))}, auto or off"
     )
-    return note + "\nfor photographs, --recipe photos gives far better images" * (
-        not recipe.tokenizer.is_frozen
-    )
+    if recipe.tokenizer.is_frozen:
+        return note
+    return f"{note}\nfor photographs, --recipe photos gives far better images"
 
 
 def _find_stored_key(draft: Draft) -> str:

@@ -13,7 +13,7 @@ from tests.waiting import JOB_DEADLINE_SECONDS, wait_until
 
 import nextscale
 from nextscale.infra.errors import StoppedError, UserError
-from nextscale.jobs.train.progress import running_trainings
+from nextscale.jobs.train.progress import read_standing, running_trainings
 from nextscale.jobs.train.stopping import ask_to_stop
 from nextscale.pipelines.pages.launch_queue import LaunchQueue
 from nextscale.pipelines.pages.launch_request import prepare_command
@@ -128,12 +128,16 @@ def test_an_experiment_on_other_data_leaves_the_project_fresh(home, in_process):
     assert list_states(home) == {"fresh"}
 
 
-def test_a_launch_that_is_stopped_changes_nothing(home):
+def test_a_launch_that_is_stopped_changes_nothing(home, monkeypatch):
     before, stopped = resume(home).recipe, threading.Event()
 
     def stop():
         ask_to_stop(
-            wait_until(lambda: running_trainings(home), "the training", seconds=JOB_DEADLINE_SECONDS)[0]
+            wait_until(
+                lambda: [one for one in running_trainings(home) if read_standing(one).step],
+                "the training",
+                seconds=JOB_DEADLINE_SECONDS,
+            )[0]
         )
         stopped.set()
 
@@ -142,6 +146,12 @@ def test_a_launch_that_is_stopped_changes_nothing(home):
         nextscale.Project(None, home, [S + "steps=100000"]).build("training/finetune", adopt=True)
     assert stopped.is_set()
     assert (resume(home).recipe, list_states(home)) == (before, {"fresh"})
+    monkeypatch.setattr(LaunchQueue, "advance", lambda _: None)
+    with visit(home) as visitor:
+        visitor.post(
+            "/training/continue", data={"model": stored_models(resume(home))[-1].name}
+        ).raise_for_status()
+        assert prepare_command(home, *visitor.site.commands.queue.read())[-1] == "--adopt"
 
 
 def test_run_with_a_setting_still_changes_the_recipe_at_once(home):
