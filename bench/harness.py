@@ -35,14 +35,18 @@ def write_result(name: str, figures: dict[str, Any], packages: list[str], device
         "device": device,
         "hardware": hardware(),
         "versions": {"python": platform.python_version()} | {p: version(p) for p in packages},
-        "commit": _commit(),
-        "command": _command(),
+        **describe_run(),
         "figures": figures,
     }
     RESULTS.mkdir(exist_ok=True)
     path = RESULTS / f"{name}-{device}.json"
     path.write_text(json.dumps(result, indent=2, sort_keys=True) + "\n", encoding="utf-8")
     print(f"RESULT {json.dumps(result, sort_keys=True)}")
+
+
+def describe_run() -> dict[str, str]:
+    """Return the commit and the command line of the running benchmark."""
+    return {"commit": _commit(), "command": _command()}
 
 
 def kept(folder: Path, key: str, compute: Callable[[], Any]) -> Any:
