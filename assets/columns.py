@@ -185,6 +185,8 @@ _CLIPS = {
     "crop": "Left, top, right and bottom of the area inside the black bars, in pixels; null without bars.",
     "class": "The recipe's class whose keywords match the caption; empty if there is none.",
     "intervals": "The motion measured in each interval of the clip.",
+    "candidate_times": "Timestamps of the frames that a document could show, in seconds.",
+    "frame_comparisons": "Each such frame's relative sharpness, and its differences from the earlier frames.",
     "frame_measures": "The time and the image measures of each frame that a document could show.",
     "change": "Share of the frame that changes apart from camera motion, in the most active interval.",
     "speed": "Object speed relative to the camera in the most active interval, in diagonals per second.",

@@ -40,7 +40,7 @@ from nextscale.jobs.curate.video.settings import (
 )
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import VideoSource
-from nextscale.jobs.vlm.settings import SPEED_ONLY
+from nextscale.jobs.vlm.settings import SPEED_ONLY, Asked
 
 MANY = 20
 """The minimum number of clips in a drop for a check to warn if all of them are rejected.
@@ -53,6 +53,12 @@ _CLIP_CORRECTION = (
     "from tables of spans, parallel lists and yt-dlp's files"
 )
 _FRAME_CORRECTION = "the image filters and takedowns apply to every frame of a document"
+_SHOT_CORRECTION = (
+    "motion is not taken for a dissolve or a fade, wipes and slideshows are cut, documents get sharp frames "
+    "that differ from each other, and trimmed copies are found"
+)
+_MOTION_CORRECTION = "tickers, subtitles and clocks are no motion, and RAFT is several times faster"
+_TEXT_CORRECTION = "transition texts that say nothing or repeat an earlier text are left out"
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
@@ -61,6 +67,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     if source is None:
         return []
     scores = score_assets("video/scored", curation.scores, source, curation.max_bytes)
+    scored = add_correction(reader_version_fields(source, "2", "3"), source, "4", _CLIP_CORRECTION)
     return [
         stage(
             "video/scored",
@@ -75,7 +82,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "Every clip between two cuts, scored on its middle frame, unless its source rates it too low.",
             (SOURCE_SCORES,),
             records_from=(),  # One video can give any number of clips.
-            **add_correction(reader_version_fields(source, "2", "3"), source, "4", _CLIP_CORRECTION),
+            version="5",
+            corrections=scored.get("corrections", {}) | {"5": _SHOT_CORRECTION},
         ),
         *scores,
         stage(
@@ -100,7 +108,14 @@ def assets(recipe: Recipe) -> list[JobAsset]:
 
 def _frame_assets(recipe: Recipe, source: VideoSource) -> list[JobAsset]:
     curation, flow = recipe.curation.video, recipe.curation.video.flow
-    gpus = flow.gpus_per_worker if isinstance(flow, RaftFlow) and flow.device == "cuda" else 0.0
+    gpus: float | None = 0.0
+    if isinstance(flow, RaftFlow):
+        device = flow.device or recipe._inference.device
+        gpus = {"auto": None, "cuda": flow.gpus_per_worker}.get(device or "cpu", 0.0)
+    tracked = add_correction({"version": "2"}, source, "3", _FRAME_CORRECTION)
+    written = vlm_asset_fields("2", recipe.vlm)
+    if isinstance(recipe.vlm, Asked):
+        written |= add_correction(written, source, "4", _TEXT_CORRECTION)
     return [
         stage(
             "video/tracked",
@@ -109,7 +124,8 @@ def _frame_assets(recipe: Recipe, source: VideoSource) -> list[JobAsset]:
             TrackSettings(source=source, max_bytes=curation.max_bytes, flow=flow),
             "The motion in each clip, from optical flow: camera motion and object motion.",
             (UNIQUE_IDS,),
-            **add_correction({"version": "2"}, source, "3", _FRAME_CORRECTION),
+            version="4",
+            corrections=tracked.get("corrections", {}) | {"4": _MOTION_CORRECTION},
             resources=Resources(gpus=gpus),
             thresholds={"flow": {"gpus_per_worker"}},
         ),
@@ -133,7 +149,7 @@ def _frame_assets(recipe: Recipe, source: VideoSource) -> list[JobAsset]:
             (UNIQUE_IDS, SOMETHING_KEPT, ANSWERED, DOCUMENTS, FRAMES, DECODABLE),
             thresholds={"vlm": SPEED_ONLY},
             tokens="video",
-            **vlm_asset_fields("2", recipe.vlm),
+            **written,
         ),
     ]
 

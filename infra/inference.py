@@ -20,7 +20,7 @@ class Inference(Section):
     device: Literal["auto", "cpu", "cuda"] | None = None
     """The device for batch inference. Null uses the recipe's `device`.
 
-    Token extraction, RAFT (optical flow), `vlm` and plug-ins have their own device settings.
+    Token extraction, `vlm` and plug-ins have their own device settings, and RAFT (optical flow) may have one.
     """
     batch_size: int | None = Field(default=None, ge=1, le=4096)
     """The number of records per forward pass. Null chooses a size for the network and the device.

@@ -176,6 +176,7 @@ class Video:
         rate: float | None = None,
         short_side: int | None = None,
         only: Collection[float] | None = None,
+        also: Collection[float] = (),
     ) -> Iterator[Frame]:
         """Yield the frames between two times, in order and all of the same size.
 
@@ -189,6 +190,7 @@ class Video:
             short_side: the maximum length of the shorter side. Larger frames are scaled down.
             only: the times of the frames to yield, taken from an earlier iteration with the same `start`.
                 Decoding stops after the last of these times.
+            also: the times of further frames to yield, between the frames that `rate` samples.
 
         Raises:
             OSError: the stream cannot be read at the moment.
@@ -209,7 +211,7 @@ class Video:
             if time > self._max_seconds:
                 self._note(f"only the first {self._max_seconds:.0f} seconds are read")
                 return
-            if time >= due:
+            if time >= due or time in also:
                 if only is None or time in only:
                     yield Frame(time, np.ascontiguousarray(_pixels(frame, width, height)[rows, columns]))
                 if time >= last:

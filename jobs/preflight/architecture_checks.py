@@ -14,6 +14,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.curate.pictures.settings import EmbedSettings
 from nextscale.jobs.curate.t2i.settings import LocateSettings, TopicSettings
+from nextscale.jobs.curate.video.settings import RaftFlow, TrackSettings
 from nextscale.jobs.diffusion.settings import DiffusionSettings, Small
 from nextscale.jobs.preflight.filters import filter_checks
 from nextscale.jobs.recipe import Recipe
@@ -89,6 +90,10 @@ def _job_checks(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterato
         from nextscale.jobs.vlm.transformers_model import require_supported
 
         yield partial(require_supported, model)
+    if isinstance(settings, TrackSettings) and isinstance(settings.flow, RaftFlow) and runs_here:
+        from nextscale.jobs.curate.video.raft_weights import load_raft
+
+        yield partial(load_raft, settings.flow)
     if isinstance(settings, ReplaySettings):
         from nextscale.jobs.replay.run import read_prompts
 

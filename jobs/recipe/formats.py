@@ -142,7 +142,17 @@ def _list_optional_sources(values: Any) -> list[str]:
     return [family for family in families if any(_find_at_path(values, f"sources.{family}"))]
 
 
-_NEW_DEFAULTS: dict[int, tuple[Callable[[Any], Any], ...]] = {3: (_curate_sources,)}
+def _let_raft_follow_device(values: Any) -> Any:
+    """Default the device of RAFT to null, which is the device of the recipe's other batch inference."""
+
+    def of_flow(flow: Any) -> Any:
+        kind = flow.get("kind") if isinstance(flow, dict) else getattr(flow, "kind", None)
+        return _with_default(flow, ["device"], None) if kind == "raft" else flow
+
+    return _map_at_path(values, "curation.video.flow", of_flow)
+
+
+_NEW_DEFAULTS: dict[int, tuple[Callable[[Any], Any], ...]] = {3: (_curate_sources, _let_raft_follow_device)}
 """The functions that fill in the defaults that each format after 2 has introduced."""
 
 _RENAMED = {("tokenizer.preset", "demo"): "scenes-128"}

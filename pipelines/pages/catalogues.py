@@ -37,7 +37,7 @@ TEXTS = ("text", "caption", "instruction", "reasoning", "question", "answer", "o
 _NOT_SCORES = ("sample_id", "duplicate_of", "perceptual_hash", "offset")
 """The numeric catalogue columns that identify or locate a record."""
 
-_SHOWN = "sample_id|source|status|reason|shard|unit|width|parents|intervals|reference|target"
+_SHOWN = "sample_id|source|status|reason|shard|unit|width|parents|intervals|candidate_times|reference|target"
 _ON_WALLS = f"COLUMNS('^({_SHOWN}|{'|'.join(TEXTS)})$')"
 _THREADS = min(8, os.cpu_count() or 1)
 

@@ -105,7 +105,8 @@ def _pictures(home: Snapshot, record: Record) -> list[str]:
     if "parents" in row or family in families_with_records("dialogue"):  # These records have no thumbnails.
         return [content for kind, content in segments(home, record, SMALL) if kind == "picture"]
     if row.get("intervals") and (tracked := home.find("video/tracked", made.partition)):
-        frames = sorted({len(row["intervals"]) * number // (FRAMES - 1) for number in range(FRAMES)})
+        last = len(row["candidate_times"]) - 1 if row.get("candidate_times") else len(row["intervals"])
+        frames = sorted({last * number // (FRAMES - 1) for number in range(FRAMES)})
         return [address("thumbnail", tracked, name=source, column="thumbnails", frame=n) for n in frames]
     scored = home.find(f"{family}/scored", made.partition)
     undecoded = row.get("width", 0) is None or (made.asset.key.endswith("/fetched") and row["reason"])

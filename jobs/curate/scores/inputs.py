@@ -110,6 +110,7 @@ def _edits(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
 
 
 def _clips(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
+    from nextscale.jobs.curate.video.candidates import CANDIDATES
     from nextscale.jobs.curate.video.clips import open_video
     from nextscale.jobs.curate.video.motion import STEP, find_candidates
     from nextscale.jobs.curate.video.originals import read_again
@@ -127,16 +128,20 @@ def _clips(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
                 return Image.fromarray(frame.pixels_hw3)
         raise DecodeError("no_frames", "the clip can no longer be read")
 
-    def others(clip: VideoRecord) -> list[Image.Image]:
+    def others(clip: VideoRecord, times: list[float] | None) -> list[Image.Image]:
         assert clip.end is not None
         files(clip)
         with open_video(clip) as video:
-            found = find_candidates(video.frames(clip.start, clip.end, 1 / STEP))
+            if times:
+                found = video.frames(clip.start, only=times)
+            else:
+                found = find_candidates(video.frames(clip.start, clip.end, 1 / STEP))
             return [Image.fromarray(frame.pixels_hw3) for frame in found]
 
     for row, clip in read_again(part, settings.source, settings.max_bytes, skip_changed=True):
-        images: dict[str, Any] = {"image": partial(middle, clip), "others": partial(others, clip)}
-        yield Item(row, _text_of(row), images | {"extracts": images["others"]}, partial(files, clip))
+        frames = partial(others, clip, row.get(CANDIDATES))
+        images: dict[str, Any] = {"image": partial(middle, clip), "others": frames, "extracts": frames}
+        yield Item(row, _text_of(row), images, partial(files, clip))
 
 
 def _dialogues(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:

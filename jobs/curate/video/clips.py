@@ -16,7 +16,9 @@ from itertools import pairwise
 
 from nextscale.infra import storage
 from nextscale.jobs.curate.video.black_bars import find_content
-from nextscale.jobs.curate.video.cuts import SHORT_SIDE, find_scenes
+from nextscale.jobs.curate.video.cuts import find_scenes
+from nextscale.jobs.curate.video.motion import SIDE
+from nextscale.jobs.curate.video.recording import Recording
 from nextscale.jobs.media.images import DecodeError
 from nextscale.jobs.media.videos import Box, Video
 from nextscale.jobs.sources import SpannedVideo, VideoRecord
@@ -35,10 +37,15 @@ Fetch = Callable[[VideoRecord], VideoRecord]
 
 
 @dataclass(frozen=True)
-class _Cropped(VideoRecord):
-    """A clip whose frames are cropped to `box` when its video is opened."""
+class Clip(VideoRecord):
+    """A stretch of a video, with the results of splitting that video."""
 
-    box: Box = (0, 0, 0, 0)
+    box: Box | None = None
+    """The box to which the frames are cropped when the video is opened."""
+    candidates: list[float] | None = None
+    """The times of the frames that a document can show."""
+    signature: bytes | None = None
+    """The signature by which copies are found."""
 
 
 def read_clips(
@@ -76,11 +83,12 @@ def split(video: VideoRecord, crop_bars: bool = False) -> Iterator[VideoRecord]:
         OSError: the file cannot be read at the moment.
     """
     limit = math.inf if video.end is None else video.end
+    recording = Recording()
     try:
         # Crop the bars first: they never change, so they would make a cut look like a small change.
         usual = _find_content_box(video) if crop_bars else None
         with open_video(cropped(video, usual)) as opened:
-            scenes = find_scenes(opened.frames(video.start, limit, short_side=SHORT_SIDE))
+            scenes = find_scenes(recording.watch(opened.frames(video.start, limit, short_side=SIDE)))
             damage = opened.damage
     except DecodeError as error:
         yield replace(video, video=None, reason=error.reason, detail=error.detail)
@@ -89,7 +97,15 @@ def split(video: VideoRecord, crop_bars: bool = False) -> Iterator[VideoRecord]:
         seconds = min(end, limit) - start
         parts = math.ceil(round(seconds / MAX_SECONDS, 6))
         times = [round(start + part * seconds / parts, 3) for part in range(parts + 1)]
-        for clip in (_clip(video, *pair) for pair in pairwise(times)):
+        for span in pairwise(times):
+            clip = _clip(video, *span)
+            # A synthetic scene is sharp and unique, and its texts are written for evenly spaced frames.
+            if not video.truth:
+                found = {
+                    "candidates": recording.choose_candidates(*span),
+                    "signature": recording.cut_signature(*span),
+                }
+                clip = Clip(**vars(clip) | found)
             yield cropped(clip, _find_content_box(clip, usual)) if crop_bars else clip
     if not scenes:
         yield replace(
@@ -126,12 +142,12 @@ def clips_of_spans(
 
 def cropped(clip: VideoRecord, box: Box | None) -> VideoRecord:
     """Return a copy of a clip that is cropped to `box` when opened, or the clip itself if `box` is None."""
-    return _Cropped(**vars(clip) | {"box": box}) if box else clip
+    return Clip(**vars(clip) | {"box": box}) if box else clip
 
 
 def box_of(clip: VideoRecord) -> Box | None:
     """Return the box to which a clip is cropped, or None if it is not cropped."""
-    return clip.box if isinstance(clip, _Cropped) else None
+    return clip.box if isinstance(clip, Clip) else None
 
 
 def open_video(record: VideoRecord) -> Video:

@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+import regex
 from PIL import Image
 
 from nextscale.infra.document import Document, Segment, TextSegment, format_id
@@ -23,10 +24,13 @@ from nextscale.jobs.curate.video.score import FAMILY
 from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.media.encoding import encode_image
 from nextscale.jobs.media.videos import Frame
+from nextscale.jobs.media.words import fold, words
 from nextscale.jobs.vlm.answers import Caption, Transition
 from nextscale.jobs.vlm.question import Question
 
 _QUALITY = 95
+_MIN_WORDS = 3
+"""The number of different words that a text needs to say who does what, as in "The car leaves"."""
 
 Row = dict[str, Any]
 
@@ -73,6 +77,26 @@ def questions(clip: Row, stills: Sequence[Still]) -> list[Question[Any]]:
         images = (before.image, after.image)
         asked.append(Question(f"{key}.{number}", "transition", Transition, images, values, answer, pixels))
     return asked
+
+
+def drop_useless_texts(texts: Sequence[str | None]) -> list[str | None]:
+    """Replace each transition text that says nothing, or that only repeats an earlier text, with None.
+
+    The first text is the caption of the first frame, which may be as short as it likes.
+    """
+    kept, earlier = list(texts[:1]), [_list_words(text) for text in texts[:1]]
+    for text in texts[1:]:
+        own = _list_words(text)
+        is_repeated = any(f" {' '.join(own)} " in f" {' '.join(other)} " for other in earlier)
+        kept.append(None if len(set(own)) < _MIN_WORDS or is_repeated else text)
+        earlier.append(own)
+    return kept
+
+
+def _list_words(text: str | None) -> list[str]:
+    """Split a text into words for comparison, without their case and punctuation."""
+    found = (regex.sub(r"\p{P}", "", word) for word in words(fold(text or "")))
+    return [word for word in found if word]
 
 
 def interleave(

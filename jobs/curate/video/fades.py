@@ -2,9 +2,9 @@
 
 A fade mixes every pixel with one colour, so it scales the frame's contrast, whatever the colour is and
 however the scene moves. A fade is therefore a steady rise or fall of the contrast by a large factor.
-A subject that leaves a plain background lowers the contrast too, but unlike in a fade, its area shrinks.
+A subject that leaves a plain background lowers the contrast too, but its details keep their own contrast.
 
-Shapes: N frames, P pixels.
+Shapes: N frames, P pixels or cells.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 import numpy.typing as npt
 
+from nextscale.jobs.curate.video.likeness import Thumbnail, average_cells
 from nextscale.jobs.media.videos import Frame
 
 Floats = npt.NDArray[np.float64]
@@ -36,46 +37,58 @@ _MIN_SLOPE = 0.25
 _MAX_STEP = 0.7
 """The largest fraction of a fade's change that may happen between two frames. A larger step is a cut."""
 
-_SCENE_AREA = 0.25
-"""The fraction of a frame's area that stands out in any scene without a plain background."""
+_LEVEL_TOLERANCE = 0.02
+"""The fraction by which the contrast of the picture's details may still rise after a fade has ended."""
 
-_MIN_AREA = 0.7
-"""The minimum area of a frame's subject halfway through a fade, relative to its area at full contrast."""
+_MIN_GAIN_SHARE = 0.6
+"""The minimum part of the rise in a fade's second half that the picture's own details share, in logarithms.
+"""
 
 
-def measure_contrast(frame: Frame) -> tuple[float, float]:
-    """Return a frame's contrast (0..255), and the fraction of its area that stands out.
+def measure_gain(before: Thumbnail, after: Thumbnail) -> float:
+    """Return the logarithm of the factor by which a typical cell's contrast changes between two frames.
 
-    The contrast is the pixels' mean distance from the median colour. Logos and subtitles, which do not fade,
-    affect it much less than they affect the standard deviation. A pixel stands out if it exceeds that mean.
+    A cell counts in so far as it shows the same details in both frames, so a subject that enters or leaves
+    changes nothing.
+    """
+    before_P, after_P = (np.sqrt(one.energy_yx.ravel()) + 0.05 for one in (before, after))
+    same_P = average_cells(before.details_hw * after.details_hw).ravel() / (before_P * after_P)
+    gains_P = np.log(after_P / before_P)
+    order_P = np.argsort(gains_P, kind="stable")
+    weights_P = np.cumsum((np.maximum(same_P, 0.1) ** 2)[order_P])
+    return float(gains_P[order_P[np.searchsorted(weights_P, weights_P[-1] / 2)]])
+
+
+def measure_contrast(frame: Frame) -> float:
+    """Return a frame's contrast (0..255), which is the pixels' mean distance from the median colour.
+
+    Logos and subtitles, which do not fade, affect it much less than they affect the standard deviation.
     """
     pixels_p3 = frame.pixels_hw3[::2, ::2].reshape(-1, 3)
     median_3 = np.sort(pixels_p3, axis=0, kind="stable")[len(pixels_p3) // 2].astype(np.int16)
-    distances_p = np.abs(pixels_p3 - median_3) @ np.full(3, 1 / 3)
-    mean = distances_p.mean()
-    return float(mean), float((distances_p > mean).mean())
+    return float(np.abs(pixels_p3 - median_3).mean())
 
 
 def find_fades(
-    times: Sequence[float], contrasts: Sequence[float], areas: Sequence[float], end: float
+    times: Sequence[float], contrasts: Sequence[float], gains: Sequence[float], end: float
 ) -> list[tuple[float, float]]:
     """Return the start and the exclusive end of each fade, in seconds. The results may overlap.
 
     Args:
         times: the time of each frame, in ascending order.
         contrasts: the contrast of each frame, from `measure_contrast`.
-        areas: the area that stands out in each frame, from `measure_contrast`.
+        gains: the change from the previous frame to each frame, from `measure_gain`.
         end: the time at which the last frame ends.
     """
-    times_n, contrasts_n, areas_n = np.asarray(times), np.asarray(contrasts) + _NOISE, np.asarray(areas)
+    times_n, contrasts_n, levels_n = np.asarray(times), np.asarray(contrasts) + _NOISE, np.cumsum(gains)
     last, starts = len(times) - 1, [*times, end]
-    fades = [(starts[low], starts[high]) for low, high in _find_rises(times_n, contrasts_n, areas_n)]
+    fades = [(starts[low], starts[high]) for low, high in _find_rises(times_n, contrasts_n, levels_n)]
     # A fade out is a fade in when the video is played backwards.
-    backwards = _find_rises(-times_n[::-1], contrasts_n[::-1], areas_n[::-1])
+    backwards = _find_rises(-times_n[::-1], contrasts_n[::-1], levels_n[::-1])
     return fades + [(starts[last - high + 1], starts[last - low + 1]) for low, high in backwards]
 
 
-def _find_rises(times_n: Floats, contrasts_n: Floats, areas_n: Floats) -> Iterator[tuple[int, int]]:
+def _find_rises(times_n: Floats, contrasts_n: Floats, levels_n: Floats) -> Iterator[tuple[int, int]]:
     """Yield the index of the first frame of each fade in, and that of the first frame at full contrast."""
     last = len(times_n) - 1
     low = 0
@@ -83,14 +96,29 @@ def _find_rises(times_n: Floats, contrasts_n: Floats, areas_n: Floats) -> Iterat
         if contrasts_n[low + 1] <= contrasts_n[low]:
             low += 1
             continue
-        high = _follow_rise(times_n, contrasts_n, low)
+        top = _follow_rise(times_n, contrasts_n, low)
+        high = _find_full_level(times_n, contrasts_n, levels_n, low, top)
         rise_n = contrasts_n[low : high + 1]
         is_gradual = np.diff(rise_n).max() <= _MAX_STEP * (rise_n[-1] - rise_n[0])
-        half = low + int(np.abs(rise_n - rise_n[-1] / 2).argmin())
-        is_whole = areas_n[half] >= min(_SCENE_AREA, _MIN_AREA * areas_n[high])
+        half = low + int(np.abs(rise_n[:-1] - rise_n[-1] / 2).argmin())
+        is_whole = levels_n[high] - levels_n[half] >= _MIN_GAIN_SHARE * np.log(rise_n[-1] / contrasts_n[half])
         if is_gradual and is_whole and rise_n[-1] >= _MIN_FACTOR * rise_n[0]:
             yield low, high
-        low = high
+        low = top
+
+
+def _find_full_level(times_n: Floats, contrasts_n: Floats, levels_n: Floats, low: int, top: int) -> int:
+    """Return the frame of a rise from `low` to `top` at which the contrast of the details stops growing.
+
+    Motion may raise the whole frame's contrast further after a fade has ended.
+    """
+    for frame in range(low + 1, top):
+        pause = max(_MIN_PAUSE, _PAUSE_FRACTION * (times_n[frame] - times_n[low]))
+        later_n = levels_n[frame : int(np.searchsorted(times_n, times_n[frame] + pause)) + 1]
+        has_risen = contrasts_n[frame] >= _MIN_FACTOR * contrasts_n[low]
+        if has_risen and later_n.max() - levels_n[frame] <= _LEVEL_TOLERANCE:
+            return frame
+    return top
 
 
 def _follow_rise(times_n: Floats, contrasts_n: Floats, low: int) -> int:

@@ -20,18 +20,18 @@ from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import exact_duplicates, in_order, read_catalogue, reject, set_column
-from nextscale.jobs.curate.pictures.decisions import by_worth
+from nextscale.jobs.curate.pictures.decisions import by_worth, with_usable_caption
 from nextscale.jobs.curate.pictures.duplicates import near_duplicates
 from nextscale.jobs.curate.pictures.looks import Looks
-from nextscale.jobs.curate.pictures.measures import HIDDEN
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates
 from nextscale.jobs.curate.quotas import choose
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.stages import publish_decided, read_scores
+from nextscale.jobs.curate.video.copies import SIGNATURE, find_copies
 from nextscale.jobs.curate.video.originals import CROP
 from nextscale.jobs.curate.video.rules import RULES
-from nextscale.jobs.curate.video.score import CROPPED_SCHEMA, SCHEMA
+from nextscale.jobs.curate.video.score import CROPPED_SCHEMA, HIDDEN, OPTIONAL, SCHEMA
 from nextscale.jobs.curate.video.settings import VideoClass, VideoFilterSettings
 from nextscale.jobs.curate.video.show import show_clips
 from nextscale.jobs.media.words import fold, whole_words
@@ -49,7 +49,7 @@ def run(spec: JobSpec[VideoFilterSettings], report: Reporter) -> Manifest:
     """Filter, deduplicate and downsample the drop's clips, and publish the catalogue and contact sheets."""
     folder = only_input(spec, "video/scored")
     schema = CROPPED_SCHEMA if CROP in read_catalogue(folder).column_names else SCHEMA
-    scores = with_scores(read_scores(folder, schema, ("thumbnail",)), spec)
+    scores = with_scores(read_scores(folder, pa.schema([*schema, *OPTIONAL]), ("thumbnail",)), spec)
     catalogue, quotas = decide(scores, spec.settings, spec.seed)
     show_clips(Output(spec.output), report, catalogue, folder)
     return publish_decided(spec, report, catalogue, folder, {"quotas": quotas}, "clips")
@@ -71,6 +71,8 @@ def decide(scores: pa.Table, settings: VideoFilterSettings, seed: int) -> tuple[
     ids = scores["sample_id"].to_pylist()
     for row, first in _find_duplicates(scores, reasons, settings.duplicates).items():
         reasons[row], details[row] = "near_duplicate", f"like {format_id(ids[first])}"
+    for row, first in _find_trimmed_copies(scores, reasons).items():
+        reasons[row], details[row] = "near_duplicate", f"mostly the footage of {format_id(ids[first])}"
     classes = classify(scores["caption"].to_pylist(), settings.classes)
     left = [row for row, reason in enumerate(reasons) if reason is None]
     available = Counter(classes[row] for row in left)
@@ -130,3 +132,21 @@ def _find_duplicates(scores: pa.Table, reasons: list[str | None], limits: Duplic
         if first is not None:
             found[rows[place]] = rows[first]
     return found
+
+
+def _find_trimmed_copies(scores: pa.Table, reasons: list[str | None]) -> dict[int, int]:
+    """Map the row of each clip that mostly repeats footage of other videos to the row of one such clip.
+
+    A video with a caption is preferred, and then the video with more seconds left, so that an excerpt is the
+    copy and its original stays whole.
+    """
+    if SIGNATURE not in scores.column_names:
+        return {}
+    rows = [row for row in by_worth(scores, Captions()) if reasons[row] is None]
+    signatures, videos = (scores[name].to_pylist() for name in (SIGNATURE, "sha256"))
+    has_caption, lengths = with_usable_caption(scores, Captions()), Counter[str]()
+    for row in rows:
+        lengths[videos[row]] += len(signatures[row] or b"")
+    rows.sort(key=lambda row: (not has_caption[row], -lengths[videos[row]]))
+    copies = find_copies([signatures[row] for row in rows], [videos[row] for row in rows])
+    return {rows[copy]: rows[original] for copy, original in copies.items()}

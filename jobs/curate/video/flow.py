@@ -5,15 +5,14 @@ Shapes: N pairs of frames; H, W pixels; 3 is RGB; 2 is x to the right, then y do
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import cv2
 import numpy as np
 import numpy.typing as npt
 
-from nextscale.infra.errors import UserError
 from nextscale.infra.inference import Inference
 from nextscale.jobs.curate.video.settings import DisFlow, RaftFlow
 
@@ -28,7 +27,9 @@ Flows = npt.NDArray[np.float32]
 Flow = Callable[[Frames, Frames], Flows]
 """An optical flow function, from frames and their successors [N, H, W, 3] to pixel shifts [N, H, W, 2]."""
 
-_SETTING = "curation.video.flow.weights"
+REDUCED_PIXELS = 288 * 160
+"""The number of pixels at which RAFT measures a clip. Its time grows faster than the number of pixels."""
+
 _RAFT_STEP, _RAFT_SIDE = 8, 128
 """The constraints on RAFT's input sides: multiples of `_RAFT_STEP`, and at least `_RAFT_SIDE` pixels."""
 _MOST_CORRELATIONS = 1 << 28
@@ -62,6 +63,19 @@ def dis_flow(before_NHW3: Frames, after_NHW3: Frames) -> Flows:
     return flows_NHW2
 
 
+def compute_reduced(flow: Flow, before_NHW3: Frames, after_NHW3: Frames) -> Flows:
+    """Compute the optical flow at no more than `REDUCED_PIXELS`, and scale it to the frames' size."""
+    height, width = before_NHW3.shape[1:3]
+    scale = min(1.0, math.sqrt(REDUCED_PIXELS / (height * width)))
+    size = tuple(max(1, round(side * scale / _RAFT_STEP)) * _RAFT_STEP for side in (width, height))
+    small = (
+        np.stack([cv2.resize(frame_HW3, size, interpolation=cv2.INTER_AREA) for frame_HW3 in frames_NHW3])
+        for frames_NHW3 in (before_NHW3, after_NHW3)
+    )
+    flows_NHW2 = np.stack([cv2.resize(flow_HW2, (width, height)) for flow_HW2 in flow(*small)])
+    return np.asarray(flows_NHW2 * (width / size[0], height / size[1]), np.float32)
+
+
 class Raft:
     """An optical flow estimator that runs torchvision's RAFT network.
 
@@ -74,24 +88,20 @@ class Raft:
         Raises:
             UserError: the weights cannot be read or downloaded, or belong to another model.
         """
-        from torchvision.models import optical_flow
+        import torch
 
+        from nextscale.jobs.curate.video.raft_weights import load_raft
         from nextscale.jobs.runtime.batch_runner import Runner
 
         # The 8 bits of bf16 would round a displacement of 100 pixels to half a pixel.
         inference = (inference or Inference()).model_copy(update={"precision": "fp32"})
-        self._runner = Runner.capped("curation.video.flow", method.device, method.gpus_per_worker, inference)
+        device = method.device or inference.device or "cpu"
+        self._device = ("cuda" if torch.cuda.is_available() else "cpu") if device == "auto" else device
+        self._runner = Runner.capped("curation.video.flow", self._device, method.gpus_per_worker, inference)
         self._networks: dict[tuple[int, ...], Network] = {}
-        model = optical_flow.raft_small() if method.model == "small" else optical_flow.raft_large()
-        try:
-            model.load_state_dict(_weights(method))
-        except RuntimeError as error:
-            where = f"{_SETTING}: {method.weights}"
-            fix = f"Use weights of torchvision's raft_{method.model}, or set `model` to match them"
-            raise UserError("the weights do not match the RAFT model", where, fix) from error
-        self._device = method.device
+        model = load_raft(method)
         with self._runner.loading():
-            self._model = model.eval().to(self._device)
+            self._model = model.to(self._device)
 
     def __call__(self, before_NHW3: Frames, after_NHW3: Frames, /) -> Flows:
         """Compute the optical flow between pairs of frames, as displacements in pixels [N, H, W, 2].
@@ -129,27 +139,3 @@ class Raft:
 
 def _pad_side(side: int) -> int:
     return max(_RAFT_SIDE, -(-side // _RAFT_STEP) * _RAFT_STEP)
-
-
-def _weights(method: RaftFlow) -> dict[str, Tensor]:
-    """Load RAFT's state dict from a local file, or download the weights that torchvision publishes."""
-    from safetensors import SafetensorError
-    from safetensors.torch import load_file
-    from torchvision.models import optical_flow
-
-    from nextscale.jobs.models.state_dicts import load_weights
-    from nextscale.model.git_lfs import explain_lfs_pointers
-
-    fix = f"Specify a file with the weights of torchvision's raft_{method.model}, or use `kind: dis`"
-    if method.weights is None or Path(method.weights).suffix != ".safetensors":
-        # Avoid `DEFAULT`, which could refer to other weights in another version of torchvision.
-        small, large = optical_flow.Raft_Small_Weights.C_T_V2, optical_flow.Raft_Large_Weights.C_T_SKHT_V2
-        published = small if method.model == "small" else large
-        return load_weights(method.weights, published.url, _SETTING, fix)
-    try:
-        with explain_lfs_pointers(method.weights):
-            return load_file(method.weights)
-    except (OSError, ValueError, SafetensorError) as error:
-        raise UserError(
-            f"cannot be read as weights ({error})", f"{_SETTING}: {method.weights}", fix
-        ) from error

@@ -32,7 +32,7 @@ from nextscale.jobs.curate.faces.blur import blur_documents
 from nextscale.jobs.curate.originals import Row, ShardRows, list_unread, plan_units
 from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.video.clips import open_video
-from nextscale.jobs.curate.video.documents import Still, interleave, questions
+from nextscale.jobs.curate.video.documents import Still, drop_useless_texts, interleave, questions
 from nextscale.jobs.curate.video.originals import UNAVAILABLE, read_again, rows_of
 from nextscale.jobs.curate.video.settings import InterleaveSettings
 from nextscale.jobs.curate.video.show import show_documents
@@ -49,6 +49,9 @@ from nextscale.jobs.vlm.worker_count import limit_workers_to_memory
 
 OUTCOMES = pa.schema([(name, pa.string()) for name in ("source", "status", "reason", "detail", "unit")])
 """The schema of the per-unit tables of outcomes, one row per clip. `unit` names the tar with the document."""
+
+USELESS_TEXTS = "useless_texts"
+"""The key in a receipt and in the manifest that counts the transition texts that were left out."""
 
 _CLIP = ["sample_id", "source", "shard", "bytes", "sha256", "width", "height"]
 _CLIP += ["caption", "caption_problem", "truth", "frames"]
@@ -83,7 +86,14 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
             f"{replies['no_answer']} of {replies['asked']} frames have no text before them. A caption "
             "introduces the first frame only; for texts in between, set `vlm` in the recipe to a model"
         )
-    return commit(spec, files, count_rows(own), {"vlm": replies})
+    figures: dict[str, Any] = {"vlm": replies}
+    if useless := sum(receipt.metadata.get(USELESS_TEXTS, 0) for receipt in receipts):
+        figures[USELESS_TEXTS] = useless
+        report.log(
+            f"{useless} transition texts said nothing or repeated an earlier text, and were left out. "
+            "A larger `vlm` writes better ones"
+        )
+    return commit(spec, files, count_rows(own), figures)
 
 
 def _with_frame_bytes(clip: Row) -> Row:
@@ -114,14 +124,16 @@ class Interleaver:
         replies = transcript.ask(self._vlm, self._settings.vlm, (one for some in asked for one in some))
         # A table names its clips after their rows, so only the checksum shows which clips share a video.
         is_table = isinstance(part_of(self._settings.source, unit.payload.shard.part), VideoTableSource)
-        left, outcomes, documents = iter(replies), [], []
+        left, outcomes, documents, useless = iter(replies), [], [], 0
         for (row, stills), some in zip(shown, asked, strict=True):
             answers = [next(left) for _ in some]
             outcome = {"source": row["source"], "status": "kept"}
             outcome |= _find_failure(answers) if stills else {"status": "rejected", "reason": UNAVAILABLE}
             if outcome["status"] == "kept":
                 outcome["unit"] = unit.name
-                texts = [_text(reply) for reply in answers]
+                written = [_text(reply) for reply in answers]
+                texts = written if row["truth"] else drop_useless_texts(written)
+                useless += texts.count(None) - written.count(None)
                 documents.append(interleave(row, stills, texts, row["sha256"] if is_table else None))
             outcomes.append(outcome)
         changed = list_unread(unit.payload, (row["source"] for row, _ in shown))
@@ -134,7 +146,7 @@ class Interleaver:
             )
             files.append(self._output.publish(f"data/{unit.name}.tar", data, len(documents)))
         files += transcript.publish()
-        spent = transcript.usage
+        spent = transcript.usage | ({USELESS_TEXTS: useless} if useless else {})
         return Receipt(unit=unit.name, files=tuple(files), counts=count_rows(table), metadata=spent)
 
 

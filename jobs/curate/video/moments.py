@@ -34,32 +34,39 @@ def clip_measures(intervals: Sequence[Row]) -> dict[str, Any]:
 
 
 def moments(
-    intervals: Sequence[Row], limits: ResidualMotion | PaperMotion, most: int, unfit: Collection[float] = ()
+    intervals: Sequence[Row],
+    limits: ResidualMotion | PaperMotion,
+    most: int,
+    unfit: Collection[float] = (),
+    candidates: Sequence[float] | None = None,
+    alike: Collection[tuple[float, float]] = (),
 ) -> list[float]:
-    """Choose the times of a document's frames, so that each frame differs from the previous frame.
+    """Choose the times of a document's frames, so that each frame differs from the other frames.
 
     Args:
         intervals: the motion measures of one clip's intervals, in order.
         limits: the motion thresholds. An interval that fails them adds no frame.
         most: the maximum number of frames. Beyond it, the frames that differ least are left out.
         unfit: the times of frames that must not be chosen. The next frame shows their change instead.
+        candidates: the times to choose from, by default the boundaries of the intervals.
+        alike: the pairs of an earlier and a later time whose frames are nearly the same.
 
     Returns:
-        The clip's first fit frame and the ends of the chosen intervals, in seconds from the start of the
-        video.
+        The clip's first fit candidate and the candidates after the chosen intervals, in seconds from the
+        start of the video.
     """
     reasons, _ = judge(pa.Table.from_pylist(list(intervals)), MOTION_RULES[limits.mode], limits)
-    changes: list[tuple[float, float | None]] = [(intervals[0]["start"], math.inf)]
-    changes += [
-        (row["end"], None if why else row["change"]) for row, why in zip(intervals, reasons, strict=True)
-    ]
+    lively = [row for row, reason in zip(intervals, reasons, strict=True) if reason is None]
     found: list[tuple[float, float]] = []
-    unseen: list[float] = []
-    for time, change in changes:
-        unseen += [] if change is None else [change]
-        if unseen and time not in unfit:
+    for time in candidates or [intervals[0]["start"], *(row["end"] for row in intervals)]:
+        if time in unfit or any((earlier, time) in alike for earlier, _ in found):
+            continue
+        if not found:
+            found.append((time, math.inf))
+        elif unseen := [
+            row["change"] for row in lively if found[-1][0] < (row["start"] + row["end"]) / 2 <= time
+        ]:
             found.append((time, sum(unseen)))
-            unseen = []
     while len(found) > most:
         least = min(range(len(found)), key=lambda at: found[at][1])
         _, change = found.pop(least)

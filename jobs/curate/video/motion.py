@@ -1,13 +1,16 @@
 """Measure the motion in a clip, separating the camera's motion from the motion of objects.
 
 Optical flow is computed between frames a quarter of a second apart, so that displacements are small enough to
-be found. It is averaged over the intervals between the frames that a document can show. No thresholds on the
+be found. It is averaged over intervals of two seconds. No thresholds on the
 results are applied here.
 
 For each pair of frames, a homography fitted to the flow gives the camera's motion. A *cell* (8x8 pixels)
-*moves* if neither this motion nor noise explains how it changes. Three effects look like moving objects and
-are excluded: parallax while the camera travels, changes of the light, and overlays that stay in place while
-the camera moves (logos, subtitles and black bars).
+*moves* if neither this motion nor noise explains how it changes. Four effects look like moving objects and
+are excluded: parallax while the camera travels, changes of the light, overlays that stay in place while the
+camera moves (logos and black bars), and graphics that change (`overlays.py`).
+
+A slow flow method only checks the result of a quick one. If the quick method's camera motion explains every
+cell, the pixels themselves have confirmed that nothing else moves, and the slow method is not run.
 
 Shapes: N pairs of frames, or N + 1 frames; H, W pixels; Y, X cells of a frame; 3 is RGB; 2 is x to the right,
 then y downwards.
@@ -17,7 +20,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Any, Final, Literal
 
@@ -25,7 +28,9 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
+from nextscale.jobs.curate.video.candidates import INTERVAL
 from nextscale.jobs.curate.video.flow import Flow
+from nextscale.jobs.curate.video.overlays import find_graphics
 from nextscale.jobs.media.videos import Frame
 
 Array = npt.NDArray[np.float32]
@@ -34,8 +39,6 @@ Pixels = npt.NDArray[np.uint8]
 
 CameraKind = Literal["static", "pan", "zoom", "roll", "shake"]
 
-INTERVAL: Final = 2.0
-"""The time in seconds between the frames that a document can show (0.5 FPS, paper 5.4)."""
 STEP: Final = 0.25
 """The time in seconds between the two frames of a flow pair. It is longer if the frame rate is lower."""
 SIDE: Final = 256
@@ -43,6 +46,11 @@ SIDE: Final = 256
 CELL: Final = 8
 """The side length, in pixels, of the square cells over which motion is averaged."""
 
+CHECKED_PAIRS: Final = 2
+"""The number of an interval's pairs of frames that the more accurate flow method measures again."""
+
+_MIN_CHECKED = 0.001
+"""The fraction of an interval's cells that must be unexplained for the more accurate flow method to run."""
 _EQUAL_TOLERANCE = 2.0
 """The largest difference (0..255) in any 8x8-pixel cell at which two frames count as equal and need no flow.
 """
@@ -105,22 +113,23 @@ class Interval:
     camera_kind: CameraKind
 
 
-def measure(frames: Iterable[Frame], flow: Flow) -> tuple[Interval, ...]:
+def measure(frames: Iterable[Frame], flow: Flow, check: Flow | None = None) -> tuple[Interval, ...]:
     """Measure the camera and object motion of a clip, holding the frames of one interval in memory.
 
     Args:
         frames: the clip's frames in order. Frames that are closer together than `STEP` are skipped.
         flow: an optical flow function from `jobs.curate.video.flow`.
+        check: a more accurate function, which measures again a few pairs that `flow` does not explain.
 
     Returns:
         An `Interval` for every `INTERVAL` seconds, of which the last may be shorter. The result is empty if
         there are fewer than two frames.
     """
-    return tuple(_interval(times, frames_NHW3, flow) for times, frames_NHW3 in _groups(frames))
+    return tuple(_interval(times, frames_NHW3, flow, check) for times, frames_NHW3 in _groups(frames))
 
 
 def find_candidates(frames: Iterable[Frame]) -> Iterator[Frame]:
-    """Yield the frames that a document can show: the boundaries of the intervals that `measure` returns."""
+    """Yield the boundaries of the intervals that `measure` returns, for a clip without stored candidates."""
     for number, group in enumerate(_split_intervals(frames)):
         yield from (group[-1],) if number else (group[0], group[-1])
 
@@ -163,15 +172,33 @@ def _size(pixels_HW3: Pixels) -> tuple[int, int]:
     return width, height
 
 
-def _interval(times: list[float], frames_NHW3: Pixels, flow: Flow) -> Interval:
+def _interval(times: list[float], frames_NHW3: Pixels, flow: Flow, check: Flow | None) -> Interval:
     """Measure the camera and object motion across the consecutive frames of one interval."""
     before_NHW3, after_NHW3 = frames_NHW3[:-1], _match_brightness(frames_NHW3)
+    diagonal = math.hypot(*frames_NHW3.shape[1:3])
+    flow_NYX2, camera_NYX2, differs_NYX, moving_NYX = _compare_pairs(before_NHW3, after_NHW3, flow)
+    is_scene_YX = ~(_find_overlays(frames_NHW3, camera_NYX2) | find_graphics(frames_NHW3, differs_NYX))
+    differs_N = (differs_NYX & is_scene_YX).mean(axis=(1, 2))
+    if check is None or differs_N.mean() < _MIN_CHECKED:
+        return _summary(times, diagonal, flow_NYX2, camera_NYX2, moving_NYX & is_scene_YX)
+    # Each unexplained cell has the same chance that its pair is checked, so the checked pairs stand for all.
+    quantiles = (np.arange(CHECKED_PAIRS) + 0.5) / CHECKED_PAIRS
+    pairs = np.unique(np.searchsorted(np.cumsum(differs_N), quantiles * differs_N.sum()))
+    flow_NYX2, camera_NYX2, _, moving_NYX = _compare_pairs(before_NHW3[pairs], after_NHW3[pairs], check)
+    moving_NYX &= is_scene_YX
+    checked = _summary([0, float(np.diff(times)[pairs].sum())], diagonal, flow_NYX2, camera_NYX2, moving_NYX)
+    change = float(differs_N.mean() * (moving_NYX.mean(axis=(1, 2)) / differs_N[pairs]).mean())
+    return replace(checked, start=times[0], end=times[-1], change=min(1.0, change))
+
+
+def _compare_pairs(before_NHW3: Pixels, after_NHW3: Pixels, flow: Flow) -> tuple[Array, Array, Mask, Mask]:
+    """Compute the optical flow of each pair of frames, and stack the pairs' results of `_compare`."""
     differ = [
         _cells(cv2.absdiff(*pair)).max() > _EQUAL_TOLERANCE
         for pair in zip(before_NHW3, after_NHW3, strict=True)
     ]
-    shape_NYX = (len(differ), frames_NHW3.shape[1] // CELL, frames_NHW3.shape[2] // CELL)
-    moving_NYX = np.zeros(shape_NYX, np.bool_)
+    shape_NYX = (len(differ), before_NHW3.shape[1] // CELL, before_NHW3.shape[2] // CELL)
+    differs_NYX, moving_NYX = np.zeros((2, *shape_NYX), np.bool_)
     flow_NYX2, camera_NYX2 = np.zeros((2, *shape_NYX, 2), np.float32)
     if any(differ):
         before_NHW3, after_NHW3 = before_NHW3[differ], after_NHW3[differ]
@@ -180,9 +207,8 @@ def _interval(times: list[float], frames_NHW3: Pixels, flow: Flow) -> Interval:
         forth_NHW2, back_NHW2 = flow(before_NHW3, near_NHW3), flow(near_NHW3, before_NHW3)
         parts = (before_NHW3, after_NHW3, jumps_N2, forth_NHW2, back_NHW2)
         for at, *pair in zip(np.flatnonzero(differ), *parts, strict=True):
-            flow_NYX2[at], camera_NYX2[at], moving_NYX[at] = _compare(*pair)
-        moving_NYX &= ~_find_overlays(frames_NHW3, camera_NYX2)
-    return _summary(times, math.hypot(*frames_NHW3.shape[1:3]), flow_NYX2, camera_NYX2, moving_NYX)
+            flow_NYX2[at], camera_NYX2[at], differs_NYX[at], moving_NYX[at] = _compare(*pair)
+    return flow_NYX2, camera_NYX2, differs_NYX, moving_NYX
 
 
 def _estimate_jump(before_HW3: Pixels, after_HW3: Pixels) -> Array:
@@ -212,11 +238,11 @@ def _undo_jump(picture: npt.NDArray[Any], jump_2: Array) -> npt.NDArray[Any]:
 
 def _compare(
     before_HW3: Pixels, after_HW3: Pixels, jump_2: Array, forth_HW2: Array, back_HW2: Array
-) -> tuple[Array, Array, Mask]:
+) -> tuple[Array, Array, Mask, Mask]:
     """Separate the camera's motion from the motion of objects between two frames, per 8x8-pixel cell.
 
-    Returns each cell's optical flow, the camera's part of that flow, and a mask of the cells that move
-    independently of the camera.
+    Returns each cell's optical flow, the camera's part of that flow, a mask of the cells that the camera's
+    motion does not explain, and a mask of those of them that move, which leaves out parallax.
     """
     before_HW, after_HW = _grey(before_HW3), _grey(after_HW3)
     height, width = before_HW.shape
@@ -239,7 +265,7 @@ def _compare(
     noise = float(np.median(error_YX[inside_YX]))
     expected_YX = 1.5 + 2 * min(noise, 3.0) + 0.5 * gradient_YX + _LIGHT * _cells(before_HW)
     differs_YX = inside_YX & (error_YX > expected_YX)
-    return flow_YX2, camera_YX2, differs_YX & ~(agrees_YX & _follows_camera(flow_YX2, camera_YX2))
+    return flow_YX2, camera_YX2, differs_YX, differs_YX & ~(agrees_YX & _follows_camera(flow_YX2, camera_YX2))
 
 
 def _error(before_HW: Array, after_HW: Array, homography_33: npt.NDArray[np.float64]) -> Array:

@@ -15,6 +15,7 @@ from nextscale.infra import storage
 from nextscale.infra.checksums import checksum
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.originals import Row, ShardRows, match
+from nextscale.jobs.curate.video.candidates import CANDIDATES
 from nextscale.jobs.curate.video.clips import Fetch, cropped, read_clips
 from nextscale.jobs.fetch.videos import fetch_video
 from nextscale.jobs.sources import VideoRecord
@@ -63,11 +64,13 @@ def read_again(
 
 
 def rows_of(clips: pa.Table, columns: Sequence[str]) -> list[Row]:
-    """Convert the given columns of a clip catalogue to a list of dicts, adding the crop box if there is one.
+    """Convert the given columns of a clip catalogue to a list of dicts, with any crop box and candidates.
 
     `read_again` takes these rows to re-read the clips from the source.
     """
-    rows: list[Row] = clips.select([*columns, *{CROP}.intersection(clips.column_names)]).to_pylist()
+    rows: list[Row] = clips.select(
+        [*columns, *sorted({CROP, CANDIDATES}.intersection(clips.column_names))]
+    ).to_pylist()
     return rows
 
 

@@ -87,12 +87,27 @@ RULES = (
 FRAME_RULES = tuple(rule for rule in IMAGE_RULES if rule.reason != "small")
 """The image rules that every frame of a document must pass. `RULES` has already checked the frames' size."""
 
+SMEARED = Rule(
+    "smeared",
+    "min_relative_sharpness",
+    "relative_sharpness",
+    "sharpness relative to the clip's sharper frames",
+)
+SAME_FRAMES = Rule(
+    "same_frames", "min_difference", "difference", "share of the pixels that differ from another frame"
+)
+COMPARING_RULES = (SMEARED, SAME_FRAMES)
+"""The rules that compare a frame with the other frames of its clip. Older catalogues lack their measures."""
+
 FRAME_MEASURES = "frame_measures"
 """The column with the time and the image measures of each frame that a clip's document could show.
 
 It is null for synthetic scenes, whose plain backgrounds are intended. A catalogue has the column only if some
 clip has a value.
 """
+
+COMPARISONS = "frame_comparisons"
+"""The column that compares each of those frames with the rest of its clip. Older catalogues lack it."""
 
 MEASURED = tuple(rule.measure for rule in FRAME_RULES if isinstance(rule.measure, str))
 """The names of the image measures that are stored for each frame."""

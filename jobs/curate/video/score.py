@@ -26,7 +26,9 @@ from nextscale.jobs.curate.catalogue import kept_rows, quantiles
 from nextscale.jobs.curate.pictures import measures as pictures
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.stages import Measures, Row, measure
-from nextscale.jobs.curate.video.clips import Fetch, box_of, clips_of_spans, open_video, split
+from nextscale.jobs.curate.video.candidates import CANDIDATES
+from nextscale.jobs.curate.video.clips import Clip, Fetch, box_of, clips_of_spans, open_video, split
+from nextscale.jobs.curate.video.copies import SIGNATURE
 from nextscale.jobs.curate.video.originals import CROP, content_of, fetching
 from nextscale.jobs.curate.video.rules import SOURCE_RULES
 from nextscale.jobs.curate.video.settings import SourceScores, VideoScoreSettings
@@ -56,6 +58,12 @@ The image measures are taken from the clip's middle frame.
 
 CROPPED_SCHEMA = SCHEMA.append(pa.field(CROP, pa.list_(pa.int32())))
 """The schema of the clip measures with `crop_bars`. Sizes and measures describe the cropped frames."""
+
+OPTIONAL = (pa.field(CANDIDATES, pa.list_(pa.float64())), pa.field(SIGNATURE, pa.binary()))
+"""The columns that synthetic scenes and older outputs lack."""
+
+HIDDEN = (*pictures.HIDDEN, SIGNATURE)
+"""The columns that are stored only in the per-shard tables."""
 
 _RECORD_FIELDS = (
     "source",
@@ -90,7 +98,7 @@ def measures(settings: VideoScoreSettings) -> Measures[VideoRecord]:
     fetch = fetching(settings.max_bytes)
     clips = partial(clips_of, limits=settings.source_scores, fetch=fetch, crop_bars=settings.crop_bars)
     schema = CROPPED_SCHEMA if settings.crop_bars else SCHEMA
-    return Measures(VideoRecord, read, score_row, schema, pictures.HIDDEN, clips)
+    return Measures(VideoRecord, read, score_row, schema, HIDDEN, clips, OPTIONAL)
 
 
 def clips_of(
@@ -161,6 +169,8 @@ def score_row(clip: VideoRecord, shard: Shard) -> Row:
     size, sha256 = content_of(clip)
     known |= {"bytes": size, "sha256": sha256, "aesthetic": pictures.measured_score(picture, found)}
     known |= {"sample_id": sample_id(FAMILY, content), "rated": bool(source_scores(clip))}
+    if isinstance(clip, Clip):
+        known |= {CANDIDATES: clip.candidates, SIGNATURE: clip.signature}
     return row | known | found
 
 

@@ -1,12 +1,12 @@
 """The stage video/selected: keep clips in which something moves or changes, and choose their frames.
 
 The decisions are a pure function of the stored measures. A clip is judged by its liveliest two seconds. Only
-frames that pass the image filters are chosen.
+frames that pass the image filters, are not smeared and differ from each other are chosen.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from itertools import chain
 
 import pyarrow as pa
 
@@ -16,8 +16,16 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject, set_column
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.stages import publish_decided
-from nextscale.jobs.curate.video.moments import clip_measures, moments
-from nextscale.jobs.curate.video.rules import FRAME_MEASURES, FRAME_RULES, MOTION_RULES
+from nextscale.jobs.curate.video.candidates import CANDIDATES, MIN_GAP, list_candidates
+from nextscale.jobs.curate.video.moments import Row, clip_measures, moments
+from nextscale.jobs.curate.video.rules import (
+    COMPARISONS,
+    FRAME_MEASURES,
+    FRAME_RULES,
+    MOTION_RULES,
+    SAME_FRAMES,
+    SMEARED,
+)
 from nextscale.jobs.curate.video.settings import FrameFilters, SelectSettings
 from nextscale.jobs.curate.video.show import show_motion
 
@@ -49,28 +57,52 @@ def select(clips: pa.Table, settings: SelectSettings) -> pa.Table:
     # A single frame cannot make a document, whatever the limits are.
     reasons = [reason if track else "static" for track, reason in zip(tracks, reasons, strict=True)]
     frames: list[list[float] | None] = [None] * len(clips)
-    for row, unfit in enumerate(_find_unfit_frames(clips, settings.frame_filters)):
+    known = {"intervals", "width", "height", CANDIDATES, FRAME_MEASURES, COMPARISONS} & {*clips.column_names}
+    for row, clip in enumerate(clips.select(sorted(known)).to_pylist()):
         if reasons[row] is None:
-            times = moments(tracks[row], settings.motion, settings.max_frames, unfit)
-            if len(times) < 2 and unfit:
-                reasons[row], details[row] = next(iter(unfit.values()))
-            else:
+            unfit, alike = (
+                _find_unfit_frames(clip, settings.frame_filters),
+                _find_alike(clip, settings.frame_filters),
+            )
+            times = moments(
+                tracks[row], settings.motion, settings.max_frames, unfit, list_candidates(clip), alike
+            )
+            if len(times) >= 2:
                 frames[row] = times
+            else:
+                too_close = ("short", f"no two frames around its motion are {MIN_GAP:g} second apart")
+                reasons[row], details[row] = next(chain(unfit.values(), alike.values()), too_close)
     return set_column(reject(clips, reasons, details), "frames", frames, pa.list_(pa.float64()))
 
 
-def _find_unfit_frames(clips: pa.Table, limits: FrameFilters) -> list[dict[float, tuple[str, str]]]:
-    """Return, for each clip, the reason and detail of every frame that fails an image filter, by its time."""
-    unfit: list[dict[float, tuple[str, str]]] = [{} for _ in range(len(clips))]
-    if FRAME_MEASURES not in clips.column_names:
-        return unfit
-    frames: list[dict[str, Any]] = [
-        frame | {"row": row, "width": clip["width"], "height": clip["height"]}
-        for row, clip in enumerate(clips.select(["width", "height", FRAME_MEASURES]).to_pylist())
-        for frame in clip[FRAME_MEASURES] or ()
-    ]
-    verdicts = judge(pa.Table.from_pylist(frames), FRAME_RULES, limits) if frames else ([], [])
-    for frame, reason, detail in zip(frames, *verdicts, strict=True):
-        if reason:
-            unfit[frame["row"]][frame["time"]] = reason, f"{detail}, at {frame['time']:.1f} seconds"
-    return unfit
+def _find_unfit_frames(clip: Row, limits: FrameFilters) -> dict[float, tuple[str, str]]:
+    """Return the reason and detail of each of a clip's candidates that fails a filter, by its time."""
+    size = {"width": clip["width"], "height": clip["height"]}
+    frames = [frame | size for frame in clip.get(FRAME_MEASURES) or ()]
+    if not frames:
+        return {}
+    table, rules = pa.Table.from_pylist(frames), FRAME_RULES
+    if compared := clip.get(COMPARISONS):
+        table = table.append_column(SMEARED.measure, pa.array([one[SMEARED.measure] for one in compared]))
+        rules += (SMEARED,)
+    return {
+        frame["time"]: (reason, f"{detail}, at {frame['time']:.1f} seconds")
+        for frame, reason, detail in zip(frames, *judge(table, rules, limits), strict=True)
+        if reason
+    }
+
+
+def _find_alike(clip: Row, limits: FrameFilters) -> dict[tuple[float, float], tuple[str, str]]:
+    """Return the reason and detail of each pair of candidates that are nearly the same, by their times."""
+    times = list_candidates(clip)
+    differences = {
+        (earlier, time): difference
+        for time, compared in zip(times, clip.get(COMPARISONS) or (), strict=False)
+        for earlier, difference in zip(times, compared["differences"], strict=False)
+    }
+    table = pa.table({SAME_FRAMES.measure: pa.array(differences.values(), pa.float64())})
+    return {
+        pair: (reason, f"{detail}, at {pair[0]:.1f} and {pair[1]:.1f} seconds")
+        for pair, reason, detail in zip(differences, *judge(table, [SAME_FRAMES], limits), strict=True)
+        if reason
+    }

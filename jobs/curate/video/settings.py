@@ -24,17 +24,19 @@ class DisFlow(Section):
 
 
 class RaftFlow(Section):
-    """Optical flow by torchvision's RAFT. More accurate than DIS, but 100 times slower on a CPU."""
+    """Optical flow by torchvision's RAFT, which checks the motion that DIS finds (docs/curation.md#raft)."""
 
     kind: Literal["raft"] = "raft"
     model: Literal["small", "large"] = "small"
     """The size of the RAFT model."""
     weights: Annotated[str | None, Weights("path")] = None
-    """The RAFT weights: a `.safetensors` or `.pth` file with torchvision's parameter names. Null:
+    """The RAFT weights: a `.safetensors` or `.pth` file from torchvision or from RAFT's authors. Null:
     torchvision's published weights, which are downloaded once.
     """
-    device: Literal["cpu", "cuda"] = "cpu"
-    """The device on which RAFT runs. GPUs round differently, so the measures differ slightly."""
+    device: Literal["cpu", "cuda"] | None = "cpu"
+    """The device on which RAFT runs. Null, the default from recipe format 3, follows `inference.device` and
+    so the recipe's `device`. GPUs round differently, so the measures differ slightly.
+    """
     gpus_per_worker: float = Field(default=1.0, gt=0)
     """The number of GPUs per worker with `device: cuda`. Below 1, workers share a GPU."""
 
@@ -83,6 +85,10 @@ class FrameFilters(Section):
     """Maximum fraction of the area in a uniform border around a rectangular image or a mere speck."""
     max_frame: float = Field(default=_IMAGES.max_frame, ge=0, le=1)
     """Maximum fraction of the area in single-colour bands along the sides. See also `crop_bars`."""
+    min_relative_sharpness: float = Field(default=0.35, ge=0, exclude_if=lambda value: value == 0.35)
+    """Minimum sharpness relative to the upper quartile of the clip's frames; rejects smeared frames."""
+    min_difference: float = Field(default=0.02, ge=0, le=1, exclude_if=lambda value: value == 0.02)
+    """Minimum fraction of the pixels in which any two frames of a document differ visibly."""
 
 
 _FrameFilters = Annotated[FrameFilters, Field(exclude_if=lambda section: section == FrameFilters())]

@@ -32,6 +32,7 @@ from nextscale.jobs.charts.style import (
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.show import Row, by_reason, sample, show, show_stages, title_of
+from nextscale.jobs.curate.video.candidates import list_candidates
 from nextscale.jobs.curate.video.rules import MOTION_RULES
 from nextscale.jobs.curate.video.settings import MotionLimits, PaperMotion, ResidualMotion
 from nextscale.jobs.formats.curated_tars import Media, iter_unit
@@ -156,10 +157,8 @@ def _motion(track: Row) -> str:
 def _strip(clip: Row, tracked: str) -> SampleRow:
     """Build a row of thumbnails of a clip's candidate frames, with the chosen frames outlined in green."""
     thumbnails = _read_tracked(clip, tracked, "thumbnails")
-    times = [interval["start"] for interval in clip["intervals"][:1]]
-    times += [interval["end"] for interval in clip["intervals"]]
     images = []
-    for time, data in islice(zip(times, thumbnails, strict=True), STRIP_FRAMES):
+    for time, data in islice(zip(list_candidates(clip), thumbnails, strict=True), STRIP_FRAMES):
         image = _open(data, 90)
         images.append(ImageOps.expand(image, 3, GREEN) if time in (clip["frames"] or ()) else image)
     words = clip["detail"] or f"{clip['change']:.1%} changed"

@@ -1,14 +1,15 @@
 """The stage video/tracked: measure the motion in every clip that passed the filters.
 
-No thresholds are applied here. The stage stores each clip's intervals (see `motion.py`). The frames at the
-intervals' boundaries are the frames that a document can show, so it also stores their image measures and
-thumbnails, and compares them with the images that were taken down.
+No thresholds are applied here. The stage stores each clip's intervals (see `motion.py`). It also stores the
+image measures and thumbnails of the clip's candidate frames (see `candidates.py`), and compares these frames
+with each other and with the images that were taken down.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import asdict, fields
+from functools import partial
 from itertools import pairwise
 from typing import Any
 
@@ -35,11 +36,12 @@ from nextscale.jobs.curate.originals import ShardRows, list_unread, plan_units
 from nextscale.jobs.curate.pictures import measures as pictures
 from nextscale.jobs.curate.pictures.measures import THUMBNAIL_SIDE
 from nextscale.jobs.curate.stages import publish_decided
+from nextscale.jobs.curate.video.candidates import CANDIDATES, compare_candidates, list_candidates
 from nextscale.jobs.curate.video.clips import open_video
-from nextscale.jobs.curate.video.flow import Flow, open_flow
+from nextscale.jobs.curate.video.flow import Flow, compute_reduced, dis_flow, open_flow
 from nextscale.jobs.curate.video.motion import SIDE, STEP, Interval, Pixels, measure
 from nextscale.jobs.curate.video.originals import UNAVAILABLE, read_again, rows_of
-from nextscale.jobs.curate.video.rules import FRAME_MEASURES, MEASURED
+from nextscale.jobs.curate.video.rules import COMPARISONS, FRAME_MEASURES, MEASURED
 from nextscale.jobs.curate.video.settings import RaftFlow, TrackSettings
 from nextscale.jobs.curate.video.show import flow_colours, show_flows
 from nextscale.jobs.media.encoding import encode_image
@@ -56,10 +58,17 @@ TRACKS = pa.schema(
     [
         pa.field("source", pa.string(), nullable=False),
         ("intervals", INTERVALS),  # null, like the other columns, if the video is gone or forgotten
-        # JPEGs of the first interval's start and of each interval's end.
+        # JPEGs of the candidate frames.
         ("thumbnails", pa.list_(pa.binary())),
         ("flow", pa.binary()),  # JPEG: a frame of the liveliest interval, and its flow in colours
         (FRAME_MEASURES, pa.list_(pa.struct([(name, pa.float64()) for name in ("time", *MEASURED)]))),
+        # Each candidate's relative sharpness, and its difference from each earlier candidate.
+        (
+            COMPARISONS,
+            pa.list_(
+                pa.struct([("relative_sharpness", pa.float64()), ("differences", pa.list_(pa.float64()))])
+            ),
+        ),
     ]
 )
 
@@ -85,7 +94,7 @@ def run(spec: JobSpec[TrackSettings], report: Reporter) -> Manifest:
     receipts = run_units(output, units, Tracker, report, resources, arguments=arguments, noun="clips")
     files = [file for receipt in receipts for file in receipt.files]
     found = read_parts(
-        spec.output, files, pa.schema(map(TRACKS.field, ("source", "intervals", FRAME_MEASURES)))
+        spec.output, files, pa.schema(map(TRACKS.field, ("source", "intervals", FRAME_MEASURES, COMPARISONS)))
     )
     assert found["source"].equals(kept["source"]), "some clips were not measured"
     taken_down = {source for receipt in receipts for source in receipt.metadata.get(REASON, ())}
@@ -114,15 +123,16 @@ class Tracker:
     ) -> None:
         cv2.setNumThreads(1)  # The other cores belong to other workers.
         self._output, self._settings, self._forgotten = output, settings, forgotten
-        self._flow = open_flow(settings.flow, inference)
+        flow = open_flow(settings.flow, inference)
+        self._check = None if flow is dis_flow else partial(compute_reduced, flow)
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Measure the motion in a unit's clips, and publish the results as `data/<unit>.motion.parquet`."""
         clips = read_again(unit.payload, self._settings.source, self._settings.max_bytes, skip_changed=True)
-        rows = [self._row(clip) for _, clip in track(clips)]
+        rows = [self._row(clip, row.get(CANDIDATES)) for row, clip in track(clips)]
         changed = list_unread(unit.payload, (row["source"] for row in rows))
         rows += [{"source": source} for source in changed]
-        table = drop_empty_columns(pa.Table.from_pylist(rows, schema=TRACKS), [FRAME_MEASURES])
+        table = drop_empty_columns(pa.Table.from_pylist(rows, schema=TRACKS), [FRAME_MEASURES, COMPARISONS])
         entry = self._output.publish_table(f"data/{unit.name}.motion.parquet", table)
         counts = Counts(total=unit.size, kept=unit.size - len(changed), errored=len(changed))
         metadata = {SOURCE_CHANGED: changed} if changed else {}
@@ -130,29 +140,30 @@ class Tracker:
             metadata[REASON] = taken_down
         return Receipt(unit=unit.name, files=(entry,), counts=counts, metadata=metadata)
 
-    def _row(self, clip: VideoRecord) -> dict[str, Any]:
+    def _row(self, clip: VideoRecord, candidates: list[float] | None) -> dict[str, Any]:
         if clip.reason is not None:
             return {"source": clip.source}
         assert clip.end is not None
         seen: dict[float, Pixels] = {}
 
         def frames() -> Iterator[Frame]:
-            for frame in video.frames(clip.start, clip.end or 0, 1 / STEP, SIDE):
+            for frame in video.frames(clip.start, clip.end or 0, 1 / STEP, SIDE, also=candidates or ()):
                 seen[frame.time] = frame.pixels_hw3
                 yield frame
 
         with open_video(clip) as video:
-            intervals = measure(frames(), self._flow)
-        times = [interval.start for interval in intervals[:1]] + [interval.end for interval in intervals]
+            intervals = measure(frames(), dis_flow, self._check)
+        row: dict[str, Any] = {"source": clip.source, "intervals": [asdict(one) for one in intervals]}
+        times = list_candidates(row | {CANDIDATES: candidates})
         measures = [pictures.measure(Image.fromarray(seen[time])) | {"time": time} for time in times]
         if self._forgotten and any(map(self._forgotten.has_copy, measures)):
             return {"source": clip.source, REASON: True}
-        return {
-            "source": clip.source,
+        is_lively = any(interval.change for interval in intervals)
+        return row | {
             FRAME_MEASURES: None if clip.truth else measures,
-            "intervals": [asdict(interval) for interval in intervals],
+            COMPARISONS: None if clip.truth else compare_candidates(seen, times),
             "thumbnails": [_jpeg(seen[time]) for time in times],
-            "flow": _flow_picture(intervals, seen, self._flow),
+            "flow": _flow_picture(intervals, seen, self._check if self._check and is_lively else dis_flow),
         }
 
 

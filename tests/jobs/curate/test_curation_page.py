@@ -27,7 +27,13 @@ from nextscale.jobs.curate.thinking.settings import ThinkingFilters
 from nextscale.jobs.curate.understanding import rules as understanding
 from nextscale.jobs.curate.understanding.settings import Dialogues
 from nextscale.jobs.curate.video import rules as video
-from nextscale.jobs.curate.video.settings import PaperMotion, ResidualMotion, SourceScores, VideoFilters
+from nextscale.jobs.curate.video.settings import (
+    FrameFilters,
+    PaperMotion,
+    ResidualMotion,
+    SourceScores,
+    VideoFilters,
+)
 from nextscale.jobs.recipe import Curation
 from nextscale.jobs.sources.settings import Sources
 from nextscale.jobs.vlm.settings import VlmSettings
@@ -56,6 +62,7 @@ def test_an_example_is_a_recipes(example: str) -> None:
         (subject.RULES, SubjectCuration()),
         (video.SOURCE_RULES, SourceScores()),
         (video.RULES, VideoFilters()),
+        (video.COMPARING_RULES, FrameFilters()),
         (video.MOTION_RULES["residual"], ResidualMotion()),
         (video.MOTION_RULES["paper"], PaperMotion()),
     ],

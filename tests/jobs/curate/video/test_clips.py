@@ -63,7 +63,8 @@ def test_clips_of_a_folder_are_found_again_without_decoding(tmp_path: Path) -> N
     chosen = [found[0], found[2]]
     wanted = frozenset(clip.source for clip in chosen)
     (shard,) = list_shards("video", source)
-    assert list(read_clips(source, shard, LIMIT, wanted, no_fetch)) == chosen
+    for again, clip in zip(read_clips(source, shard, LIMIT, wanted, no_fetch), chosen, strict=True):
+        assert vars(again).items() <= vars(clip).items()
 
 
 @pytest.mark.integration

@@ -1,11 +1,14 @@
 """Where scenes begin and end: at cuts and dissolves, not at flashes and in fast motion."""
 
+from itertools import pairwise
+
 import numpy as np
 import pytest
 from made_videos import Pixels
 
 from nextscale.jobs.curate.video.cuts import find_scenes
-from nextscale.jobs.curate.video.fades import find_fades, measure_contrast
+from nextscale.jobs.curate.video.fades import find_fades, measure_contrast, measure_gain
+from nextscale.jobs.curate.video.likeness import Thumbnail
 from nextscale.jobs.media.videos import Frame
 from nextscale.jobs.scenes.videos import KEEP, frames, sample_video
 
@@ -99,10 +102,11 @@ def test_a_subject_that_leaves_a_plain_background_is_no_fade() -> None:
     pictures = [np.full((72, 128, 3), 240, np.uint8) for _ in range(70)]
     for number, picture in enumerate(pictures):
         picture[20:45, 60 + number : 100 + number] = 30
-    contrasts, areas = zip(*(measure_contrast(Frame(0, one)) for one in pictures), strict=True)
+    contrasts = [measure_contrast(Frame(0, one)) for one in pictures]
+    gains = [0, *(measure_gain(*pair) for pair in pairwise(Thumbnail(Frame(0, one)) for one in pictures))]
     times = [number / FPS for number in range(70)]
-    assert find_fades(times, contrasts, areas, 70 / FPS) == []
-    assert find_fades(times, contrasts, [1] * 70, 70 / FPS)
+    assert find_fades(times, contrasts, gains, 70 / FPS) == []
+    assert find_fades(times, contrasts, [0, *np.diff(np.log1p(contrasts))], 70 / FPS)
 
 
 @pytest.mark.parametrize("speed", [0, 2, 8, 24])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import cv2
@@ -10,11 +11,12 @@ import numpy.typing as npt
 import pytest
 import torch
 from safetensors.torch import save_file
-from torchvision.models.optical_flow import RAFT, raft_small
+from torchvision.models.optical_flow import RAFT, raft_large, raft_small
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.video import flow
-from nextscale.jobs.curate.video.flow import open_flow
+from nextscale.jobs.curate.video.flow import compute_reduced, dis_flow, open_flow
+from nextscale.jobs.curate.video.raft_weights import load_raft
 from nextscale.jobs.curate.video.settings import DisFlow, RaftFlow
 
 
@@ -92,8 +94,54 @@ def test_memory_that_runs_out_says_what_to_change(weights: Path, monkeypatch: py
 
 
 def test_weights_that_do_not_fit_are_explained(weights: Path) -> None:
-    with pytest.raises(UserError, match="raft_large"):
+    save_file({"weight": torch.ones(3)}, weights / "other.safetensors")
+    with pytest.raises(UserError, match="do not match the RAFT model"):
+        open_flow(RaftFlow(weights=str(weights / "other.safetensors")))
+    with pytest.raises(UserError, match=r"Set curation\.video\.flow\.model=small"):
         open_flow(RaftFlow(model="large", weights=str(weights / "small.pth")))
     for name in ("none.pth", "none.safetensors"):
         with pytest.raises(UserError, match="kind: dis"):
             open_flow(RaftFlow(weights=str(weights / name)))
+
+
+def name_as_the_authors(name: str) -> str:
+    """The name of a torchvision parameter in the checkpoints of github.com/princeton-vl/RAFT."""
+    for number in ("", "1", "2", "3"):
+        name = name.replace(f"convnormrelu{number}.0", f"conv{number or 1}")
+        name = name.replace(f"convnormrelu{number}.1", f"norm{number or 1}")
+    for ours, theirs in {
+        "feature_encoder.conv.": "fnet.conv2.",
+        "context_encoder.conv.": "cnet.conv2.",
+        "feature_encoder": "fnet",
+        "context_encoder": "cnet",
+        "mask_predictor.convrelu.0": "update_block.mask.0",
+        "mask_predictor.conv": "update_block.mask.2",
+    }.items():
+        name = name.replace(ours, theirs)
+    name = re.sub(r"motion_encoder\.conv(?:([cf])[a-z]+(\d))?\.0", r"encoder.conv\1\2", name)
+    return "module." + re.sub(r"recurrent_block\.convgru(\d)\.(conv.)", r"gru.\2\1", name)
+
+
+@pytest.mark.parametrize("size", ["small", "large"])
+def test_a_checkpoint_of_the_authors_is_accepted(size: str, tmp_path: Path) -> None:
+    state = (raft_small if size == "small" else raft_large)().state_dict()
+    theirs = {name_as_the_authors(name): value for name, value in state.items()}
+    if size == "small":  # It has one GRU, without a number.
+        theirs = {re.sub(r"(gru\.conv.)1", r"\1", name): value for name, value in theirs.items()}
+    theirs |= {name.replace("downsample.1", "norm3"): value for name, value in theirs.items()}
+    assert {"module.fnet.conv1.weight", "module.update_block.encoder.convf2.bias"} <= theirs.keys()
+    torch.save(theirs, tmp_path / "raft.pth")
+    loaded = load_raft(RaftFlow(model=size, weights=str(tmp_path / "raft.pth"))).state_dict()
+    assert all(torch.equal(value, loaded[name]) for name, value in state.items())
+
+
+def test_flow_at_a_reduced_size_is_in_the_pixels_of_the_frames() -> None:
+    before, sizes = detailed(256, 456), []
+
+    def record(*frames):
+        sizes.append(frames[0].shape[1:3])
+        return dis_flow(*frames)
+
+    (found,) = compute_reduced(record, before[None], np.roll(before, (4, -9), (0, 1))[None])
+    assert sizes == [(160, 288)]
+    np.testing.assert_allclose(np.median(found, axis=(0, 1)), (-9, 4), atol=0.3)

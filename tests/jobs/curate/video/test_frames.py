@@ -91,9 +91,11 @@ def test_a_video_that_starts_late_is_not_damaged(curated):
 def test_a_blurred_frame_is_left_out(curated):
     assert (document_of(curated, "sharp")[0][0], document_of(curated, "focus")[0][0]) == (0, 2)
     clips, settings = clips_of(curated["tracked"], "focus"), curated["selected"].settings
-    lenient = settings.model_copy(update={"frame_filters": FrameFilters(min_sharpness=0)})
-    assert select(clips, lenient)["frames"][0][0].as_py() == 0
-    assert select(clips.drop_columns("frame_measures"), settings)["frames"][0][0].as_py() == 0
+    lenient = settings.model_copy(
+        update={"frame_filters": FrameFilters(min_sharpness=0, min_relative_sharpness=0)}
+    )
+    assert select(clips, lenient)["frames"][0][0].as_py() <= 0.5
+    assert select(clips.drop_columns("frame_measures"), settings)["frames"][0][0].as_py() <= 0.5
 
 
 @pytest.mark.parametrize(("limits", "reason"), [({"min_entropy": 8}, "solid"), ({"max_aspect": 1}, "aspect")])

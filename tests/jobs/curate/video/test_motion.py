@@ -12,7 +12,7 @@ import numpy.typing as npt
 import pytest
 
 from nextscale.jobs.curate.video.flow import dis_flow
-from nextscale.jobs.curate.video.motion import Interval, measure
+from nextscale.jobs.curate.video.motion import CHECKED_PAIRS, Interval, measure
 from nextscale.jobs.curate.video.settings import ResidualMotion
 from nextscale.jobs.media.videos import Frame
 from nextscale.jobs.scenes.videos import KEEP, frames, sample_video
@@ -116,3 +116,33 @@ def test_less_than_two_frames_have_no_motion() -> None:
 def test_frames_of_any_size(size: tuple[int, int]) -> None:
     shown = [Frame(number / 4, texture(number, *size)) for number in range(3)]
     assert 0 <= measure(shown, dis_flow)[0].change <= 1
+
+
+def test_the_slow_flow_checks_a_few_pairs_and_only_if_something_moves() -> None:
+    checked = []
+
+    def check(before, after):
+        checked.append(len(before))
+        return dis_flow(before, after)
+
+    pan = [Frame(n / 4, WORLD[:, 6 * n : 6 * n + WIDTH].copy()) for n in range(9)]
+    assert (measure(pan, dis_flow, check), checked) == (measure(pan, dis_flow), [])
+    for number, frame in enumerate(pan):
+        put_thing(frame.pixels_hw3, 20 + 12 * number)
+    (found,), (quick,) = measure(pan, dis_flow, check), measure(pan, dis_flow)
+    assert checked == [CHECKED_PAIRS] * 2  # Forwards and backwards.
+    assert (found.start, found.end, found.change) == (0, 2, pytest.approx(quick.change, rel=0.1))
+    assert found.camera == pytest.approx(quick.camera, rel=0.1)
+
+
+def test_the_slow_flow_overrules_a_quick_flow_that_misses_all_motion() -> None:
+    def blind(before, after):
+        return np.zeros((*before.shape[:3], 2), np.float32)
+
+    pan = [Frame(n / 4, WORLD[:, 6 * n : 6 * n + WIDTH].copy()) for n in range(9)]
+    (wrong,), (right,) = measure(pan, blind), measure(pan, blind, dis_flow)
+    assert (wrong.camera_kind, right.camera_kind) == ("static", "pan")
+    assert right.change < LEAST
+    for number, frame in enumerate(pan):
+        put_thing(frame.pixels_hw3, 20 + 12 * number)
+    assert measure(pan, blind)[0].change < LEAST < measure(pan, blind, dis_flow)[0].change

@@ -129,8 +129,8 @@ def test_a_changed_threshold_measures_nothing_again() -> None:
 def test_only_what_runs_on_a_gpu_asks_for_one() -> None:
     """How many share it changes no output."""
 
-    def tracked(flow: str) -> tuple[JobAsset, str]:
-        recipe = recipe_of(SOURCE, f"curation.video.flow={flow}")
+    def tracked(flow: str, *more: str) -> tuple[JobAsset, str]:
+        recipe = recipe_of(SOURCE, "device=cpu", f"curation.video.flow={flow}", *more)
         (asset,) = (asset for asset in video.assets(recipe) if asset.key == "video/tracked")
         return asset, asset.fingerprint(recipe, "video-0000", {})
 
@@ -140,3 +140,5 @@ def test_only_what_runs_on_a_gpu_asks_for_one() -> None:
     assert [asset.resources.gpus for asset in (cpu, gpu, shared)] == [0, 1, 0.2]
     assert [pool_of(asset) for asset in (cpu, gpu)] == [CORES, GPU]
     assert on_cpu != on_gpu == on_shared
+    following = [("device=cuda",), ("device=auto",), ("device=cuda", "format=2")]
+    assert [tracked("{kind: raft}", *more)[0].resources.gpus for more in following] == [1, None, 0]

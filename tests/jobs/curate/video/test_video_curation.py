@@ -182,14 +182,15 @@ def test_a_model_is_asked_about_the_first_frame_and_each_change(
     def answer(seen: Seen) -> dict[str, str]:
         if "one video" not in seen.text:
             return {"caption": f"{len(seen.pictures)} picture"}
-        return {"text": f"{len(seen.pictures)} pictures, {'2.0 seconds' in seen.text}"}
+        return {"text": f"{len(seen.pictures)} pictures, {' seconds after' in seen.text}"}
 
     stages = asked(curate, recipe, curated, tmp_path / "home", answer)
     for document, _ in iter_documents(stages["interleaved"].folder):
         texts = [segment.text for segment in document.segments if isinstance(segment, TextSegment)]
         assert texts[:2] == ["1 picture", "2 pictures, True"]
-        assert len(document.segments) == 2 * len(texts)
-    assert stages["interleaved"].manifest.metadata["vlm"]["answered"] > 0
+        assert len(set(texts)) == len(texts)
+    figures = stages["interleaved"].manifest.metadata
+    assert figures["vlm"]["answered"] > figures["useless_texts"] > 0
 
 
 def test_a_clip_that_a_model_does_not_describe_is_rejected(
