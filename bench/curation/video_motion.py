@@ -3,7 +3,10 @@
 Synthetic clips have a known correct decision. The segments of real videos are model-labelled. To include
 them, name the folder with the videos:
 
-    python -m bench.curation.video_motion --videos folder
+    python -m bench.curation.video_motion --videos folder --raft WEIGHTS
+
+The folder also gives stills for hard camera moves, with and without an object that moves. With `--raft`, the
+real and the hard clips are measured again with the small RAFT model.
 
 The thresholds were tuned on other seeds. The paper's rule uses the best thresholds that were found for it.
 """
@@ -14,19 +17,24 @@ import argparse
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass
+from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 import cv2
+import numpy as np
 import pyarrow as pa
+import torch
 
 from bench.harness import write_result
+from nextscale.infra.checksums import checksum
 from nextscale.jobs.curate.rules import judge
-from nextscale.jobs.curate.video.flow import Flows, Frames, dis_flow
+from nextscale.jobs.curate.video.flow import Flow, Flows, Frames, compute_reduced, dis_flow, open_flow
 from nextscale.jobs.curate.video.moments import clip_measures
 from nextscale.jobs.curate.video.motion import SIDE, STEP, measure
 from nextscale.jobs.curate.video.rules import MOTION_RULES
-from nextscale.jobs.curate.video.settings import PaperMotion, ResidualMotion
+from nextscale.jobs.curate.video.settings import PaperMotion, RaftFlow, ResidualMotion
 from nextscale.jobs.media.videos import Frame, Video
 from nextscale.jobs.scenes.videos import KEEP, frames, sample_video
 
@@ -68,17 +76,37 @@ STRETCHES = (
 )
 
 
+HARD_MOVES = {
+    "pan": (20, 1.0, 0),
+    "fast pan": (55, 1.0, 0),
+    "zoom": (0, 1.06, 0),
+    "fast zoom": (0, 1.18, 0),
+    "roll": (0, 1.0, 4),
+    "fast roll": (0, 1.0, 12),
+}
+"""The camera's motion in a quarter of a second: a shift in pixels, a zoom factor and an angle in degrees."""
+
+
 def main() -> None:
     """Evaluate both motion rules on the clips, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--videos", type=Path, help="a folder with bikes.mp4, bigbuckbunny.mp4 and vtest.avi")
     parser.add_argument("--each", type=int, default=6, help="generated clips of each kind")
+    parser.add_argument("--raft", type=Path, help="a file with the weights of the small RAFT model")
     options = parser.parse_args()
     cv2.setNumThreads(1)
-    figures = {"generated": compare(generated(options.each))}
+    figures: dict[str, Any] = {"generated": compare(generated(options.each))}
     if options.videos:
-        figures["real"] = compare(real(options.videos))
-    write_result("video-motion", figures, ["opencv-python-headless", "numpy"])
+        figures |= {"real": compare(real(options.videos)), "hard": compare(hard(options.videos))}
+    if options.videos and options.raft:
+        torch.set_num_threads(1)
+        check = partial(compute_reduced, open_flow(RaftFlow(weights=str(options.raft))))
+        figures["raft"] = {
+            "weights": {"file": options.raft.name, "sha256": checksum(options.raft)},
+            "real": compare(real(options.videos), check),
+            "hard": compare(hard(options.videos), check),
+        }
+    write_result("video-motion", figures, ["opencv-python-headless", "numpy", "torchvision"])
 
 
 def generated(each: int) -> Iterator[tuple[str, bool, list[Frame]]]:
@@ -99,7 +127,24 @@ def real(folder: Path) -> Iterator[tuple[str, bool, list[Frame]]]:
         yield f"{part.video} {part.start}-{part.end}: {part.shows}", part.keep, shown
 
 
-def compare(clips: Iterable[tuple[str, bool, list[Frame]]]) -> dict[str, Any]:
+def hard(folder: Path) -> Iterator[tuple[str, bool, list[Frame]]]:
+    """Yield two seconds of each of `HARD_MOVES` over a frame of each video, with and without an object."""
+    for name in sorted({part.video for part in STRETCHES}):
+        with Video((folder / name).open("rb")) as video:
+            still_hw3 = cv2.resize(next(video.frames(4)).pixels_hw3, (684, 384))
+        for (move, (pixels, factor, degrees)), has_object in product(HARD_MOVES.items(), (False, True)):
+            shown = []
+            for step in range(9):
+                view_23 = cv2.getRotationMatrix2D((342, 192), degrees * step, factor**step)
+                view_23[:, 2] -= (114 + pixels * (step - 4), 64)
+                frame_hw3 = cv2.warpAffine(still_hw3, view_23, (456, 256), borderMode=cv2.BORDER_REFLECT)
+                if has_object:
+                    frame_hw3[40 + 14 * step :][:48, 200:248] = 255 - still_hw3[150:198, 300:348]
+                shown.append(Frame(step * STEP, np.asarray(frame_hw3, np.uint8)))
+            yield f"{name}: {move}{', with an object' * has_object}", has_object, shown
+
+
+def compare(clips: Iterable[tuple[str, bool, list[Frame]]], check: Flow | None = None) -> dict[str, Any]:
     """Return each motion rule's accuracy and mistakes on the clips, and the CPU cost of measuring motion."""
     pairs = flows = 0
 
@@ -112,7 +157,7 @@ def compare(clips: Iterable[tuple[str, bool, list[Frame]]]) -> dict[str, Any]:
     count, filmed, seconds = 0, 0.0, 0.0
     for name, keep, shown in clips:
         start = time.process_time()
-        intervals = [asdict(interval) for interval in measure(shown, counted)]
+        intervals = [asdict(interval) for interval in measure(shown, counted, check)]
         seconds += time.process_time() - start
         count, filmed, pairs = count + 1, filmed + shown[-1].time - shown[0].time, pairs + len(shown) - 1
         clip = pa.Table.from_pylist([clip_measures(intervals)])
