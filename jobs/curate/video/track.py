@@ -58,6 +58,7 @@ TRACKS = pa.schema(
     [
         pa.field("source", pa.string(), nullable=False),
         ("intervals", INTERVALS),  # null, like the other columns, if the video is gone or forgotten
+        (CANDIDATES, pa.list_(pa.float64())),
         # JPEGs of the candidate frames.
         ("thumbnails", pa.list_(pa.binary())),
         ("flow", pa.binary()),  # JPEG: a frame of the liveliest interval, and its flow in colours
@@ -71,6 +72,9 @@ TRACKS = pa.schema(
         ),
     ]
 )
+
+_OPTIONAL = (CANDIDATES, FRAME_MEASURES, COMPARISONS)
+"""The columns that synthetic scenes lack."""
 
 
 def run(spec: JobSpec[TrackSettings], report: Reporter) -> Manifest:
@@ -93,15 +97,14 @@ def run(spec: JobSpec[TrackSettings], report: Reporter) -> Manifest:
     arguments = (output, spec.settings, spec.inference, forgotten)
     receipts = run_units(output, units, Tracker, report, resources, arguments=arguments, noun="clips")
     files = [file for receipt in receipts for file in receipt.files]
-    found = read_parts(
-        spec.output, files, pa.schema(map(TRACKS.field, ("source", "intervals", FRAME_MEASURES, COMPARISONS)))
-    )
+    found = read_parts(spec.output, files, pa.schema(map(TRACKS.field, ("source", "intervals", *_OPTIONAL))))
     assert found["source"].equals(kept["source"]), "some clips were not measured"
     taken_down = {source for receipt in receipts for source in receipt.metadata.get(REASON, ())}
     lost = zip(found["source"].to_pylist(), found["intervals"].is_null().to_pylist(), strict=True)
     reasons = [
         REASON if source in taken_down else UNAVAILABLE if is_lost else None for source, is_lost in lost
     ]
+    kept = kept.drop_columns(list({CANDIDATES} & {*kept.column_names}))
     for name in found.column_names[1:]:
         kept = kept.append_column(name, found[name])
     catalogue = reject(kept, reasons, [None] * len(kept))
@@ -132,7 +135,7 @@ class Tracker:
         rows = [self._row(clip, row.get(CANDIDATES)) for row, clip in track(clips)]
         changed = list_unread(unit.payload, (row["source"] for row in rows))
         rows += [{"source": source} for source in changed]
-        table = drop_empty_columns(pa.Table.from_pylist(rows, schema=TRACKS), [FRAME_MEASURES, COMPARISONS])
+        table = drop_empty_columns(pa.Table.from_pylist(rows, schema=TRACKS), _OPTIONAL)
         entry = self._output.publish_table(f"data/{unit.name}.motion.parquet", table)
         counts = Counts(total=unit.size, kept=unit.size - len(changed), errored=len(changed))
         metadata = {SOURCE_CHANGED: changed} if changed else {}
@@ -153,8 +156,13 @@ class Tracker:
 
         with open_video(clip) as video:
             intervals = measure(frames(), dis_flow, self._check)
-        row: dict[str, Any] = {"source": clip.source, "intervals": [asdict(one) for one in intervals]}
-        times = list_candidates(row | {CANDIDATES: candidates})
+        if candidates:
+            # In a damaged video, a seek may miss frames that decoding from the start has found.
+            candidates = [time for time in candidates if time in seen]
+            intervals = intervals if candidates else ()
+        row: dict[str, Any] = {"source": clip.source, CANDIDATES: candidates}
+        row["intervals"] = [asdict(interval) for interval in intervals]
+        times = list_candidates(row)
         measures = [pictures.measure(Image.fromarray(seen[time])) | {"time": time} for time in times]
         if self._forgotten and any(map(self._forgotten.has_copy, measures)):
             return {"source": clip.source, REASON: True}

@@ -129,6 +129,15 @@ def test_scores_and_block_lists_see_every_frame_of_the_document(curated, tmp_pat
     assert listed(files, [item.images["extracts"]() for item in items]) == [True, False]
 
 
+def test_a_candidate_that_cannot_be_decoded_again_is_left_out(curated, tmp_path):
+    unit = unit_of(curated, "sharp")
+    (clip,) = unit.payload.rows
+    clip["candidate_times"] = [0.0, 2.05, 4.0]
+    receipt = Tracker(Output(str(tmp_path)), curated["tracked"].settings)(unit)
+    (row,) = read_table(str(tmp_path / receipt.files[0].path)).to_pylist()
+    assert (row["candidate_times"], len(row["thumbnails"])) == ([0, 4], 2)
+
+
 def test_a_clip_that_shows_a_forgotten_image_stores_no_frame(curated, tmp_path):
     image = measure(Image.fromarray(shot(3)[0])) | {"sample_id": 1}
     forgotten = ForgottenImages(pa.Table.from_pylist([image], SCHEMA))
