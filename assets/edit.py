@@ -33,6 +33,7 @@ from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.manifest import read_table
+from nextscale.jobs.curate.edit.changes import COLUMNS, explain_excess_change
 from nextscale.jobs.curate.edit.rules import RULES
 from nextscale.jobs.curate.edit.settings import (
     TASKS,
@@ -51,6 +52,11 @@ from nextscale.jobs.sources.settings import PairsSource, Source, without_fetch
 from nextscale.jobs.vlm.settings import SPEED_ONLY, SourceText, VlmSettings
 
 _PAIR_CORRECTION = "several inputs of one edit are read, and so are instructions in sidecars and tables"
+_ALIGNMENT_CORRECTION = (
+    "images are aligned before they are compared, so that gentle edits of the whole image are kept, and "
+    "results that are only shifted, cropped or recompressed, or are another image, are rejected"
+)
+_TASK_CORRECTION = "instructions that ask for other tones, blur or a shift of the whole image get a task"
 
 DROPPED = "data/dropped.parquet"
 
@@ -116,6 +122,8 @@ def _source_assets(curation: EditCuration, source: Source, vlm: VlmSettings, lis
     # A VLM judge sees for itself how much has changed, so only the pixel-based judge needs this limit.
     max_changed = curation.max_changed if curation.judge == "measured" else None
     scores = score_assets("edit/scored", curation.scores, source, curation.limits.max_bytes)
+    read = add_correction(reader_version_fields(source, "3", "4"), source, "5", _PAIR_CORRECTION, PairsSource)
+    asked = vlm_asset_fields("3", vlm if "vlm" in (curation.judge, curation.tasks) else None)
     return [
         stage(
             "edit/scored",
@@ -123,9 +131,7 @@ def _source_assets(curation: EditCuration, source: Source, vlm: VlmSettings, lis
             (listed,),
             EditScoreSettings(source=source, limits=curation.limits),
             "Every pair, decoded and scored: how much changed, where, and how well the rest is preserved.",
-            **add_correction(
-                reader_version_fields(source, "3", "4"), source, "5", _PAIR_CORRECTION, PairsSource
-            ),
+            **add_correction(read, source, "6", _ALIGNMENT_CORRECTION),
         ),
         *scores,
         stage(
@@ -150,7 +156,7 @@ def _source_assets(curation: EditCuration, source: Source, vlm: VlmSettings, lis
             "Whether each edit follows its instruction, and which task it belongs to.",
             (UNIQUE_IDS, ANSWERED, JUDGED),
             thresholds={"judge": SPEED_ONLY, "tasks": SPEED_ONLY},
-            **vlm_asset_fields("3", vlm if "vlm" in (curation.judge, curation.tasks) else None),
+            **(asked | add_correction(asked, source, "5", _TASK_CORRECTION)),
         ),
         JobAsset(
             key="edit/subsets",
@@ -205,7 +211,7 @@ def _subsets(output: Published) -> Verdict:
     dropped = set(output.table(DROPPED)["subset"].to_pylist())
     judged: Counter[str] = Counter()
     bad: Counter[str] = Counter()
-    columns = ["subset", "status", "task", "judge", "changed", "follows", "score"]
+    columns = ["subset", "status", "task", "judge", "follows", "score", *COLUMNS]
     for folder in output.inputs["edit/judged"]:
         rows = read_table(storage.join(folder, CATALOGUE), columns).to_pylist()
         kept = [row for row in rows if row["status"] == "kept"]
@@ -229,12 +235,11 @@ def _is_bad(row: Row, settings: Any) -> bool:
     """Return whether a catalogue row describes a bad edit.
 
     An edit is bad if it does not follow its instruction, or if its score is too low. With the pixel-based
-    judge, it is also bad if its task is local but too many pixels have changed.
+    judge, it is also bad if it changes more than its task allows.
     """
-    is_local = TASKS.get(row["task"]) == "local"
-    asked = settings.max_changed is not None and row["judge"] == "measured" and is_local
-    everything = asked and row["changed"] > settings.max_changed
-    return not row["follows"] or row["score"] < settings.min_score or everything
+    is_limited = settings.max_changed is not None and row["judge"] == "measured"
+    is_excessive = is_limited and explain_excess_change(row, settings.max_changed) is not None
+    return not row["follows"] or row["score"] < settings.min_score or is_excessive
 
 
 def _no_bad(output: Published) -> Verdict:

@@ -28,7 +28,8 @@ DECLARED = {
     "t2i/fetched": LEDGER_SCHEMA.names,
     "understanding/read": read._SCHEMA.names,
     "understanding/checked": check.SCHEMA.names,
-    "edit/scored": set(edit_score.SCORES_SCHEMA.names) - {"before", "after"},
+    "edit/scored": {field.name for field in (*edit_score.SCORES_SCHEMA, *edit_score.COMPARISON_FIELDS)}
+    - {"before", "after"},
     "edit/judged": edit_judge.VERDICTS_SCHEMA.names,
     "video/scored": video_score.CROPPED_SCHEMA.names,
     "video/selected": [field.name for field in fields(motion.Interval)],

@@ -8,4 +8,7 @@ Read the stages in order. `score.py` measures each edit, `match.py` filters by s
 `audit.py` writes the good edits as documents, and `mix.py` balances the tasks. `synthetic.py` makes further
 edits from curated images, and `in_context.py` builds few-shot documents from the mix. Each stage's catalogue
 has a row for every edit that the stage received.
+
+Without a VLM, an edit is judged by its pixels: `pairs.py` and `comparison.py` measure the change, and
+`changes.py` decides whether it suits the task.
 """

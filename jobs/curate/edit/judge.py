@@ -98,7 +98,7 @@ class Judge:
         """Classify and judge the edits of one shard, and publish `data/<shard>.verdicts.parquet`."""
         transcript = Transcript(self._output, unit.name)
         tasks = self._tasks(unit.payload.rows, transcript)
-        replies = _ask(self._judge, self._settings.judge, self._questions(unit.payload), transcript)
+        replies = _ask(self._judge, self._settings.judge, self._questions(unit.payload, tasks), transcript)
         by_key = {format_id(row["sample_id"]): row for row in unit.payload.rows}
         rows = [self._row(by_key[reply.key], tasks[reply.key], reply) for reply in replies]
         changed = list_unread(unit.payload, (row["source"] for row in rows))
@@ -128,16 +128,19 @@ class Judge:
                 found[reply.key] = task_by_words(unknown[reply.key]) or OTHER, "words"
         return found
 
-    def _questions(self, part: ShardRows) -> Iterator[Question[EditVerdict]]:
+    def _questions(
+        self, part: ShardRows, tasks: dict[str, tuple[str, str]]
+    ) -> Iterator[Question[EditVerdict]]:
         measures = isinstance(self._settings.judge, SourceText)  # A model judges without the measurements.
         for row, record in read_again(part, self._settings.source, skip_changed=True):
+            key = format_id(row["sample_id"])
             yield Question(
-                format_id(row["sample_id"]),
+                key,
                 "edit_judge",
                 EditVerdict,
                 images=(record.inputs[row["compared"]], record.output or b""),
                 values={"instruction": row["instruction"]},
-                own=measured_verdict(row, record) if measures else None,
+                own=measured_verdict(row, record, tasks[key][0]) if measures else None,
                 max_pixels=max(w * h for w, h in zip(row["width"], row["height"], strict=True)),
             )
 

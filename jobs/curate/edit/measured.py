@@ -1,8 +1,8 @@
 """Judge edits without a model, from measurements and from the ground truth of synthetic scenes.
 
 If the ground truth is known, both images are checked against what they must show before and after the edit.
-Any other edit fails only if nothing changed. Otherwise it counts as following its instruction, with the
-lowest score of a good edit. A later stage limits how much of the image may change.
+Any other edit fails only if it has no change of a kind that its task could ask for. Otherwise it counts as
+following its instruction, with the lowest score of a good edit. A later stage limits how much may change.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from nextscale.jobs.curate.edit.changes import explain_missing_change
 from nextscale.jobs.curate.edit.settings import TASKS
 from nextscale.jobs.curate.oracle import Truth, oracle
 from nextscale.jobs.media.images import DecodeError, decode
@@ -23,17 +24,18 @@ BEST, GOOD = 10, 7
 """The top score, and the lowest score of a good edit, on the scale of the prompt `edit_judge`."""
 
 
-def measured_verdict(row: dict[str, Any], record: EditRecord) -> EditVerdict:
+def measured_verdict(row: dict[str, Any], record: EditRecord, task: str = "other") -> EditVerdict:
     """Judge an edit without a model, from its ground truth if it has one, or else from its measured change.
 
     Args:
         row: the edit's row in the catalogue of edit/scored.
         record: the edit's record, with its images.
+        task: the edit's task, or `other` if it is unknown.
     """
     expected = _parse_before_and_after(row["truth"])
     if expected is None:
-        if row["changed"] == 0:
-            return EditVerdict(reason="Nothing has changed.", score=0, follows=False)
+        if missing := explain_missing_change(row, task):
+            return EditVerdict(reason=missing, score=0, follows=False)
         return EditVerdict(reason="Nothing that was measured speaks against it.", score=GOOD, follows=True)
     assert record.output is not None
     compared = row["compared"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pyarrow as pa
 
+from nextscale.jobs.curate.edit.changes import COLUMNS, measure_change
 from nextscale.jobs.curate.rules import Rule
 from nextscale.jobs.media.words import letters
 
@@ -41,13 +42,19 @@ def size_difference(edits: pa.Table) -> list[float]:
     ]
 
 
+def changed_fraction(edits: pa.Table) -> list[float]:
+    """Return, for each edit, the fraction of pixels that changed, as `measure_change` counts them."""
+    columns = [name for name in COLUMNS if name in edits.column_names]
+    return [measure_change(row) for row in edits.select(columns).to_pylist()]
+
+
 RULES = (
     Rule("no_instruction", "min_characters", instruction_letters, "letters of the instruction"),
     Rule("instruction_long", "max_characters", instruction_length, "characters of the instruction"),
     Rule("small", "min_side", shortest_side, "pixels of the shortest side of any image"),
     Rule("size_mismatch", "max_aspect_difference", aspect_difference, "difference of the aspect ratios"),
     Rule("size_mismatch", "max_size_difference", size_difference, "difference of the sides"),
-    Rule("unchanged", "min_changed", "changed", "share of the pixels that changed visibly"),
+    Rule("unchanged", "min_changed", changed_fraction, "share of the pixels that changed by more than noise"),
 )
 """The edit filter rules, in the order in which they are applied. The first broken rule is the reason."""
 

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from dataclasses import asdict
+from dataclasses import asdict, fields
 from typing import Any, Final
 
+import cv2
 import pyarrow as pa
+from PIL import Image
 
 from nextscale.infra.catalogue import MEASURED_FIELDS, count_rows
 from nextscale.infra.document import sample_id
@@ -19,6 +21,8 @@ from nextscale.infra.manifest import Manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.catalogue import kept_rows, quantiles
+from nextscale.jobs.curate.edit.comparison import Comparison, compare_images
+from nextscale.jobs.curate.edit.measured import MEASURED, judged_by
 from nextscale.jobs.curate.edit.pairs import measure_pair, thumbnail, working_copy
 from nextscale.jobs.curate.edit.settings import EditLimits, EditScoreSettings
 from nextscale.jobs.curate.stages import Measures, measure
@@ -58,6 +62,9 @@ SCORES_SCHEMA = pa.schema(
 )
 """The schema of the edit measures, one row per record. `reason` comes from the source or from decoding."""
 
+COMPARISON_FIELDS = tuple(pa.field(field.name, pa.float64()) for field in fields(Comparison))
+"""The further columns of edits without a ground truth. Synthetic scenes are judged by their truth instead."""
+
 THUMBNAILS = ("before", "after")
 
 
@@ -70,6 +77,7 @@ def run(spec: JobSpec[EditScoreSettings], report: Reporter) -> Manifest:
         lambda record, shard: score_row(record, shard, limits),
         SCORES_SCHEMA,
         THUMBNAILS,
+        optional=COMPARISON_FIELDS,
     )
     catalogue, files = measure(spec, report, measures, "edits")
     kept = kept_rows(catalogue)
@@ -82,7 +90,7 @@ def run(spec: JobSpec[EditScoreSettings], report: Reporter) -> Manifest:
 
 
 def score_row(record: EditRecord, shard: Shard, limits: EditLimits) -> dict[str, Any]:
-    """Decode and measure an edit, and return its row in `SCORES_SCHEMA`.
+    """Decode and measure an edit, and return its row, with `SCORES_SCHEMA` and `COMPARISON_FIELDS`.
 
     The row of an unusable record has a reason and no measures.
     """
@@ -100,7 +108,9 @@ def score_row(record: EditRecord, shard: Shard, limits: EditLimits) -> dict[str,
         "instruction": instruction,
         "truth": record.truth,
     }
-    return row if record.reason is not None else row | _score_pictures(pictures, limits)
+    if record.reason is not None:
+        return row
+    return row | _score_pictures(pictures, limits, should_align=judged_by(record.truth) == MEASURED)
 
 
 def edit_id(instruction: str, pictures: list[bytes], source: str) -> int:
@@ -108,7 +118,7 @@ def edit_id(instruction: str, pictures: list[bytes], source: str) -> int:
     return sample_id(FAMILY, [instruction.encode(), *(pictures or [b"", source.encode()])])
 
 
-def _score_pictures(pictures: list[bytes], limits: EditLimits) -> dict[str, Any]:
+def _score_pictures(pictures: list[bytes], limits: EditLimits, should_align: bool) -> dict[str, Any]:
     """Decode an edit's images, of which the last is the result, and return their measures.
 
     If the images exceed a limit or cannot be decoded, the returned columns have a rejection reason instead.
@@ -144,6 +154,20 @@ def _score_pictures(pictures: list[bytes], limits: EditLimits) -> dict[str, Any]
         "height": [height for _, height in sizes],
         "compared": compared,
         **asdict(measure_pair(copies[compared], copies[-1])),
+        **(_compare_aligned(copies, compared) if should_align else {}),
         "before": thumbnail(copies[compared]),
         "after": thumbnail(copies[-1]),
     }
+
+
+def _compare_aligned(copies: list[Image.Image], compared: int) -> dict[str, Any]:
+    """Compare the result, which is the last image, with the input `compared`, and return the columns.
+
+    The edge agreement is the best of all inputs, because the compared input may only show a style or an
+    object, while the result follows another input.
+    """
+    cv2.setNumThreads(1)  # One thread makes sums deterministic, and uses one core per worker.
+    comparisons = [compare_images(one, copies[-1]) for one in copies[:-1]]
+    agreements = [one.edge_agreement for one in comparisons if one.edge_agreement is not None]
+    best = max(agreements) if len(agreements) == len(comparisons) else None
+    return asdict(comparisons[compared]) | {"edge_agreement": best}

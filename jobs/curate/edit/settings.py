@@ -106,7 +106,9 @@ class EditFilters(Section):
     max_size_difference: float | None = Field(default=0.0, ge=0)
     """Maximum relative change of width or height in the edit. Null: only the aspect ratio is checked."""
     min_changed: float = Field(default=0.0002, ge=0, le=1)
-    """Minimum fraction of pixels that must change visibly. Below it, an edit is rejected as unchanged."""
+    """Minimum fraction of pixels that must change visibly. Below it, an edit is rejected as unchanged. A
+    gentle change of the whole image counts as all pixels, and the noise of compression does not count.
+    """
 
 
 class EditCuration(Section):
@@ -118,8 +120,8 @@ class EditCuration(Section):
     """Further named scores for the source's edits, either built in or plug-ins (docs/extending.md)."""
     judge: Literal["measured", "vlm"] = "measured"
     """The method that judges whether an edit follows its instruction. `measured`: no model is used; edits of
-    synthetic scenes are checked against their ground truth, and other local edits against `max_changed`.
-    `vlm`: the model in the section `vlm`.
+    synthetic scenes are checked against their ground truth, and other edits by whether their change suits
+    their task. `vlm`: the model in the section `vlm`.
     """
     tasks: Literal["words", "vlm"] = "words"
     """The method that classifies an edit's task if the source gives none. `words`: keywords in the
@@ -127,7 +129,8 @@ class EditCuration(Section):
     """
     max_changed: float = Field(default=0.9, ge=0, le=1)
     """The maximum fraction of pixels that a local edit may change visibly before it counts as bad. It applies
-    only with `judge: measured`, to edits without ground truth.
+    only with `judge: measured`, to edits without ground truth. With 1, a result may also be another image,
+    or be framed differently, whatever its task.
     """
     min_score: int = Field(default=7, ge=0, le=10)
     """The lowest judge's score, from 0 to 10, of a good edit. An edit is also bad if the judge says that it

@@ -19,8 +19,9 @@ from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, rejected_before
+from nextscale.jobs.curate.edit.changes import COLUMNS, explain_excess_change
 from nextscale.jobs.curate.edit.measured import MEASURED
-from nextscale.jobs.curate.edit.settings import TASKS, EditSubsetSettings
+from nextscale.jobs.curate.edit.settings import EditSubsetSettings
 from nextscale.jobs.curate.edit.show import show_audit
 
 DROPPED = "data/dropped.parquet"
@@ -80,8 +81,8 @@ def wilson(bad: int, judged: int) -> tuple[float, float]:
 def why_bad(judged: pa.Table, min_score: int, max_changed: float | None) -> list[str | None]:
     """Return, for each edit, a text that explains why it is bad, or None if it is good.
 
-    An edit is bad if its judge says that it does not follow its instruction, or scores it too low. A local
-    edit that was judged without a model or a ground truth is also bad if almost everything changed.
+    An edit is bad if its judge says that it does not follow its instruction, or scores it too low. An edit
+    that was judged without a model or a ground truth is also bad if it changes more than its task allows.
 
     Args:
         judged: the kept rows of edit/judged.
@@ -90,13 +91,12 @@ def why_bad(judged: pa.Table, min_score: int, max_changed: float | None) -> list
             model judged the edits, because the model saw the images.
     """
     found: list[str | None] = []
-    for row in judged.select(["task", "judge", "changed", "follows", "score", "verdict"]).to_pylist():
-        unseen = max_changed is not None and row["judge"] == MEASURED
+    measures = [name for name in COLUMNS if name in judged.column_names]
+    for row in judged.select(["task", "judge", "follows", "score", "verdict", *measures]).to_pylist():
         if not row["follows"] or row["score"] < min_score:
             found.append(f"{row['score']} of 10: {row['verdict']}")
-        elif unseen and TASKS.get(row["task"]) == "local" and row["changed"] > max_changed:
-            share = f"{row['changed']:.0%} of the pixels have changed"
-            found.append(f"{share}, and {row['task']} is a local edit")
+        elif max_changed is not None and row["judge"] == MEASURED:
+            found.append(explain_excess_change(row, max_changed))
         else:
             found.append(None)
     return found

@@ -10,6 +10,7 @@ The rules are tried in order and the first match wins. If none matches, the task
 5.  A change that ends in a size is `resize`, and a change that ends in a colour or material is `recolour`.
     A new position, pose or expression is `move`. "Replace", "turn .. into" and "change .. to" are `replace`.
 6.  Otherwise the verb decides: `remove`, then `add`.
+7.  Failing that, a change of tone ("more contrast") is `lighting`, and one of detail ("sharpen") is `style`.
 
 Verbs that are also nouns (a mirror, a pan) count only at the beginning of the instruction.
 """
@@ -41,7 +42,17 @@ _TIMES = (
     "night(?:time)?|day(?:time|light)|sunset|sunrise|dusk|dawn|golden hour|moonlight|winter|summer|autumn|"
     "spring|rainy|snowy|foggy|sunny|cloudy|stormy"
 )
+_TONES = (
+    r"warm\w*|cool\w*|cold\w*|contrast\w*|(?:de|over)?saturat\w*|vivid|vibran\w*|muted|tones?|tint\w*|hues?|"
+    r"white balance|temperature|colou?r cast|grad(?:e|ing)|gamma|vignett\w*|shadows|highlights|lighter"
+)
+_DETAILS = (
+    r"(?:de|un)?blur\w*|(?:un)?sharp\w*|soft(?:en\w*|er)|smooth\w*|crisp\w*|(?:de|re)?focus\w*|(?:de)?nois\w*|"
+    r"grain\w*|pixelat\w*|art[ie]facts?|upscale"
+)
 _GROUND = "(?:background|backdrop)"
+_WHOLE_IMAGE = "(?:everything|the (?:whole |entire )?(?:image|photo|picture|view|scene))"
+_FINISHES = "(?:tone|tint|cast|look|feel|vignette)"
 _CHANGE = "change|make|turn|paint|colou?r|recolou?r|alter|convert|set|transform"
 _BETWEEN = r"(?:(?!in\b|from\b|on\b|of\b|to\b)[\w']+\s+)*"
 _POLITELY = r"^\W*(?:(?:please|can|could|will|would|you|someone|anyone|somebody|anybody|just|now)\W+)*"
@@ -53,9 +64,29 @@ def task_by_words(instruction: str) -> EditTask | None:
     return next((task for task, pattern in _RULES if pattern.search(instruction)), None)
 
 
+def mentions_tone(instruction: str) -> bool:
+    """Return whether an English instruction may ask for other colours or light in the whole image."""
+    return _TONE_WORDS.search(instruction) is not None
+
+
+def mentions_detail(instruction: str) -> bool:
+    """Return whether an English instruction may ask for more or less fine detail, as blurring does."""
+    return _DETAIL_WORDS.search(instruction) is not None
+
+
+def mentions_framing(instruction: str) -> bool:
+    """Return whether an English instruction may ask to move the whole image, as adding a border does."""
+    return _FRAMING_WORDS.search(instruction) is not None
+
+
+def _compile_words(*choices: str) -> re.Pattern[str]:
+    """Compile a pattern that finds any of the given patterns as whole words, ignoring case."""
+    return re.compile(rf"\b(?:{'|'.join(choices)})(?!\w)", re.IGNORECASE)
+
+
 def _rule(task: EditTask, *choices: str) -> Rule:
     """Build a rule that assigns `task` if any of the patterns occurs as whole words, ignoring case."""
-    return task, re.compile(rf"\b(?:{'|'.join(choices)})(?!\w)", re.IGNORECASE)
+    return task, _compile_words(*choices)
 
 
 def _leading_rule(task: EditTask, *verbs: str) -> Rule:
@@ -72,6 +103,20 @@ def _angle_rule(task: EditTask, *choices: str) -> Rule:
     return task, re.compile(rf"(?!{placed})^.*\b(?:{'|'.join(choices)})(?!\w)", re.IGNORECASE)
 
 
+_TONE_WORDS = _compile_words(
+    _TONES,
+    r"colou?r\w*|light(?:ing)?|bright\w*|dark\w*|glow|haz[ey]|fog|mist|fad(?:e|ed)|matte|filter|effect",
+    "mood|atmosphere|ambi[ae]nce|feel|vibe|look",
+)
+_DETAIL_WORDS = _compile_words(
+    _DETAILS, r"soft|bokeh|details?|clarity|clearer|quality|resolution|enhance|restore|painting|posteri[sz]e"
+)
+_FRAMING_WORDS = _compile_words(
+    r"zoom\w*|(?:un)?crop\w*|rotat\w*|flip\w*|mirrored|straighten|close[- ]?up|closer|perspective|angle",
+    "(?:re)?cent(?:re|er) (?:the|it)",
+    r"borders?|(?<!the )frame|margins?|pad(?:ding)?|bars|letterbox\w*|extend|expand|outpaint",
+)
+
 _RULES: tuple[Rule, ...] = (
     _rule("text", "write", "rewrite", "spell", "misspell", "texts?", "words?", "letters", "lettering"),
     _rule("text", "captions?", "subtitles?", "inscription", "slogan", "watermark", "typo", "font"),
@@ -87,6 +132,8 @@ _RULES: tuple[Rule, ...] = (
         "negative of",
         "all (?:the )?colou?rs?",
     ),
+    _leading_rule("style", rf"(?:turn|convert|transform) {_WHOLE_IMAGE} into an?"),
+    _rule("style", rf"(?:give|add|apply)\b.*\b(?:{_MANNERS}) {_FINISHES}"),
     _rule("style", "only (?:the )?outlines?", "(?:draw|show) (?:the )?outlines"),
     _rule(
         "background",
@@ -96,8 +143,10 @@ _RULES: tuple[Rule, ...] = (
         rf"(?:place|put|move|set)\b.*\b(?:against|in front of) (?:a|an|the) .*{_GROUND}",
     ),
     _rule("zoom", "zoom", "close[- ]?up", "closer (?:look|view|shot)", "camera (?:closer|nearer)"),
+    _rule("zoom", rf"enlarge the (?:(?:middle|cent(?:re|er)|top|bottom|left|right|corner) ?)+{_END}"),
     _rule("zoom", "from (?:further|farther|nearer)"),
     _leading_rule("viewpoint", "rotate", "flip", "mirror", "crop", "tilt", "pan"),
+    _leading_rule("viewpoint", rf"(?:shift|move|slide) {_WHOLE_IMAGE}(?= (?!of|on|in|from))"),
     _angle_rule("viewpoint", "mirrored", "upside down", "left and right"),
     _angle_rule("viewpoint", r"(?:turn|spin)\b.*\b(?:degrees|clockwise|counterclockwise)"),
     _angle_rule("viewpoint", "viewpoint", "camera (?:angle|position)", "move the camera", "perspective"),
@@ -107,6 +156,7 @@ _RULES: tuple[Rule, ...] = (
     _rule("lighting", "lighting", "brightness", "exposure", r"illuminat\w*", "relight", "brighten", "darken"),
     _leading_rule("lighting", "dim", "fade"),
     _rule("lighting", "lighten", "brighter", "darker", "(?:over|under)exposed", rf"make\b.*\bdim{_END}"),
+    _rule("lighting", rf"(?:give (?:it|{_WHOLE_IMAGE})|add|apply) an? (?:[\w-]+ ){{0,3}}{_FINISHES}{_END}"),
     _rule("lighting", "(?:twice|half) as bright"),
     _rule("lighting", rf"(?:make|turn|change|set|into|to|at|look like|during)\b.*\b(?:{_TIMES}){_END}"),
     _rule("resize", rf"(?:make|change|turn|set)\b.*\b(?:{_SIZES}){_END}"),
@@ -138,4 +188,6 @@ _RULES: tuple[Rule, ...] = (
     _rule("remove", r"(?:take|cut|crop|edit|photoshop)\b.*\b(?:away|out|off)"),
     _rule("add", "add", "insert", "put", "place", "include", "give", "draw", "attach", "introduce", "plant"),
     _rule("add", "hang", "wear(?:ing)?", "let there be"),
+    _rule("lighting", _TONES),
+    _rule("style", _DETAILS),
 )

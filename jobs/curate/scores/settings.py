@@ -46,7 +46,8 @@ _TAKEN = {
     "camera camera_kind magnitude direction_variance frames frame_measures short plain unclear static",
     "edit": "instruction source_task picture_bytes format width height compared changed left top right "
     "bottom ssim psnr hash_distance before after judge follows score verdict task task_by maker made_by "
-    "no_instruction instruction_long small size_mismatch unchanged",
+    "no_instruction instruction_long small size_mismatch unchanged "
+    "frame_shift content_change tone_change detail_ratio edge_agreement",
     "understanding": "pictures turns characters opening task question answer small long",
     "text": "opening characters words word_length symbols alphabetic stop_words bullet_lines ellipsis_lines "
     "repeated_lines top_phrase signature drop short long few_words not_words no_stop_words "

@@ -137,6 +137,25 @@ def test_what_is_a_noun_too_counts_as_the_leading_verb_only(text: str, task: str
 
 
 @pytest.mark.parametrize(
+    ("text", "task"),
+    [
+        ("Increase the contrast", "lighting"),
+        ("Give it a cooler tone", "lighting"),
+        ("Give the picture a sepia tone", "style"),
+        ("Sharpen the photo", "style"),
+        ("Turn the photo into a poster", "style"),
+        ("Move everything to the left", "viewpoint"),
+        ("Enlarge the top left", "zoom"),
+        ("Add a warm blanket", "add"),
+        ("Move the picture on the wall to the left", "move"),
+        ("Enlarge the left window", "resize"),
+    ],
+)
+def test_a_change_of_the_whole_image_is_no_local_edit(text: str, task: str) -> None:
+    assert task_by_words(text) == task
+
+
+@pytest.mark.parametrize(
     "text", ["", "Cheers!", "Beautiful day at the lake", "ein Hut", "请加一顶帽子", "!" * 2000]
 )
 def test_what_asks_for_nothing_has_no_task(text: str) -> None:
