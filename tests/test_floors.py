@@ -25,6 +25,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "infra",
         "jobs.*.rules",
         "jobs.*.settings",
+        "jobs.curate.edit.changes",
         "jobs.curate.forgotten",
         "jobs.curate.pictures.thresholds",
         "jobs.curate.scores.builtin_settings",

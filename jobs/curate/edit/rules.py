@@ -54,7 +54,7 @@ RULES = (
     Rule("small", "min_side", shortest_side, "pixels of the shortest side of any image"),
     Rule("size_mismatch", "max_aspect_difference", aspect_difference, "difference of the aspect ratios"),
     Rule("size_mismatch", "max_size_difference", size_difference, "difference of the sides"),
-    Rule("unchanged", "min_changed", changed_fraction, "share of the pixels that changed by more than noise"),
+    Rule("unchanged", "min_changed", changed_fraction, "share of the pixels that changed visibly"),
 )
 """The edit filter rules, in the order in which they are applied. The first broken rule is the reason."""
 
