@@ -7,7 +7,8 @@
 #
 # It is meant for a cluster (`ray_address`) with data in a bucket. Copy this file, and fill in your own
 # addresses. The learning rates and the numbers of tokens and documents come from Table 2. Where the paper leaves
-# a setting open, our choice is marked with `ours`. Numbers such as (6.4) are sections of the paper.
+# a setting open, or we depart from it, our choice is marked with `ours`; docs/paper-notes.md#data has the reasons.
+# Numbers such as (6.4) are sections of the paper.
 
 format: 3
 name: paper-7b
@@ -16,7 +17,7 @@ launcher: ray_jobs
 ray_address: http://127.0.0.1:8265
 device: cuda
 
-# Published datasets that the paper names, in the formats in which their authors distribute them (5.1 to 5.5).
+# Published datasets, mostly named by the paper, in the formats in which their authors distribute them (5.1 to 5.5).
 sources:
   t2i:
     kind: mix
@@ -26,16 +27,20 @@ sources:
         uri: s3://data/megalith-10m
         fetch: &fetch {respect_robots: true}   # add `blocked_domains: FILE` if you have such a list
       common_catalog: {kind: common_catalog, uri: s3://data/commoncatalog-cc-by}
-      relaion: {kind: relaion, uri: s3://data/relaion, fetch: *fetch}
-  understanding: {kind: llava_onevision, uri: s3://data/llava-onevision}
+      relaion: {kind: relaion, uri: s3://data/relaion, fetch: *fetch}   # ours, for the unnamed open datasets and the in-house gallery
+  understanding: {kind: llava_onevision, uri: s3://data/llava-onevision}   # ours: 5.1 names no dataset
   edit:
     kind: mix
     parts:
       uniworld: {kind: uniworld, uri: s3://data/uniworld-v1}
       realedit: {kind: realedit, uri: s3://data/realedit}   # download its images first: see docs/sources.md
       sharegpt4o: {kind: sharegpt4o, uri: s3://data/sharegpt-4o-image}
-  subject: {kind: omnicorpus, uri: s3://data/omnicorpus-cc, fetch: *fetch}
-  video: {kind: koala, uri: s3://data/koala-36m}
+  subject: {kind: omnicorpus, uri: s3://data/omnicorpus-cc, fetch: *fetch}   # ours: 5.3.2 names no dataset
+  video:                              # ours: without the interleaved web pages of OmniCorpus-CC
+    kind: mix
+    parts:
+      koala: {kind: koala, uri: s3://data/koala-36m}
+      omnicorpus_yt: {kind: omnicorpus_yt, uri: s3://data/omnicorpus-yt}
   text:
     kind: mix
     parts:
@@ -48,29 +53,38 @@ sources:
 expected:
   t2i: {count: 2e9, kilobytes: 100, megapixels: 0.5, text_tokens: 150}
   understanding: {count: 4e6}
-  edit: {count: 25e6, kilobytes: 400, megapixels: 2}
+  edit: {count: 20e6, kilobytes: 400, megapixels: 2}
   subject: {count: 1e7}
   video: {count: 5e8, kilobytes: 200, megapixels: 30}    # counts clips; the kilobytes cover only the frames that are kept
   text: {count: 8e8, kilobytes: 4, megapixels: 0, text_tokens: 900}
 
 curation:
   redact: {}                          # ours: e-mail addresses and phone numbers are removed from all texts
-  understanding:
+  understanding:                      # ours: the default fractions of rewritten captions and knowledge questions, and OCR
     scores: &safety                   # ours: docs/safety.md
       unsafe: {target: "builtin:unsafe", gpus: 0.25}
       watermark: {target: "builtin:watermark", max: 0.94, gpus: 0.25}
       # blocked: {target: "builtin:hashes", options: {path: FILE}}
       # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`, also for text: docs/safety.md#decontamination
       # foreign: {target: "builtin:language", options: {allow: [en, zh]}}
-  edit: {scores: *safety}
-  subject: {scores: *safety}
-  video: {scores: *safety}
+  edit:                               # 5.3.1; ours: tasks come from keywords, and have equal weights
+    scores: *safety
+    judge: vlm                        # ours: its verdicts also replace the manual search for subsets with over 5% bad edits
+    synthetic: {per_picture: 0.002}   # ours: about 4M edits, made by image filters and compositing
+  subject:                            # 5.3.2: the VLM confirms each pair
+    scores: *safety
+    min_similarity: auto              # ours: SigLIP 2 proposes the pairs. The thresholds were measured for SigLIP only
+    max_similarity: auto
+  video:                              # 5.4; the limits on Koala's scores and the two halved classes are the defaults
+    scores: *safety                   # ours: long clips are split, not discarded; captions decide the classes, not SigLIP
+    flow: {kind: raft, model: large}  # the size is ours
+    motion: {mode: paper}             # the thresholds are ours; docs/curation.md#videos compares this rule with our own
   t2i:
-    filters: {min_side: 256}
+    filters: {min_side: 256}          # ours, like the other heuristic filters and the aesthetic model
     scores:
       <<: *safety
       unlicensed: {target: "builtin:licence"}   # rejects nothing; records each licence, so that a stage can select by it
-    similar_across_drops: true        # searches all drops for duplicates, by hash and by embedding
+    similar_across_drops: true        # ours: searches all drops for duplicates, by hash and by embedding
     embedding: {encoder: {kind: open_clip}, aesthetic: {kind: laion, weights: ./sac+logos+ava1-l14-linearMSE.pth}}
     selection: {min_aesthetic: 5, min_similarity: auto}   # ours
     topics:                           # zero-shot (5.2), on two levels (Figure 14); the taxonomy is ours
@@ -110,11 +124,12 @@ curation:
           illustrations: [a cartoon, an anime character, a 3D rendering]
           graphics: [a logo, a poster, a pattern]
           documents: [a page of text, a chart, a screenshot, a map]
-    balance: {max_share: 0.3}         # ours
+    balance: {max_share: 0.3}         # ours: for all sources, not only the imbalanced ones
     captions: {by: vlm}               # all images are captioned by a model
-  thinking: {share: 0.0005}         # about 1M triplets of instruction, reasoning and image (6.4)
+  text: {}                            # ours: the default quality filters and deduplication
+  thinking: {share: 0.0005}           # about 1M triplets of instruction, reasoning and image (6.4)
 
-vlm: {kind: openai, base_url: "http://127.0.0.1:8000/v1", model: Qwen/Qwen2.5-VL-7B-Instruct}
+vlm: {kind: openai, base_url: "http://127.0.0.1:8000/v1", model: Qwen/Qwen2.5-VL-7B-Instruct}   # ours, with all prompts
 
 levels:
   "256": {schedule: table14, scales: 12}
@@ -198,7 +213,7 @@ stages:
     mixture: {text: 0.336, t2i: 0.461, edit: 0.152, subject: 0.051}                  # 47, 9, 1.5 + 0.5
     select:
       text: *prose
-      t2i: {min_aesthetic: 6}          # the images with the best aesthetic scores; the threshold is ours
+      t2i: {min_aesthetic: 6}          # the images with the best aesthetic scores; ours: the threshold, and no synthetic images (5.2)
     tokens: 0.2e12
     learning_rate: 5e-5
     scale_reweight: 0.9

@@ -1,4 +1,4 @@
-"""The recipe `paper-7b` against Table 2 of the paper."""
+"""The recipe `paper-7b` against Table 2 and section 5 of the paper."""
 
 from __future__ import annotations
 
@@ -44,6 +44,16 @@ def test_it_has_the_stages_of_the_table(recipe: Recipe) -> None:
         assert stage.dialogue == (name == "sft")
         assert (stage.trainable == "new") == (name == "alignment")
         assert stage.scale_reweight == (0.9 if level != "256" else 0)
+
+
+def test_it_curates_as_section_5_says(recipe: Recipe) -> None:
+    edit, subject, video = recipe.curation.edit, recipe.curation.subject, recipe.curation.video
+    assert (edit.judge, edit.max_bad, edit.filters.max_size_difference) == ("vlm", 0.05, 0)
+    assert edit.synthetic is not None
+    assert (subject.min_similarity, subject.max_similarity) == ("auto", "auto")
+    assert (video.flow.kind, video.motion.mode) == ("raft", "paper")
+    assert video.source_scores.model_dump() == {"min_aesthetic": 4.3, "min_clarity": 0.7, "min_motion": 4}
+    assert [one.keep for one in video.classes.values()] == [0.5, 0.5]
 
 
 def test_reasoning_is_a_short_branch_off_the_table(recipe: Recipe) -> None:
