@@ -84,7 +84,7 @@ def test_a_home_that_began_with_the_papers_recipe_keeps_its_fingerprints(tmp_pat
 def test_so_does_one_that_changed_a_key_which_the_recipe_has_changed_too(tmp_path, own):
     off = ("across_drops=false", "similar_across_drops=false", "selection.min_similarity=null", own)
     settings = ["tokens.only_used=false", *(f"curation.t2i.{x}" for x in off)]
-    before = store_without_layers(tmp_path, "paper-7b", settings)
+    before = store_without_layers(tmp_path, SHIPPED / "format-2" / "paper-7b.yaml", settings)
     assert draft(str(tmp_path), "paper-7b", [f"curation.t2i.{own}"]).recipe == before
 
 
