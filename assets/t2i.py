@@ -61,6 +61,11 @@ COMPARED = 128
 _COMPARED_DROPS = 16
 """The maximum number of earlier drops that the duplicate check reads, evenly spaced from the latest back."""
 
+_COPIES_CORRECTION = (
+    "mirrored, cropped and framed copies are found, if you run with "
+    "`--set curation.t2i.altered_copies=across_drops`"
+)
+
 TOLERANCE = 0.02
 """The tolerance of the topic balance check, as a fraction of each topic's quota of images.
 
@@ -108,11 +113,17 @@ def _filter_assets(recipe: Recipe, source: Source, captions: Captions | None, li
             "t2i/filtered",
             "curate.t2i.filter",
             ("t2i/scored", *(one.key for one in scores)),
-            FilterSettings(filters=limits, duplicates=curation.duplicates, captions=captions, scores=bounds),
+            FilterSettings(
+                filters=limits,
+                duplicates=curation.duplicates,
+                captions=captions,
+                scores=bounds,
+                altered_copies=curation.altered_copies is not None,
+            ),
             "Images that pass every quality threshold, without exact or near duplicates.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), DUPLICATES),
-            version="2",
             only_decides=True,
+            **add_correction({"version": "2"}, source, "3", _COPIES_CORRECTION),
         ),
     ]
 
@@ -213,6 +224,7 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
                 duplicates=curation.duplicates,
                 captions=None if captioner else captions,
                 min_similarity=curation.selection.min_similarity if curation.similar_across_drops else None,
+                altered_copies=curation.across_drops and curation.altered_copies == "across_drops",
             ),
             "Images deduplicated against earlier drops.",
             (UNIQUE_IDS, EARLIER_COPIES),

@@ -19,6 +19,7 @@ from nextscale.assets.home.forgotten import Forgotten, read_forgotten
 from nextscale.assets.home.forgotten_images import SCORED, read_all_signatures, signatures_of
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
+from nextscale.assets.lineage.altered_copies import find_altered_copies
 from nextscale.assets.lineage.ancestry import Fate, ascend, descend
 from nextscale.assets.lineage.checkpoints import TRAINING
 from nextscale.assets.lineage.home import CATALOGUE, Home, catalogue_rows, is_first
@@ -42,7 +43,7 @@ class Copy:
     sample_id: str
     record: str
     equal: bool
-    """Whether the copy has identical bytes. If not, curation found it to be a near or semantic duplicate."""
+    """Whether the copy has identical bytes. If not, it is a near, altered or semantic duplicate."""
     status: str
     reason: str | None
 
@@ -143,8 +144,9 @@ def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
 def find_copies(home: Home, plan: RecordTrace, forgotten: Collection[str]) -> list[Copy]:
     """Return the duplicates of the forgotten records that will remain, so that the user can review them.
 
-    These are the samples that curation rejected as semantic duplicates of the records, or kept in their
-    place. They also include copies of records that are not single images.
+    These are the records' mirrored, cropped and framed copies, and the samples that curation rejected as
+    semantic duplicates of the records, or kept in their place. They also include copies of records that are
+    not single images.
 
     Args:
         home: the finished outputs.
@@ -154,6 +156,7 @@ def find_copies(home: Home, plan: RecordTrace, forgotten: Collection[str]) -> li
     own = {fate.row["source"] for fate in plan.fates}
     hashes = {fate.row["sha256"] for fate in plan.fates if fate.row.get("sha256")}
     related = {fate.row[name] for fate in plan.fates for name in _RELATED if fate.row.get(name) is not None}
+    related |= find_altered_copies(home, {fate.row["sample_id"] for fate in plan.fates if _is_image(fate)})
     found: dict[str, Row] = {}
     asked: set[int] = set()
     # Repeat the search, because a copy may itself have been rejected as a duplicate of a record in an earlier

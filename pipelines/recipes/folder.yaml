@@ -45,6 +45,7 @@ curation:
     duplicates:
       max_distance: 10
       max_colour_difference: 24
+    altered_copies: across_drops # also rejects mirrored, cropped and framed copies; null keeps them
     # Semantic deduplication and aesthetic filtering, with published models:
     # embedding:
     #   encoder: {kind: transformers, model: google/siglip-base-patch16-224}   # also used for subject pairs

@@ -18,6 +18,7 @@ sources:
 curation:
   t2i:
     filters: {min_side: 64, max_border: 1, max_frame: 1}   # a clear sky is no border
+    altered_copies: across_drops   # rejects mirrored, cropped and framed copies; null keeps them
     captions:
       fallback: "{folder} photo"   # roses/1.jpg without a caption gets "roses photo"
     main_subject: {}   # crop each photo to its subject; null keeps it whole

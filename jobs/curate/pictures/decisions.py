@@ -10,8 +10,10 @@ from collections.abc import Mapping
 
 import pyarrow as pa
 
+from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.captions import judge_caption
 from nextscale.jobs.curate.catalogue import exact_duplicates, reject, set_column
+from nextscale.jobs.curate.pictures.altered_copies import Gallery, find_copies_within, select_searchable
 from nextscale.jobs.curate.pictures.duplicates import near_duplicates
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.pictures.rules import RULES
@@ -62,6 +64,32 @@ def decide(
         kept = {row: first_of.get(first, first) for row, first in kept.items()}
     duplicate_of = [ids[kept[row]] if row in kept else None for row in range(len(ids))]
     return set_column(reject(scores, reasons, details), "duplicate_of", duplicate_of, pa.uint64())
+
+
+def reject_altered_copies(decided: pa.Table, captions: Captions | None, report: Reporter) -> pa.Table:
+    """Reject the kept images that are mirrored, cropped or framed copies of another kept image.
+
+    Args:
+        decided: the result of `decide`, with the column `thumbnail`.
+        captions: the requirements for a usable caption, as in `decide`.
+        report: the receiver of progress updates.
+    """
+    reasons, details, ids = (decided[name].to_pylist() for name in ("reason", "detail", "sample_id"))
+    searchable, usable = set(select_searchable(decided)), with_usable_caption(decided, captions)
+    rows = [row for row in by_worth(decided, captions) if reasons[row] is None and row in searchable]
+    # A frame adds pixels, so `by_worth` alone would prefer the framed copy.
+    margins = decided["frame"].to_numpy() + decided["border"].to_numpy()
+    rows.sort(key=lambda row: (not usable[row], margins[row] > 0))
+    gallery = Gallery.embed(decided["thumbnail"].take(pa.array(rows, pa.int64())))
+    duplicate_of, replacements = decided["duplicate_of"].to_pylist(), {}
+    for done, (row, original) in enumerate(zip(rows, find_copies_within(gallery), strict=True)):
+        report.progress(done, len(rows), "images")
+        if original is not None:
+            reasons[row] = "altered_duplicate"
+            duplicate_of[row] = replacements[ids[row]] = ids[rows[original]]
+    # The exact and near duplicates of a rejected copy must point to the image that is kept in the end.
+    duplicate_of = [replacements.get(id_, id_) for id_ in duplicate_of]
+    return set_column(reject(decided, reasons, details), "duplicate_of", duplicate_of, pa.uint64())
 
 
 def _find_shared_captions(scores: pa.Table, reasons: list[str | None]) -> dict[int, int]:

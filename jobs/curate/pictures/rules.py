@@ -43,5 +43,10 @@ RULES = (
 )
 """The image filter rules, in the order in which they are applied. The first broken rule is the reason."""
 
-REASONS = (*dict.fromkeys(rule.reason for rule in RULES), "exact_duplicate", "near_duplicate")
+REASONS = (
+    *dict.fromkeys(rule.reason for rule in RULES),
+    "exact_duplicate",
+    "near_duplicate",
+    "altered_duplicate",
+)
 """The rejection reasons that `jobs.curate.pictures.decisions` gives, in the order in which they apply."""

@@ -3,7 +3,8 @@
 The older copy is always kept, because it may be in packs already, and a finished drop is never revised
 because of a later drop. Each drop stores the visual signatures ("looks") of its kept and usable images in
 `data/looks.parquet`, for later drops to compare with. An index in the cache says which signatures to read, so
-time and memory depend on the size of a drop, and hardly on the number of drops.
+time and memory depend on the size of a drop, and hardly on the number of drops. `recent_thumbnails.py`
+adds an optional search for mirrored, cropped and framed copies.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from nextscale.jobs.curate.stages import publish_decided, read_scores
 from nextscale.jobs.curate.t2i.index.earlier import LOOKS as LOOKS
 from nextscale.jobs.curate.t2i.index.earlier import names_in, open_earlier
 from nextscale.jobs.curate.t2i.index.hashes import HashSearch
+from nextscale.jobs.curate.t2i.recent_thumbnails import DropThumbnails
 from nextscale.jobs.curate.t2i.settings import DeduplicateSettings
 from nextscale.jobs.curate.t2i.show import show_decided
 from nextscale.jobs.curate.t2i.similar_images import Embedded, find_similar
@@ -56,7 +58,7 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
     output, wanted = Output(spec.output), spec.settings
     folder, scored = only_input(spec, "t2i/balanced"), only_input(spec, "t2i/scored")
     catalogue = kept_rows(read_catalogue(folder))
-    scores = read_scores(scored, SCORES_SCHEMA, ("thumbnail",))
+    scores = read_scores(scored, SCORES_SCHEMA, () if wanted.altered_copies else ("thumbnail",))
     scores = scores.filter(pc.is_in(scores["source"], catalogue["source"].combine_chunks()))
     looks, earlier = scores.select(["sample_id", *COLUMNS]), spec.inputs.get(spec.asset, [])
     found = find_copies(Looks.of(looks), earlier, wanted.duplicates, report, spec.cache)
@@ -71,12 +73,17 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
             found[row], cosines[row] = copy, cosine
         looks, more = embedded.added_to(looks), (embedded.publish_centre(output),)
         catalogue = set_column(catalogue, "similarity", [*map(cosines.get, range(len(looks)))], pa.float64())
+    thumbnails = DropThumbnails.embed(scores) if wanted.altered_copies else None
+    if thumbnails:
+        found |= thumbnails.find_in(earlier, report, found)
     catalogue = _reject_copies(catalogue, found, cosines)
     if found:
         show_decided(output, report, catalogue, scored)
     # An image that will be rejected for its caption must not displace a copy in a later drop.
     captioned = with_usable_caption(catalogue, wanted.captions)
     useful = pa.array([usable and row not in found for row, usable in enumerate(captioned)], pa.bool_())
+    if thumbnails:
+        more += (thumbnails.publish(output, useful),)
     files = (output.publish_table(LOOKS, looks.filter(useful), GROUP_ROWS), *more)
     return publish_decided(spec, report, catalogue, folder, figures, "images", files)
 

@@ -12,7 +12,7 @@ from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import in_order, kept_rows
 from nextscale.jobs.curate.originals import UNPADDED_BOX
-from nextscale.jobs.curate.pictures.decisions import decide
+from nextscale.jobs.curate.pictures.decisions import decide, reject_altered_copies
 from nextscale.jobs.curate.pictures.measures import HIDDEN, SCORES_SCHEMA
 from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.stages import publish_decided, read_scores
@@ -24,8 +24,11 @@ from nextscale.jobs.curate.t2i.show import show_filtered
 def run(spec: JobSpec[FilterSettings], report: Reporter) -> Manifest:
     """Filter and deduplicate the drop's images, and publish the catalogue and contact sheets."""
     folder, wanted = only_input(spec, "t2i/scored"), spec.settings
-    scores = with_scores(read_scores(folder, SCORES_SCHEMA.append(UNPADDED_BOX), ("thumbnail",)), spec)
+    unused = () if wanted.altered_copies else ("thumbnail",)
+    scores = with_scores(read_scores(folder, SCORES_SCHEMA.append(UNPADDED_BOX), unused), spec)
     catalogue = decide(scores, wanted.filters, wanted.duplicates, wanted.captions, wanted.scores)
+    if wanted.altered_copies:
+        catalogue = reject_altered_copies(catalogue, wanted.captions, report)
     catalogue = in_order(catalogue, HIDDEN)
     show_filtered(Output(spec.output), report, catalogue, folder, sorted(wanted.scores))
     kept = kept_rows(catalogue)

@@ -92,6 +92,11 @@ class T2ICuration(Section):
     scores: Annotated[Scores, scores_of("t2i")] = Field(default={}, exclude_if=_is_empty)
     """Further named scores to store and filter by, either built in or plug-ins (docs/extending.md)."""
     duplicates: Duplicates = Duplicates()
+    altered_copies: Literal["within_drops", "across_drops"] | None = Field(default=None, exclude_if=is_none)
+    """Where to search for mirrored, cropped and framed copies, which takes a few milliseconds per image.
+    `within_drops`: in each drop. `across_drops`: also among the latest 65,536 images of earlier drops. Null:
+    such copies are kept.
+    """
     across_drops: bool = True
     """Whether to also remove duplicates of images in earlier drops, which must then be finished first."""
     similar_across_drops: bool = False
@@ -151,6 +156,8 @@ class FilterSettings(Section):
 
     Among several copies of an image, a copy with a usable caption is preferred.
     """
+    altered_copies: bool = False
+    """Whether to reject mirrored, cropped and framed copies too."""
 
 
 class SelectSettings(Section):
@@ -220,6 +227,8 @@ class DeduplicateSettings(Section):
     """The requirements for a usable caption. An image without one never displaces a later drop's copy."""
     min_similarity: float | Literal["auto"] | None = None
     """The cosine threshold for semantic duplicates, which needs the input t2i/embedded. None disables it."""
+    altered_copies: bool = False
+    """Whether to reject mirrored, cropped and framed copies too, and to store thumbnails for later drops."""
 
 
 class CaptionSettings(Blurring, Redacting):

@@ -87,7 +87,12 @@ def steps(source: Source, curation: T2ICuration, encoder: str | None, vlm: VlmSe
     filters, embedding = curation.filters, curation.embedded
     sizes = {"max_bytes": filters.max_bytes, "max_pixels": filters.max_pixels}
     usable = curation.captions if vlm is None else None
-    judged = FilterSettings(filters=filters, duplicates=curation.duplicates, captions=usable)
+    judged = FilterSettings(
+        filters=filters,
+        duplicates=curation.duplicates,
+        captions=usable,
+        altered_copies=bool(curation.altered_copies),
+    )
     embedded: list[Step] = []
     if embedding is not None:
         vectors = EmbedSettings(
@@ -109,7 +114,10 @@ def steps(source: Source, curation: T2ICuration, encoder: str | None, vlm: VlmSe
     captions = CaptionSettings(source=source, captions=curation.captions, vlm=vlm)
     similarity = curation.selection.min_similarity if curation.similar_across_drops else None
     unlike_earlier = DeduplicateSettings(
-        duplicates=curation.duplicates, captions=usable, min_similarity=similarity
+        duplicates=curation.duplicates,
+        captions=usable,
+        min_similarity=similarity,
+        altered_copies=curation.altered_copies == "across_drops",
     )
     compared = ("t2i/balanced", "t2i/scored", *(["t2i/embedded"] if similarity else []))
     return [

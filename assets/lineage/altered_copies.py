@@ -1,0 +1,79 @@
+"""Search a home for mirrored, cropped and framed copies of some images, so that `forget` can list them.
+
+The search reads the thumbnails of the scoring stages. It therefore also finds copies that curation did not
+compare, such as those that a filter rejected, and it works with any recipe.
+
+Shapes: M images to find copies of, N other images. An axis of length 2 is an image as it is, and mirrored.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from nextscale.assets.home.forgotten_images import SCORED
+from nextscale.assets.lineage.home import Home, files
+from nextscale.infra import storage
+from nextscale.infra.manifest import read_table
+from nextscale.jobs.curate.pictures.altered_copies import Gallery, is_altered_copy, select_searchable
+from nextscale.jobs.curate.pictures.copy_candidates import compute_distances, list_nearest
+from nextscale.jobs.curate.pictures.looks import COLOUR_SIDE, _as_matrix
+
+MAX_DISTANCE, MAX_CANDIDATES = 0.05, 32
+"""An image is aligned with at most this many others, which must be within this cosine distance."""
+
+_MAX_COLOUR_SHIFT = 40
+"""The largest difference (0..255) in the mean colour of two copies' middles. Other images are not decoded."""
+
+_COLUMNS = ("sample_id", "entropy", "colours", "thumbnail")
+
+
+def find_altered_copies(home: Home, ids: Collection[int]) -> set[int]:
+    """Return the sample ids of the altered copies of the images among `ids`. Other ids are ignored."""
+    wanted = pa.array(ids, pa.uint64())
+    own = [
+        table.filter(pc.is_in(table["sample_id"], wanted)) for table in (_read_images(home) if ids else ())
+    ]
+    if not any(own):
+        return set()
+    images = pa.concat_tables(own)
+    queries, colours_M3 = Gallery.embed(images["thumbnail"]), _average_middles(images)
+    near = pa.concat_tables(_select_near(table, queries, colours_M3) for table in _read_images(home))
+    near = near.filter(pc.invert(pc.is_in(near["sample_id"], wanted)))
+    others, found = Gallery.embed(near["thumbnail"]), set[int]()
+    for query in range(len(queries)):
+        distances_2N = compute_distances(queries.embeddings_ND[query, None], others.embeddings_ND)[0]
+        for other, mirrored in list_nearest(distances_2N, MAX_DISTANCE, MAX_CANDIDATES):
+            if is_altered_copy(queries.decode(query), others.decode(other), mirrored):
+                found.add(near["sample_id"][other].as_py())
+    return found
+
+
+def _read_images(home: Home) -> Iterator[pa.Table]:
+    """Yield the measures of the home's images that can have altered copies, by shard, and each image once."""
+    seen: set[int] = set()
+    for place in (place for place in home.curated if place.asset.key in SCORED):
+        for path in (path for path in files(place, "data/") if path.endswith(".scores.parquet")):
+            table = read_table(storage.join(place.folder, path), _COLUMNS)
+            ids = table["sample_id"].to_pylist()
+            if rows := [row for row in select_searchable(table) if ids[row] not in seen]:
+                seen.update(ids[row] for row in rows)
+                yield table.take(rows)
+
+
+def _select_near(images: pa.Table, queries: Gallery, colours_M3: npt.NDArray[np.float64]) -> pa.Table:
+    """Return the rows of the images whose colours and embedding are near those of any query."""
+    shifts_MN = np.abs(colours_M3[:, None] - _average_middles(images)).max(axis=2)
+    images = images.filter(shifts_MN.min(axis=0) <= _MAX_COLOUR_SHIFT)
+    distances_M2N = compute_distances(queries.embeddings_ND, Gallery.embed(images["thumbnail"]).embeddings_ND)
+    return images.filter(distances_M2N.min(axis=(0, 1)) <= MAX_DISTANCE)
+
+
+def _average_middles(images: pa.Table) -> npt.NDArray[np.float64]:
+    """Return the mean colour of each image's middle, as [N, 3]."""
+    cells = _as_matrix(images["colours"], 3 * COLOUR_SIDE**2).reshape(-1, COLOUR_SIDE, COLOUR_SIDE, 3)
+    return np.asarray(cells[:, 2:-2, 2:-2].mean(axis=(1, 2)))

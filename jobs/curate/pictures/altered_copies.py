@@ -1,0 +1,170 @@
+"""Find altered copies: images that were mirrored, cropped or framed, which a perceptual hash misses.
+
+The search reads only the stored thumbnails. `copy_candidates.py` proposes a few candidates for each image,
+and `is_altered_copy` aligns the image with each of them. The part that both show must then agree everywhere,
+in colour and in detail. Colour variants, other photos of the same subject and images with another word or
+object in them are therefore not copies.
+
+Shapes: H W pixels, N images, D width of an embedding. An axis of length 2 is an image as it is, and mirrored.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import cv2
+import numpy as np
+import pyarrow as pa
+
+from nextscale.jobs.curate.pictures.alignment import Pixels, estimate_alignment, find_features, warp_image
+from nextscale.jobs.curate.pictures.copy_candidates import (
+    WIDTH,
+    Singles,
+    compute_distances,
+    embed_thumbnail,
+    propose_candidates,
+)
+from nextscale.jobs.curate.pictures.looks import (
+    COLOUR_SIDE,
+    LUMINANCE_SIDE,
+    colour_difference,
+    measure_worst_detail,
+)
+from nextscale.jobs.media.images import decode
+
+MIN_ENTROPY = 3.0
+"""The entropy of the luminance, in bits, below which an image is a flat graphic and is not searched for.
+
+The direction, size and position of a symbol carry its meaning: `<` is no copy of `>`. Photos have over 5.
+"""
+
+MIN_OVERLAP = 0.45
+"""The smallest fraction of each image that the other image must show too."""
+
+MAX_COLOUR_DIFFERENCE = 12.0
+"""The largest `colour_difference` of aligned copies. Compression and alignment alone rarely cause over 8."""
+
+MAX_WORST_DETAIL = 0.5
+"""The largest `measure_worst_detail` of aligned copies.
+
+Copies rarely exceed 0.4. An added object of a fiftieth of the area, or another word on a sign, gives over 1.
+"""
+
+_MAX_TURN = np.radians(5)
+"""The largest rotation between copies. An image that is upside down may mean something else."""
+
+_RIM = 3
+"""The number of pixels that are left out along the overlap's edges, into which a frame's colour bleeds."""
+
+_BLOCK = 64
+
+
+@dataclass(frozen=True)
+class Gallery:
+    """The stored JPEG thumbnails of N images, with their embeddings from `embed_thumbnail`."""
+
+    thumbnails: pa.ChunkedArray
+    embeddings_ND: Singles
+
+    def __len__(self) -> int:
+        return len(self.thumbnails)
+
+    @classmethod
+    def embed(cls, thumbnails: pa.ChunkedArray) -> Gallery:
+        """Decode and embed a column of thumbnails."""
+        gallery = cls(thumbnails, np.empty((len(thumbnails), WIDTH), np.float32))
+        for index in range(len(gallery)):
+            gallery.embeddings_ND[index] = embed_thumbnail(gallery.decode(index))
+        return gallery
+
+    def decode(self, index: int) -> Pixels:
+        """Return the RGB pixels of one thumbnail."""
+        return np.asarray(decode(self.thumbnails[index].as_py()))
+
+
+def select_searchable(scores: pa.Table) -> list[int]:
+    """Return the rows of a table of measures whose images can have altered copies: all but flat graphics."""
+    return [row for row, bits in enumerate(scores["entropy"].to_pylist()) if (bits or 0) >= MIN_ENTROPY]
+
+
+def find_copies_within(images: Gallery) -> Iterator[int | None]:
+    """Yield, for each image, the index of an earlier image of which it is an altered copy, or None.
+
+    An image is compared only with earlier images that are no copies, so a series of crops links no images
+    that differ.
+    """
+    is_copy_N = np.zeros(len(images), np.bool_)
+    for start in range(0, len(images), _BLOCK):
+        end = start + _BLOCK
+        block = compute_distances(images.embeddings_ND[start:end], images.embeddings_ND[:end])
+        for index, distances_2N in enumerate(block, start):
+            to_kept_2N = np.where(is_copy_N[:index], np.inf, distances_2N[:, :index])
+            original = _find_original(images, index, images, to_kept_2N)
+            is_copy_N[index] = original is not None
+            yield original
+
+
+def find_copies_of(originals: Gallery, images: Gallery) -> Iterator[int | None]:
+    """Yield, for each image, the index of an image in `originals` of which it is an altered copy, or None."""
+    for start in range(0, len(images), _BLOCK):
+        block = compute_distances(images.embeddings_ND[start : start + _BLOCK], originals.embeddings_ND)
+        for index, distances_2N in enumerate(block, start):
+            yield _find_original(images, index, originals, distances_2N)
+
+
+def _find_original(images: Gallery, index: int, originals: Gallery, distances_2N: Singles) -> int | None:
+    """Return the nearest candidate in `originals` that aligning confirms for image `index`, or None."""
+    for candidate, mirrored in propose_candidates(distances_2N):
+        if is_altered_copy(images.decode(index), originals.decode(candidate), mirrored):
+            return candidate
+    return None
+
+
+def is_altered_copy(one_HW3: Pixels, other_HW3: Pixels, mirrored: bool) -> bool:
+    """Align two RGB thumbnails, and return whether they show the same image where they overlap.
+
+    If `mirrored` is set, the first thumbnail is mirrored first. Images without texture cannot be aligned,
+    and are never copies.
+    """
+    overlaps = _crop_to_overlap(_enlarge(one_HW3[:, ::-1] if mirrored else one_HW3), _enlarge(other_HW3))
+    if overlaps is None:
+        return False
+    one_C, other_C = (_average_cells(part_HW3, COLOUR_SIDE) for part_HW3 in overlaps)
+    one_L, other_L = (_average_cells(_to_grey(part_HW3), LUMINANCE_SIDE) for part_HW3 in overlaps)
+    return (
+        bool(colour_difference(one_C, other_C[None])[0] <= MAX_COLOUR_DIFFERENCE)
+        and measure_worst_detail(one_L, other_L) <= MAX_WORST_DETAIL
+    )
+
+
+def _enlarge(pixels_HW3: Pixels) -> Pixels:
+    """Enlarge a thumbnail two to four times, because keypoints need a patch of 15 pixels around them."""
+    factor = float(np.clip(128 / min(pixels_HW3.shape[:2]), 2, 4))
+    return np.asarray(cv2.resize(pixels_HW3, None, None, factor, factor, cv2.INTER_CUBIC), np.uint8)
+
+
+def _crop_to_overlap(one_HW3: Pixels, other_HW3: Pixels) -> tuple[Pixels, Pixels] | None:
+    """Align two images, and crop both to the part that they share. Return None if they share too little."""
+    alignment = estimate_alignment(find_features(_to_grey(one_HW3)), find_features(_to_grey(other_HW3)))
+    if alignment is None or abs(np.arctan2(alignment.matrix_23[1, 0], alignment.matrix_23[0, 0])) > _MAX_TURN:
+        return None
+    moved_HW3, overlap_HW = warp_image(one_HW3, alignment, (other_HW3.shape[1], other_HW3.shape[0]))
+    moved_area = one_HW3.shape[0] * one_HW3.shape[1] * alignment.scale**2
+    if overlap_HW.sum() < MIN_OVERLAP * max(overlap_HW.size, moved_area):
+        return None
+    # After a slight rotation, the outermost rows and columns are only partly covered.
+    rows, columns = (
+        np.flatnonzero(sums > 0.9 * sums.max()) for sums in (overlap_HW.sum(1), overlap_HW.sum(0))
+    )
+    box = np.s_[rows[0] + _RIM : rows[-1] + 1 - _RIM, columns[0] + _RIM : columns[-1] + 1 - _RIM]
+    return (moved_HW3[box], other_HW3[box]) if other_HW3[box].size else None
+
+
+def _to_grey(pixels_HW3: Pixels) -> Pixels:
+    return np.asarray(cv2.cvtColor(pixels_HW3, cv2.COLOR_RGB2GRAY), np.uint8)
+
+
+def _average_cells(pixels: Pixels, side: int) -> Pixels:
+    """Average an image over `side` x `side` cells, and return their values as one row."""
+    return np.asarray(cv2.resize(pixels, (side, side), interpolation=cv2.INTER_AREA), np.uint8).ravel()

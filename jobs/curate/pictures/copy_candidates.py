@@ -1,0 +1,124 @@
+"""Propose the images of which an image may be an altered copy, by a cheap embedding of the thumbnails.
+
+The embedding needs no neural network. It joins two histograms: one of the colours, and one of the directions
+of the edges in 3x3 regions, which tells greyscale photos apart. Both leave out plain margins and give most
+weight to the middle of the image, so a crop or a frame changes them little. Mirroring only reorders the bins.
+
+Shapes: H W pixels, P cells of a 32x32 grid, B bins, N images, M queries, D width of an embedding. An axis of
+length 2 has the query as it is, and the query mirrored.
+"""
+
+from __future__ import annotations
+
+import cv2
+import numpy as np
+import numpy.typing as npt
+
+Pixels = npt.NDArray[np.uint8]
+Singles = npt.NDArray[np.float32]
+
+MAX_CANDIDATES = 3
+"""The most candidates that are proposed for an image, which bounds the time spent on similar images."""
+
+MAX_DISTANCE = 0.1
+"""The largest cosine distance of a candidate."""
+
+_NEIGHBOURS, _STANDS_OUT, _ALWAYS_NEAR = 8, 0.6, 0.003
+"""A candidate's distance must be below `_STANDS_OUT` times that of the query's eighth nearest neighbour.
+
+This ratio test (Lowe, 2004) spares most images any alignment. Distances below `_ALWAYS_NEAR` are exempt.
+"""
+
+_SIDE, _LEVELS, _TINTS, _REGIONS, _DIRECTIONS = 32, 6, 7, 3, 8
+_COLOUR_BINS = _LEVELS * _TINTS**2
+WIDTH = _COLOUR_BINS + _REGIONS**2 * _DIRECTIONS
+
+_EDGE_WEIGHT = 0.4
+"""The fraction of the cosine that the edges contribute. The colours contribute the rest."""
+
+_LENGTH = 2048
+"""The length of an embedding, whose values are rounded to integers.
+
+Dot products are then exact in single precision, so they depend neither on threads nor on the batch.
+"""
+
+_PLAIN_TOLERANCE, _PLAIN_FRACTION = 8, 0.6
+"""A row is plain if this fraction of it is within this many levels of its median. The rest may be text."""
+
+
+def _spread_over_bins(values_P: Singles, bins: int) -> Singles:
+    """Split each value from 0 to 1 between its two nearest bins, and return the weights as [P, B]."""
+    distances_PB = np.abs(values_P.clip(0, 1)[:, None] * (bins - 1) - np.arange(bins, dtype=np.float32))
+    return np.asarray(np.maximum(0, 1 - distances_PB), np.float32)
+
+
+def _combine_bins(first_PB: Singles, second_PB: Singles) -> Singles:
+    """Return the weights of all combinations of two sets of bins, as [P, B]."""
+    return (first_PB[:, :, None] * second_PB[:, None]).reshape(len(first_PB), -1)
+
+
+_Y, _X = (axis.ravel().astype(np.float32) for axis in np.mgrid[0 : 1 : _SIDE * 1j, 0 : 1 : _SIDE * 1j])
+_CENTRALITY_P1 = (_X * (1 - _X) * _Y * (1 - _Y))[:, None]
+_REGIONS_PB = _combine_bins(_spread_over_bins(_Y, _REGIONS), _spread_over_bins(_X, _REGIONS))
+_ANGLES_B = np.linspace(0, 2 * np.pi, _DIRECTIONS, endpoint=False, dtype=np.float32)
+_MIRRORED_DIRECTIONS_B = (_DIRECTIONS // 2 - np.arange(_DIRECTIONS)) % _DIRECTIONS
+
+
+def embed_thumbnail(pixels_HW3: Pixels) -> Singles:
+    """Compute the embedding [D] of an RGB thumbnail. Its values are integers from 0 to 2,048."""
+    grey_HW = cv2.cvtColor(pixels_HW3, cv2.COLOR_RGB2GRAY).astype(np.int16)
+    content_HW3 = pixels_HW3[_find_content_rows(grey_HW), _find_content_rows(grey_HW.T)]
+    small_HW3 = cv2.resize(content_HW3, (_SIDE, _SIDE), interpolation=cv2.INTER_AREA)
+    cells_HW3 = cv2.cvtColor(small_HW3, cv2.COLOR_RGB2YCrCb).astype(np.float32) / 255
+    luminance_P, *chroma = cells_HW3.reshape(-1, 3).T
+    # Photos use only the middle of each chroma channel's range.
+    tints_PB = _combine_bins(*(_spread_over_bins(1.6 * chroma_P - 0.3, _TINTS) for chroma_P in chroma))
+    colours_B = (_spread_over_bins(luminance_P, _LEVELS) * _CENTRALITY_P1).T @ tints_PB
+    down_P1, across_P1 = (slope_HW.reshape(-1, 1) for slope_HW in np.gradient(cells_HW3[..., 0]))
+    slopes_PB = np.maximum(0, across_P1 * np.cos(_ANGLES_B) + down_P1 * np.sin(_ANGLES_B))
+    edges_B = _REGIONS_PB.T @ (slopes_PB * _CENTRALITY_P1)
+    parts = ((colours_B, 1 - _EDGE_WEIGHT), (edges_B, _EDGE_WEIGHT))
+    fractions_D = np.concatenate([weight * part.ravel() / max(part.sum(), 1e-9) for part, weight in parts])
+    # The square root keeps a large area of one colour from outweighing the rest (the Hellinger kernel).
+    return np.asarray(np.rint(_LENGTH * np.sqrt(fractions_D)), np.float32)
+
+
+def _find_content_rows(grey_HW: npt.NDArray[np.int16]) -> slice:
+    """Return the rows between an image's plain top and bottom margins. At least half of the rows remain."""
+    height, width = grey_HW.shape
+    middle_HW = grey_HW[:, width // 5 : width - width // 5]
+    medians_H1 = np.sort(middle_HW, axis=1)[:, middle_HW.shape[1] // 2, None]
+    busy = np.flatnonzero((np.abs(middle_HW - medians_H1) <= _PLAIN_TOLERANCE).mean(1) < _PLAIN_FRACTION)
+    if not len(busy):
+        return slice(None)
+    return slice(min(busy[0], height // 4), max(busy[-1] + 1, height - height // 4))
+
+
+def compute_distances(queries_MD: Singles, others_ND: Singles) -> Singles:
+    """Return the cosine distances [M, 2, N] from each query, as it is and mirrored, to other embeddings."""
+    colours_MB, edges_MB = np.split(queries_MD, [_COLOUR_BINS], axis=1)
+    their_colours_NB, their_edges_NB = np.split(others_ND, [_COLOUR_BINS], axis=1)
+    by_region = edges_MB.reshape(-1, _REGIONS, _REGIONS, _DIRECTIONS)
+    mirrored_MB = by_region[:, :, ::-1, _MIRRORED_DIRECTIONS_B].reshape(edges_MB.shape)
+    products_M2N = np.stack([edges_MB @ their_edges_NB.T, mirrored_MB @ their_edges_NB.T], axis=1)
+    products_M2N += (colours_MB @ their_colours_NB.T)[:, None]
+    return np.asarray(1 - products_M2N / _LENGTH**2, np.float32)
+
+
+def propose_candidates(distances_2N: Singles) -> list[tuple[int, bool]]:
+    """Choose the few images that are much nearer to a query than its other neighbours are."""
+    limit = MAX_DISTANCE
+    if distances_2N.shape[1] >= _NEIGHBOURS:
+        usual = np.partition(distances_2N.min(axis=0), _NEIGHBOURS - 1)[_NEIGHBOURS - 1]
+        limit = min(limit, max(_STANDS_OUT * float(usual), _ALWAYS_NEAR))
+    return list_nearest(distances_2N, limit, MAX_CANDIDATES)
+
+
+def list_nearest(distances_2N: Singles, limit: float, count: int) -> list[tuple[int, bool]]:
+    """List at most `count` images within the distance `limit` of a query, the nearest first.
+
+    Each item is the image's index, and whether the query has to be mirrored to be that near.
+    """
+    mirrored, indices = np.nonzero(distances_2N <= limit)
+    nearest = np.argsort(distances_2N[mirrored, indices], kind="stable")[:count]
+    return [(int(indices[one]), bool(mirrored[one])) for one in nearest]

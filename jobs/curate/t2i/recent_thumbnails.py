@@ -1,0 +1,95 @@
+"""Find altered copies of the images of earlier drops, by the thumbnails that those drops store.
+
+With `altered_copies: across_drops`, `t2i/deduplicated` stores the thumbnail and its embedding for each kept
+image in `data/thumbnails.parquet`. There is no index: a drop is compared with the latest `MAX_IMAGES` of
+these images, which bounds its time and memory.
+
+Shapes: N images, D width of an embedding.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+import pyarrow as pa
+
+from nextscale.infra import storage
+from nextscale.infra.manifest import FileEntry, Output, read_manifest, read_table
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate.pictures.altered_copies import Gallery, find_copies_of, select_searchable
+from nextscale.jobs.curate.pictures.copy_candidates import WIDTH
+from nextscale.jobs.curate.pictures.looks import _as_matrix
+
+THUMBNAILS = "data/thumbnails.parquet"
+
+MAX_IMAGES = 1 << 16
+"""The number of earlier drops' images that a drop is compared with. They take about 400 MB."""
+
+_STORED = np.dtype("<i2")
+
+
+@dataclass(frozen=True)
+class DropThumbnails:
+    """The thumbnails of a drop's images that are no flat graphics, with their rows and sample ids."""
+
+    rows: list[int]
+    ids: pa.ChunkedArray
+    gallery: Gallery
+
+    @classmethod
+    def embed(cls, scores: pa.Table) -> DropThumbnails:
+        """Embed the thumbnails in a table of measures."""
+        rows = select_searchable(scores)
+        chosen = scores.select(["sample_id", "thumbnail"]).take(pa.array(rows, pa.int64()))
+        return cls(rows, chosen["sample_id"], Gallery.embed(chosen["thumbnail"]))
+
+    def find_in(
+        self, earlier: Sequence[str], report: Reporter, without: Collection[int]
+    ) -> dict[int, tuple[int, str]]:
+        """Map the row of each altered copy to the sample id of its original, and the name of that drop.
+
+        Args:
+            earlier: the finished `t2i/deduplicated` folders of the earlier drops, in order.
+            report: the receiver of progress updates.
+            without: the rows to leave out of the search.
+        """
+        if (recent := _read_recent(earlier)) is None:
+            return {}
+        stored_ND = _as_matrix(recent["embedding"], WIDTH * _STORED.itemsize).view(_STORED)
+        originals = Gallery(recent["thumbnail"], stored_ND.astype(np.float32))
+        left = np.flatnonzero([row not in without for row in self.rows])
+        own = Gallery(self.gallery.thumbnails.take(left), self.gallery.embeddings_ND[left])
+        found = {}
+        for done, original in enumerate(find_copies_of(originals, own)):
+            report.progress(done, len(own), "images")
+            if original is not None:
+                id_, drop = (recent[name][original].as_py() for name in ("sample_id", "drop"))
+                found[self.rows[left[done]]] = id_, drop
+        return found
+
+    def publish(self, output: Output, is_useful: pa.Array) -> FileEntry:
+        """Store the thumbnails for later drops. `is_useful` says for each of the drop's rows whether to."""
+        embeddings = pa.array(map(bytes, self.gallery.embeddings_ND.astype(_STORED)), pa.binary())
+        table = pa.table(
+            {"sample_id": self.ids, "thumbnail": self.gallery.thumbnails, "embedding": embeddings}
+        )
+        return output.publish_table(THUMBNAILS, table.filter(is_useful.take(pa.array(self.rows, pa.int64()))))
+
+
+def _read_recent(earlier: Sequence[str]) -> pa.Table | None:
+    """Read the stored thumbnails of the latest drops, with a column `drop`. Return None if there are none."""
+    tables: list[pa.Table] = []
+    left = MAX_IMAGES
+    for folder in reversed(earlier):
+        manifest = read_manifest(folder)
+        if THUMBNAILS in manifest.paths(".parquet"):
+            table = read_table(storage.join(folder, THUMBNAILS)).slice(0, left)
+            tables.append(
+                table.append_column("drop", pa.array([manifest.partition] * len(table), pa.string()))
+            )
+            left -= len(table)
+        if not left:
+            break
+    return pa.concat_tables(tables) if left < MAX_IMAGES else None
