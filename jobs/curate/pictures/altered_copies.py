@@ -29,9 +29,8 @@ from nextscale.jobs.curate.pictures.looks import (
     COLOUR_SIDE,
     LUMINANCE_SIDE,
     colour_difference,
-    measure_worst_detail,
+    measure_worst_error,
 )
-from nextscale.jobs.media.images import decode
 
 MIN_ENTROPY = 3.0
 """The entropy of the luminance, in bits, below which an image is a flat graphic and is not searched for.
@@ -39,16 +38,16 @@ MIN_ENTROPY = 3.0
 The direction, size and position of a symbol carry its meaning: `<` is no copy of `>`. Photos have over 5.
 """
 
-MIN_OVERLAP = 0.45
+MIN_OVERLAP = 0.4
 """The smallest fraction of each image that the other image must show too."""
 
 MAX_COLOUR_DIFFERENCE = 12.0
 """The largest `colour_difference` of aligned copies. Compression and alignment alone rarely cause over 8."""
 
-MAX_WORST_DETAIL = 0.5
-"""The largest `measure_worst_detail` of aligned copies.
+MAX_RELATIVE_ERROR, MAX_ERROR = 0.5, 12.0**2
+"""The limits of `measure_worst_error` for aligned copies: as a fraction of the detail, and in squared levels.
 
-Copies rarely exceed 0.4. An added object of a fiftieth of the area, or another word on a sign, gives over 1.
+Copies rarely exceed 0.4 and 10 levels. An added object of a fiftieth of the area gives over 1 and 20 levels.
 """
 
 _MAX_TURN = np.radians(5)
@@ -80,7 +79,9 @@ class Gallery:
 
     def decode(self, index: int) -> Pixels:
         """Return the RGB pixels of one thumbnail."""
-        return np.asarray(decode(self.thumbnails[index].as_py()))
+        # Scoring wrote the file, so it needs none of the slower checks for a source's images.
+        data = np.frombuffer(self.thumbnails[index].as_py(), np.uint8)
+        return np.asarray(cv2.imdecode(data, cv2.IMREAD_COLOR_RGB), np.uint8)
 
 
 def select_searchable(scores: pa.Table) -> list[int]:
@@ -130,12 +131,12 @@ def is_altered_copy(one_HW3: Pixels, other_HW3: Pixels, mirrored: bool) -> bool:
     overlaps = _crop_to_overlap(_enlarge(one_HW3[:, ::-1] if mirrored else one_HW3), _enlarge(other_HW3))
     if overlaps is None:
         return False
-    one_C, other_C = (_average_cells(part_HW3, COLOUR_SIDE) for part_HW3 in overlaps)
-    one_L, other_L = (_average_cells(_to_grey(part_HW3), LUMINANCE_SIDE) for part_HW3 in overlaps)
-    return (
-        bool(colour_difference(one_C, other_C[None])[0] <= MAX_COLOUR_DIFFERENCE)
-        and measure_worst_detail(one_L, other_L) <= MAX_WORST_DETAIL
-    )
+    one_C, other_C = (_average_cells(part_HW3, COLOUR_SIDE).ravel() for part_HW3 in overlaps)
+    # The fit leaves out the two outermost cells of a grid. Padding one of them lets it see more.
+    grids = (_average_cells(_to_grey(part_HW3), LUMINANCE_SIDE - 2) for part_HW3 in overlaps)
+    error, detail = measure_worst_error(*(np.pad(grid, 1, "edge").ravel() for grid in grids))
+    has_same_colours = bool(colour_difference(one_C, other_C[None])[0] <= MAX_COLOUR_DIFFERENCE)
+    return has_same_colours and error <= min(MAX_RELATIVE_ERROR * detail, MAX_ERROR)
 
 
 def _enlarge(pixels_HW3: Pixels) -> Pixels:
@@ -166,5 +167,5 @@ def _to_grey(pixels_HW3: Pixels) -> Pixels:
 
 
 def _average_cells(pixels: Pixels, side: int) -> Pixels:
-    """Average an image over `side` x `side` cells, and return their values as one row."""
-    return np.asarray(cv2.resize(pixels, (side, side), interpolation=cv2.INTER_AREA), np.uint8).ravel()
+    """Average an image over `side` x `side` cells."""
+    return np.asarray(cv2.resize(pixels, (side, side), interpolation=cv2.INTER_AREA), np.uint8)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from pathlib import Path
 
+import pyarrow.parquet as pq
 import pytest
 from curate.t2i.hostile import photo
-from PIL import Image
+from curate.t2i.test_altered_copies import COPIES, PORTRAIT, scene
+from PIL import Image, ImageOps
 
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.curate.catalogue import read_catalogue
@@ -66,3 +69,48 @@ def test_copies_are_left_out_told_and_forgotten(
     everything = say("forget", "b-beach.png", "--dry-run")
     assert "records: 3," in everything
     assert "a copy remains" not in everything
+
+
+@pytest.mark.integration
+def test_altered_copies_reach_no_document_and_forget_lists_them(
+    ray_session: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Only one copy becomes a document, so the copies cannot be on both sides of the held-out split."""
+    monkeypatch.delenv("DAGSTER_HOME", raising=False)
+    pictures, home = tmp_path / "pictures", tmp_path / "home"
+
+    def run(*arguments: str) -> str:
+        monkeypatch.setattr(sys, "argv", ["nextscale", *arguments, "--home", str(home)])
+        assert main() == 0
+        return capsys.readouterr().out
+
+    images = {
+        "a.png": (PORTRAIT, None),
+        "b-cropped.png": (COPIES["cropped evenly"](PORTRAIT), "altered_duplicate"),
+        "c-framed.png": (COPIES["framed"](PORTRAIT), "frame"),
+        "d-mirrored.png": (ImageOps.mirror(PORTRAIT), "in_earlier_drop"),
+        "e-variant.png": (Image.merge("RGB", PORTRAIT.split()[::-1]), None),
+        "f-other.png": (scene(0), None),
+    }
+    for name, (image, _) in images.items():
+        add(pictures, name, image, "a photo")
+    source = f"sources.t2i={{kind: folder, uri: {pictures}, shard_records: 3, drop_shards: 1}}"
+    run("run", "--recipe", "folder", "--select", "t2i/*", "--set", "sources.subject=null", "--set", source)
+    folders = sorted(home.glob("curated/t2i/captioned/*/*"))
+    reasons = [reason for one in folders for reason in read_catalogue(str(one))["reason"].to_pylist()]
+    assert reasons == [reason for _, reason in images.values()]
+
+    def list_copies(name: str) -> list[str]:
+        plan = json.loads(run("forget", name, "--dry-run", "--json"))
+        assert len({record for one in plan["documents"] for record in one["records"]}) == 1
+        return [Path(copy["record"].replace("#", "/")).name for copy in plan["copies"]]
+
+    assert list_copies("a.png") == ["b-cropped.png", "c-framed.png", "d-mirrored.png"]
+    assert list_copies("f-other.png") == []
+
+    def count_thumbnails() -> int:
+        return sum(len(pq.read_table(path)) for path in home.glob("curated/**/thumbnails.parquet"))
+
+    assert count_thumbnails() == 3
+    run("forget", "a.png", "--purge", "--yes")
+    assert count_thumbnails() == 2
