@@ -5,7 +5,8 @@ and `is_altered_copy` aligns the image with each of them. The part that both sho
 in colour and in detail. Colour variants, other photos of the same subject and images with another word or
 object in them are therefore not copies.
 
-Shapes: H W pixels, N images, D width of an embedding. An axis of length 2 is an image as it is, and mirrored.
+Shapes: H W pixels or cells, N images, D width of an embedding, C bytes of 8x8 colours. An axis of length 2
+has an image as it is, and mirrored.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from nextscale.jobs.curate.pictures.looks import (
     COLOUR_SIDE,
     LUMINANCE_SIDE,
     colour_difference,
-    measure_worst_error,
+    measure_cell_errors,
 )
 
 MIN_ENTROPY = 3.0
@@ -44,8 +45,14 @@ MIN_OVERLAP = 0.4
 MAX_COLOUR_DIFFERENCE = 12.0
 """The largest `colour_difference` of aligned copies. Compression and alignment alone rarely cause over 8."""
 
-MAX_RELATIVE_ERROR, MAX_ERROR = 0.5, 12.0**2
-"""The limits of `measure_worst_error` for aligned copies: as a fraction of the detail, and in squared levels.
+MAX_MEAN_ERROR = 0.06
+"""The largest mean squared error between the luminance of aligned copies, as a fraction of their detail.
+
+Copies rarely exceed 0.04. A second photo from the same spot usually has more, because leaves and hands move.
+"""
+
+MAX_LOCAL_ERROR, MAX_LOCAL_LEVELS = 0.5, 12.0
+"""The largest such error in any 3x3 cells: as a fraction of the detail, and in levels of luminance (0..255).
 
 Copies rarely exceed 0.4 and 10 levels. An added object of a fiftieth of the area gives over 1 and 20 levels.
 """
@@ -129,14 +136,21 @@ def is_altered_copy(one_HW3: Pixels, other_HW3: Pixels, mirrored: bool) -> bool:
     and are never copies.
     """
     overlaps = _crop_to_overlap(_enlarge(one_HW3[:, ::-1] if mirrored else one_HW3), _enlarge(other_HW3))
-    if overlaps is None:
-        return False
-    one_C, other_C = (_average_cells(part_HW3, COLOUR_SIDE).ravel() for part_HW3 in overlaps)
+    return overlaps is not None and _have_same_colours(*overlaps) and _have_same_details(*overlaps)
+
+
+def _have_same_colours(one_HW3: Pixels, other_HW3: Pixels) -> bool:
+    one_C, other_C = (_average_cells(image, COLOUR_SIDE).ravel() for image in (one_HW3, other_HW3))
+    return bool(colour_difference(one_C, other_C[None])[0] <= MAX_COLOUR_DIFFERENCE)
+
+
+def _have_same_details(one_HW3: Pixels, other_HW3: Pixels) -> bool:
     # The fit leaves out the two outermost cells of a grid. Padding one of them lets it see more.
-    grids = (_average_cells(_to_grey(part_HW3), LUMINANCE_SIDE - 2) for part_HW3 in overlaps)
-    error, detail = measure_worst_error(*(np.pad(grid, 1, "edge").ravel() for grid in grids))
-    has_same_colours = bool(colour_difference(one_C, other_C[None])[0] <= MAX_COLOUR_DIFFERENCE)
-    return has_same_colours and error <= min(MAX_RELATIVE_ERROR * detail, MAX_ERROR)
+    grids = (_average_cells(_to_grey(image), LUMINANCE_SIDE - 2) for image in (one_HW3, other_HW3))
+    errors_HW, detail = measure_cell_errors(*(np.pad(grid, 1, "edge").ravel() for grid in grids))
+    worst = np.lib.stride_tricks.sliding_window_view(errors_HW, (3, 3)).mean(axis=(2, 3)).max()
+    local_limit = min(MAX_LOCAL_ERROR * detail, MAX_LOCAL_LEVELS**2)
+    return bool(errors_HW.mean() <= MAX_MEAN_ERROR * detail and worst <= local_limit)
 
 
 def _enlarge(pixels_HW3: Pixels) -> Pixels:

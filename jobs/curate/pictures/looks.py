@@ -148,19 +148,18 @@ def colour_difference(one_C: Bytes, others_MC: Bytes) -> Floats:
     return np.asarray(np.maximum(np.abs(steps_3MG).sum(axis=0) / 3, tint_MG).max(axis=1), np.float64)
 
 
-def measure_worst_error(one_L: Bytes, other_L: Bytes) -> tuple[float, float]:
-    """Measure how much two luminance grids differ in the 3x3 cells where they differ most.
+def measure_cell_errors(one_L: Bytes, other_L: Bytes) -> tuple[Floats, float]:
+    """Measure how much two luminance grids differ in each of the 28x28 cells away from their sides.
 
     `one_L` is first fitted to `other_L` by a small shift, scaling, or change of brightness, contrast or
     sharpness.
 
     Returns:
-        The remaining mean squared error of those cells, and the detail of `other_L` to compare it with.
+        The remaining squared errors as [28, 28], and the amount of detail in `other_L` to compare them with.
     """
     cells_P, changed_PK = _inner_cells(other_L[None])[0], _change_basis(one_L)
-    errors_SS = ((cells_P - changed_PK @ (cells_P @ changed_PK)) ** 2).reshape(_SIDE, _SIDE)
-    worst = np.lib.stride_tricks.sliding_window_view(errors_SS, (3, 3)).mean(axis=(2, 3)).max()
-    return float(worst), float(_details(other_L[None])[0] + NOISE)
+    errors_P = (cells_P - changed_PK @ (cells_P @ changed_PK)) ** 2
+    return errors_P.reshape(_SIDE, _SIDE), float(_details(other_L[None])[0] + NOISE)
 
 
 def _change_basis(one_L: Bytes) -> Floats:

@@ -120,7 +120,6 @@ DIFFERENT: dict[str, Callable[[], list[Image.Image]]] = {
     "one part in another colour": lambda: [with_object(PORTRAIT, one) for one in ("#b04040", "#406f70")],
     "an added object": lambda: [PORTRAIT, with_object(PORTRAIT, "grey")],
     "other words": lambda: [with_words("Happy birthday"), with_words("Get well soon")],
-    "halves that share a strip": lambda: [crop(scene(0), 0, 0, 0.6, 1), crop(scene(0), 0.4, 0, 1, 1)],
     "upside down": lambda: [PORTRAIT, PORTRAIT.rotate(180)],
     "flat symbols": lambda: [draw_arrow(), draw_arrow()],
     "pages": lambda: [page(0), page(1)],
@@ -134,6 +133,12 @@ def test_images_that_differ_stay(kind: str) -> None:
     one, other = DIFFERENT[kind]()
     assert count_altered([one, ImageOps.mirror(other)]) == 0
     assert count_altered([one, COPIES["cropped evenly"](other)]) == 0
+
+
+def test_a_small_part_of_an_image_is_no_copy() -> None:
+    whole = np.asarray(PORTRAIT.resize((82, 96)))
+    assert altered_copies.is_altered_copy(whole, whole[5:80, 5:75], mirrored=False)
+    assert not altered_copies.is_altered_copy(whole, whole[10:65, 15:65], mirrored=False)
 
 
 def test_images_without_texture_or_area_are_no_altered_copies() -> None:
