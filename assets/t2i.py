@@ -52,7 +52,7 @@ from nextscale.jobs.curate.t2i.settings import (
 )
 from nextscale.jobs.media.words import letters
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import Source, without_fetch
+from nextscale.jobs.sources.settings import FolderSource, Source, without_fetch
 from nextscale.jobs.vlm.settings import SPEED_ONLY, fills_captions
 
 COMPARED = 128
@@ -65,6 +65,7 @@ _COPIES_CORRECTION = (
     "mirrored, cropped and framed copies are found, if you run with "
     "`--set curation.t2i.altered_copies=across_drops`"
 )
+"""The note by which `status` tells an existing home of the setting. Only homes with a folder get it."""
 
 TOLERANCE = 0.02
 """The tolerance of the topic balance check, as a fraction of each topic's quota of images.
@@ -118,12 +119,12 @@ def _filter_assets(recipe: Recipe, source: Source, captions: Captions | None, li
                 duplicates=curation.duplicates,
                 captions=captions,
                 scores=bounds,
-                altered_copies=curation.altered_copies is not None,
+                altered_copies=True if curation.altered_copies else None,
             ),
             "Images that pass every quality threshold, without exact or near duplicates.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), DUPLICATES),
             only_decides=True,
-            **add_correction({"version": "2"}, source, "3", _COPIES_CORRECTION),
+            **add_correction({"version": "2"}, source, "3", _COPIES_CORRECTION, FolderSource),
         ),
     ]
 
@@ -214,6 +215,7 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
     captioner = recipe.vlm if not plugin and (captions is None or fills_captions(recipe.vlm)) else None
     max_bytes, subject = curation.filters.max_bytes, curation.main_subject
     crops = subject.model_copy(update={"max_images": None}) if subject and subject.crop else None
+    altered_across_drops = curation.across_drops and curation.altered_copies == "across_drops"
     described = [per_record_asset(CAPTIONER, "t2i/scored", plugin, source, max_bytes)] if plugin else []
     return [
         stage(
@@ -224,7 +226,7 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
                 duplicates=curation.duplicates,
                 captions=None if captioner else captions,
                 min_similarity=curation.selection.min_similarity if curation.similar_across_drops else None,
-                altered_copies=curation.across_drops and curation.altered_copies == "across_drops",
+                altered_copies=True if altered_across_drops else None,
             ),
             "Images deduplicated against earlier drops.",
             (UNIQUE_IDS, EARLIER_COPIES),

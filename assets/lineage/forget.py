@@ -8,7 +8,7 @@ recognised by its signature (see `home.forgotten_images`).
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 
 import pyarrow as pa
@@ -19,10 +19,9 @@ from nextscale.assets.home.forgotten import Forgotten, read_forgotten
 from nextscale.assets.home.forgotten_images import SCORED, read_all_signatures, signatures_of
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
-from nextscale.assets.lineage.altered_copies import find_altered_copies
 from nextscale.assets.lineage.ancestry import Fate, ascend, descend
 from nextscale.assets.lineage.checkpoints import TRAINING
-from nextscale.assets.lineage.home import CATALOGUE, Home, catalogue_rows, is_first
+from nextscale.assets.lineage.home import CATALOGUE, Home, catalogue_rows, files, is_first
 from nextscale.assets.lineage.identify import FORMS, ID, as_pack, find_samples, require_found, video_names
 from nextscale.assets.lineage.match import Among, Condition, Row, matching
 from nextscale.assets.lineage.trace import RecordTrace, trace_records
@@ -34,6 +33,9 @@ from nextscale.infra.manifest import INPUTS, MANIFEST, Manifest, read_manifest
 from nextscale.jobs.curate.forgotten import ForgottenImages
 
 _RELATED = ("sample_id", "duplicate_of")
+
+ImageSearch = Callable[[Sequence[str], Collection[int]], set[int]]
+"""A function that takes the URIs of tables of measures and some images' ids, and returns ids of copies."""
 
 
 @dataclass(frozen=True)
@@ -141,7 +143,9 @@ def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
     ]
 
 
-def find_copies(home: Home, plan: RecordTrace, forgotten: Collection[str]) -> list[Copy]:
+def find_copies(
+    home: Home, plan: RecordTrace, forgotten: Collection[str], search: ImageSearch | None = None
+) -> list[Copy]:
     """Return the duplicates of the forgotten records that will remain, so that the user can review them.
 
     These are the records' mirrored, cropped and framed copies, and the samples that curation rejected as
@@ -152,11 +156,14 @@ def find_copies(home: Home, plan: RecordTrace, forgotten: Collection[str]) -> li
         home: the finished outputs.
         plan: the trace of the records to forget.
         forgotten: the ids of all samples that will be forgotten once the plan is applied.
+        search: the search for altered copies that curation has not linked to the records. The caller passes
+            it, because this layer may not load OpenCV.
     """
     own = {fate.row["source"] for fate in plan.fates}
     hashes = {fate.row["sha256"] for fate in plan.fates if fate.row.get("sha256")}
     related = {fate.row[name] for fate in plan.fates for name in _RELATED if fate.row.get(name) is not None}
-    related |= find_altered_copies(home, {fate.row["sample_id"] for fate in plan.fates if _is_image(fate)})
+    if search and (images := {fate.row["sample_id"] for fate in plan.fates if _is_image(fate)}):
+        related |= search(_list_score_tables(home), images)
     found: dict[str, Row] = {}
     asked: set[int] = set()
     # Repeat the search, because a copy may itself have been rejected as a duplicate of a record in an earlier
@@ -173,6 +180,13 @@ def find_copies(home: Home, plan: RecordTrace, forgotten: Collection[str]) -> li
         for source, row in sorted(found.items())
         if source not in own and format_id(row["sample_id"]) not in forgotten
     ]
+
+
+def _list_score_tables(home: Home) -> list[str]:
+    """Return the URIs of the per-shard tables in which the home's outputs store the measures of images."""
+    scored = (place for place in home.curated if place.asset.key in SCORED)
+    uris = (storage.join(place.folder, path) for place in scored for path in files(place, "data/"))
+    return [uri for uri in uris if uri.endswith(".scores.parquet")]
 
 
 def kept_in(plan: RecordTrace) -> list[str]:

@@ -85,6 +85,7 @@ def forget(
     """
     from nextscale.assets.lineage.forget import find_copies, plan_forgetting, to_forget
     from nextscale.assets.lineage.stale_outputs import home_with_stale_outputs
+    from nextscale.jobs.curate.pictures.stored_copies import find_altered_copies
     from nextscale.pipelines.workspace.disk_usage import require_idle
     from nextscale.pipelines.workspace.home import resume
 
@@ -100,7 +101,7 @@ def forget(
         plan = plan_forgetting(published, project, ids)
         entries = to_forget(workspace.home, plan)
         forgotten = {*project.recipe.forgotten, *(entry.sample_id for entry in entries)}
-        copies = find_copies(published, plan, forgotten)
+        copies = find_copies(published, plan, forgotten, find_altered_copies)
         if not as_json:
             _print_plan(plan, entries, copies, purge)
         if not dry_run and (yes or ask_confirmation("Forget them and rebuild the packs?", "forget", as_json)):

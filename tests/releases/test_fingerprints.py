@@ -51,8 +51,8 @@ def changed(recipe, recorded):
 
 @pytest.mark.parametrize(("release", "name"), KEPT)
 def test_shipped_recipes_keep_the_fingerprints_of_a_release(release, name):
-    # The file of `photos` now has the passes and the cropping that its fit used to add.
-    folder = SHIPPED / "format-2" if name == "photos" else SHIPPED
+    # A recipe that has changed for new homes keeps its released file in `format-2/`.
+    folder = SHIPPED / "format-2" if (SHIPPED / "format-2" / f"{name}.yaml").exists() else SHIPPED
     assert changed(read_recipe(str(folder / f"{name}.yaml")), RECORDED[release][name]) == []
 
 
@@ -93,7 +93,7 @@ def test_a_new_setting_changes_no_fingerprint_until_it_is_set(monkeypatch):
     settings = import_module("nextscale.assets.training").TrainSettings
     with_later = create_model("TrainSettings", __base__=settings, stage=(later, ...))
     monkeypatch.setattr("nextscale.assets.training.TrainSettings", with_later)
-    recipe = read_recipe(str(SHIPPED / "folder.yaml"))
+    recipe = read_recipe(str(SHIPPED / "format-2" / "folder.yaml"))
 
     def with_z_loss(value):
         stages = {name: later(**dict(stage), z_loss=value) for name, stage in recipe.stages.items()}

@@ -86,7 +86,9 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     theirs = (old.home / "recipes/current.yaml").read_text()
     stored, outputs, kept = old.files(), old.status(), KEPT_IMAGES[old.release]
     outdated = {key for key, one in outputs.items() if one["state"] == "outdated"}
-    assert outdated == {"0.1.0": set(outputs), "0.4.0": set()}.get(old.release, {"t2i/scored"})
+    assert outdated == {"0.1.0": set(outputs), "0.4.0": {"t2i/filtered"}}.get(
+        old.release, {"t2i/scored", "t2i/filtered"}
+    )
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])
@@ -176,6 +178,8 @@ def test_a_home_keeps_its_fit(open_project, release):
 def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(open_project, release, scored):
     old = open_project(release)
     states = {one["asset"]: one["state"] for one in old.json("status", "--home=photos-home")["assets"]}
+    assert states.pop("t2i/filtered") == "outdated"
+    assert "--set curation.t2i.altered_copies=across_drops" in old("status", "--home=photos-home")
     assert (states.pop("t2i/scored"), set(states.values())) == (scored, {"fresh"})
     assert all(one["reused"] for one in old.json("run", *PHOTOS)["assets"])
     old("generate", "roses photo", "--home=photos-home", "-o", "now.png")

@@ -71,7 +71,8 @@ def test_a_command_gives_the_recorded_recipe(recorded, tmp_path, name):
         next((one for one in corrected if is_within(key, one)), key)
         for key in differing_keys(recipe, case["recipe"])
     }
-    assert sections == set(corrected)
+    # In a new home, `folder` and `photos` also reject mirrored, cropped and framed copies.
+    assert sections - (set() if case["before"] else {"curation.t2i.altered_copies"}) == set(corrected)
 
 
 @pytest.mark.parametrize("name", CASES)

@@ -156,8 +156,11 @@ class FilterSettings(Section):
 
     Among several copies of an image, a copy with a usable caption is preferred.
     """
-    altered_copies: bool = False
-    """Whether to reject mirrored, cropped and framed copies too."""
+    altered_copies: Literal[True] | None = None
+    """Whether to reject mirrored, cropped and framed copies too.
+
+    Off is None, not False, because False would enter the data cards of existing homes and make them stale.
+    """
 
 
 class SelectSettings(Section):
@@ -227,7 +230,7 @@ class DeduplicateSettings(Section):
     """The requirements for a usable caption. An image without one never displaces a later drop's copy."""
     min_similarity: float | Literal["auto"] | None = None
     """The cosine threshold for semantic duplicates, which needs the input t2i/embedded. None disables it."""
-    altered_copies: bool = False
+    altered_copies: Literal[True] | None = None
     """Whether to reject mirrored, cropped and framed copies too, and to store thumbnails for later drops."""
 
 

@@ -91,7 +91,7 @@ def steps(source: Source, curation: T2ICuration, encoder: str | None, vlm: VlmSe
         filters=filters,
         duplicates=curation.duplicates,
         captions=usable,
-        altered_copies=bool(curation.altered_copies),
+        altered_copies=True if curation.altered_copies else None,
     )
     embedded: list[Step] = []
     if embedding is not None:
@@ -117,7 +117,7 @@ def steps(source: Source, curation: T2ICuration, encoder: str | None, vlm: VlmSe
         duplicates=curation.duplicates,
         captions=usable,
         min_similarity=similarity,
-        altered_copies=curation.altered_copies == "across_drops",
+        altered_copies=True if curation.altered_copies == "across_drops" else None,
     )
     compared = ("t2i/balanced", "t2i/scored", *(["t2i/embedded"] if similarity else []))
     return [

@@ -56,7 +56,7 @@ def outcomes(
 def precision_and_recall(found: list[Outcome]) -> dict[str, tuple[float, float]]:
     """By reason; a filter that finds nothing has a precision of one."""
     figures = {}
-    for reason in REASONS:
+    for reason in (one for one in REASONS if one != "altered_duplicate"):  # see test_altered_copies.py
         hits = sum(outcome == (reason, reason) for outcome in found)
         said = sum(was == reason for _, was in found)
         planted = sum(right == reason for right, _ in found)

@@ -1,4 +1,4 @@
-"""Search a home for mirrored, cropped and framed copies of some images, so that `forget` can list them.
+"""Search stored measures for mirrored, cropped and framed copies of some images, which `forget` lists.
 
 The search reads the thumbnails of the scoring stages. It therefore also finds copies that curation did not
 compare, such as those that a filter rejected, and it works with any recipe.
@@ -8,16 +8,13 @@ Shapes: M images to find copies of, N other images. An axis of length 2 is an im
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.assets.home.forgotten_images import SCORED
-from nextscale.assets.lineage.home import Home, files
-from nextscale.infra import storage
 from nextscale.infra.manifest import read_table
 from nextscale.jobs.curate.pictures.altered_copies import Gallery, is_altered_copy, select_searchable
 from nextscale.jobs.curate.pictures.copy_candidates import compute_distances, list_nearest
@@ -32,17 +29,20 @@ _MAX_COLOUR_SHIFT = 40
 _COLUMNS = ("sample_id", "entropy", "colours", "thumbnail")
 
 
-def find_altered_copies(home: Home, ids: Collection[int]) -> set[int]:
-    """Return the sample ids of the altered copies of the images among `ids`. Other ids are ignored."""
+def find_altered_copies(uris: Sequence[str], ids: Collection[int]) -> set[int]:
+    """Return the sample ids of the altered copies of some images.
+
+    Args:
+        uris: the per-shard tables of the scoring stages, which have the images and any copies.
+        ids: the sample ids of the images.
+    """
     wanted = pa.array(ids, pa.uint64())
-    own = [
-        table.filter(pc.is_in(table["sample_id"], wanted)) for table in (_read_images(home) if ids else ())
-    ]
+    own = [table.filter(pc.is_in(table["sample_id"], wanted)) for table in _read_images(uris)]
     if not any(own):
         return set()
     images = pa.concat_tables(own)
     queries, colours_M3 = Gallery.embed(images["thumbnail"]), _average_middles(images)
-    near = pa.concat_tables(_select_near(table, queries, colours_M3) for table in _read_images(home))
+    near = pa.concat_tables(_select_near(table, queries, colours_M3) for table in _read_images(uris))
     near = near.filter(pc.invert(pc.is_in(near["sample_id"], wanted)))
     others, found = Gallery.embed(near["thumbnail"]), set[int]()
     for query in range(len(queries)):
@@ -53,16 +53,15 @@ def find_altered_copies(home: Home, ids: Collection[int]) -> set[int]:
     return found
 
 
-def _read_images(home: Home) -> Iterator[pa.Table]:
-    """Yield the measures of the home's images that can have altered copies, by shard, and each image once."""
+def _read_images(uris: Sequence[str]) -> Iterator[pa.Table]:
+    """Yield the measures of the images that can have altered copies, by shard, and each image only once."""
     seen: set[int] = set()
-    for place in (place for place in home.curated if place.asset.key in SCORED):
-        for path in (path for path in files(place, "data/") if path.endswith(".scores.parquet")):
-            table = read_table(storage.join(place.folder, path), _COLUMNS)
-            ids = table["sample_id"].to_pylist()
-            if rows := [row for row in select_searchable(table) if ids[row] not in seen]:
-                seen.update(ids[row] for row in rows)
-                yield table.take(rows)
+    for uri in uris:
+        table = read_table(uri, _COLUMNS)
+        ids = table["sample_id"].to_pylist()
+        if rows := [row for row in select_searchable(table) if ids[row] not in seen]:
+            seen.update(ids[row] for row in rows)
+            yield table.take(rows)
 
 
 def _select_near(images: pa.Table, queries: Gallery, colours_M3: npt.NDArray[np.float64]) -> pa.Table:
