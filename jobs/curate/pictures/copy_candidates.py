@@ -26,7 +26,8 @@ MAX_DISTANCE = 0.1
 _NEIGHBOURS, _STANDS_OUT, _ALWAYS_NEAR = 8, 0.6, 0.003
 """A candidate's distance must be below `_STANDS_OUT` times that of the query's eighth nearest neighbour.
 
-This ratio test (Lowe, 2004) spares most images any alignment. Distances below `_ALWAYS_NEAR` are exempt.
+This ratio test (Lowe, 2004) spares most images any alignment. If no image passes it, the nearest image is
+still proposed if it is within `_ALWAYS_NEAR`.
 """
 
 _SIDE, _LEVELS, _TINTS, _REGIONS, _DIRECTIONS = 32, 6, 7, 3, 8
@@ -106,12 +107,15 @@ def compute_distances(queries_MD: Singles, others_ND: Singles) -> Singles:
 
 
 def propose_candidates(distances_2N: Singles) -> list[tuple[int, bool]]:
-    """Choose the few images that are much nearer to a query than its other neighbours are."""
+    """Choose the few images that are much nearer to a query than its other neighbours are.
+
+    The result is as in `list_nearest`.
+    """
     limit = MAX_DISTANCE
     if distances_2N.shape[1] >= _NEIGHBOURS:
         usual = np.partition(distances_2N.min(axis=0), _NEIGHBOURS - 1)[_NEIGHBOURS - 1]
-        limit = min(limit, max(_STANDS_OUT * float(usual), _ALWAYS_NEAR))
-    return list_nearest(distances_2N, limit, MAX_CANDIDATES)
+        limit = min(limit, _STANDS_OUT * float(usual))
+    return list_nearest(distances_2N, limit, MAX_CANDIDATES) or list_nearest(distances_2N, _ALWAYS_NEAR, 1)
 
 
 def list_nearest(distances_2N: Singles, limit: float, count: int) -> list[tuple[int, bool]]:
