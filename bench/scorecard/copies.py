@@ -14,7 +14,7 @@ only deduplication decides. Its core-seconds include starting and scoring. The o
 which the image with the later name is removed. A copy is found if it is paired with its original, or if both
 give way to the same image. A distinct image is lost if neither it nor a copy of it remains.
 
-Some of the flower photos are copies of each other already. `same_photos.txt` lists those among the pairs
+Some of the photos are copies of each other already. `same_photos.txt` lists those among the pairs
 that any method but the CNN at 0.9 reported. It is model-labelled, from contact sheets. Retouched editions of
 one exposure count as one photo for every method; other exposures and editions in other colours do not.
 """
