@@ -12,6 +12,7 @@ import json
 import sys
 from itertools import combinations
 from pathlib import Path
+from typing import Any
 
 Pairs = dict[str, list[tuple[str, str]]]
 
@@ -23,7 +24,7 @@ def list_pairs(duplicates: dict[str, list[str]]) -> list[tuple[str, str]]:
 
 def run_phash(folder: str) -> Pairs:
     """Run imagededup's perceptual hash with its default distance of 10 bits."""
-    from imagededup.methods import PHash
+    from imagededup.methods import PHash  # type: ignore[import-not-found]
 
     found = PHash(verbose=False).find_duplicates(folder, num_enc_workers=1, num_dist_workers=1)
     return {"imagededup PHash": list_pairs(found)}
@@ -38,10 +39,10 @@ def run_cnn(folder: str) -> Pairs:
     import timm
     import torch
     from imagededup.methods import CNN
-    from imagededup.utils import CustomModel
-    from imagededup.utils.models import MobilenetV3
+    from imagededup.utils import CustomModel  # type: ignore[import-not-found]
+    from imagededup.utils.models import MobilenetV3  # type: ignore[import-not-found]
 
-    full = timm.create_model("mobilenetv3_small_100.lamb_in1k", pretrained=True)
+    full: Any = timm.create_model("mobilenetv3_small_100.lamb_in1k", pretrained=True)
     model = torch.nn.Sequential(full.conv_stem, full.bn1, full.blocks, full.global_pool, torch.nn.Flatten())
     cnn = CNN(verbose=False, model_config=CustomModel("timm", model.eval(), MobilenetV3.transform))
     encodings = cnn.encode_images(folder)
@@ -55,7 +56,7 @@ def run_cnn(folder: str) -> Pairs:
 
 def run_cleanvision(folder: str) -> Pairs:
     """Run CleanVision's checks for exact and near duplicates with their defaults."""
-    from cleanvision import Imagelab
+    from cleanvision import Imagelab  # type: ignore[import-not-found]
 
     kinds = ("exact_duplicates", "near_duplicates")
     lab = Imagelab(data_path=folder, verbose=False)

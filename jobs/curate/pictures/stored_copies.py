@@ -26,7 +26,7 @@ MAX_DISTANCE, MAX_CANDIDATES = 0.05, 32
 _MAX_COLOUR_SHIFT = 40
 """The largest difference (0..255) in the mean colour of two copies' middles. Other images are not decoded."""
 
-_COLUMNS = ("sample_id", "entropy", "colours", "thumbnail")
+_COLUMNS = ["sample_id", "entropy", "colours", "thumbnail"]
 
 
 def find_altered_copies(uris: Sequence[str], ids: Collection[int]) -> set[int]:
