@@ -84,6 +84,7 @@ curation:
     scores:
       <<: *safety
       unlicensed: {target: "builtin:licence"}   # rejects nothing; records each licence, so that a stage can select by it
+    altered_copies: within_drops      # ours: also rejects mirrored, cropped and framed copies
     similar_across_drops: true        # ours: searches all drops for duplicates, by hash and by embedding
     embedding: {encoder: {kind: open_clip}, aesthetic: {kind: laion, weights: ./sac+logos+ava1-l14-linearMSE.pth}}
     selection: {min_aesthetic: 5, min_similarity: auto}   # ours

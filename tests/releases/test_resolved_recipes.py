@@ -75,7 +75,7 @@ def test_a_command_gives_the_recorded_recipe(recorded, tmp_path, name):
         next((one for one in corrected if is_within(key, one)), key)
         for key in differing_keys(recipe, case["recipe"])
     }
-    # In a new home, `folder` and `photos` also reject mirrored, cropped and framed copies.
+    # In a new home, `folder`, `photos` and `paper-7b` also reject mirrored, cropped and framed copies.
     assert sections - (set() if case["before"] else {"curation.t2i.altered_copies"}) == set(corrected)
 
 

@@ -34,7 +34,7 @@ _MIN_RATIO = 2.0
 _LAG = 4
 """The number of frames that are kept for PySceneDetect, which reports a cut two frames late."""
 _MIN_STEADY = 0.7
-"""The likeness of consecutive frames that one side of a cut must have. A very fast pan has none."""
+"""The mean likeness of consecutive frames on the two sides of a cut. A very fast pan has less."""
 _JUMP_STEADY, _JUMP_LIKENESS = 0.95, 0.8
 """If both sides are this steady, a cut may have this likeness, because a jump cut keeps the background."""
 _FLASH_SECONDS = 0.4
@@ -92,15 +92,21 @@ def _verify_cut(time: float, recent: Sequence[Thumbnail], cuts: list[_Cut], alig
     place = next(place for place, thumbnail in enumerate(recent) if thumbnail.time >= time)
     before, after = recent[max(0, place - 1)], recent[place]
     sides = (recent[max(0, place - 2) : place], recent[place : place + 2])
-    steadiness = [aligner.measure_likeness(side[0], side[-1]) for side in sides if side]
+    steadiness = [_measure_steadiness(side[0], side[-1], aligner) for side in sides if side]
     limit = _JUMP_LIKENESS if min(steadiness) >= _JUMP_STEADY else MIN_LIKENESS
-    if max(steadiness) < _MIN_STEADY or aligner.measure_likeness(before, after) >= limit:
+    if np.mean(steadiness) < _MIN_STEADY or aligner.measure_likeness(before, after) >= limit:
         return
     is_soon = bool(cuts) and time - cuts[-1].time <= _FLASH_SECONDS
     if is_soon and aligner.measure_likeness(cuts[-1].before, after) >= MIN_LIKENESS:
         cuts.pop()
     else:
         cuts.append(_Cut(time, before))
+
+
+def _measure_steadiness(first: Thumbnail, second: Thumbnail, aligner: Aligner) -> float:
+    """Return the likeness of two consecutive frames, or 1 if they are equal, even without any details."""
+    is_equal = np.abs(first.grey_hw - second.grey_hw).mean() < 1
+    return 1.0 if is_equal else aligner.measure_likeness(first, second)
 
 
 def _subtract_breaks(

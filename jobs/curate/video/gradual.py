@@ -29,6 +29,8 @@ _MAX_BEND = 0.33
 """How far a dissolve's middle frame may be from the mean of its ends, relative to their difference."""
 _MAX_DETAIL = 0.76
 """The maximum variance of the details halfway through a dissolve, relative to the ends: 0.5 in theory."""
+_MIN_EXPLAINED = 0.3
+"""The fraction of a dissolve's middle frame that its ends must explain. Motion blur gives about 0.1."""
 _MAX_OVERSHOOT = 0.1
 """How far a wipe's middle frame may lie outside the range between its ends, relative to their difference."""
 _MIN_WIPE_GAIN = 0.5
@@ -92,11 +94,11 @@ class TransitionFinder:
         may_be_wipe = overshoot < _MAX_OVERSHOOT * difference and _is_replaced(old, new)
         if not (is_dissolve or may_be_wipe) or self._aligner.measure_likeness(old, new) >= MIN_LIKENESS:
             return False
-        if is_dissolve:
-            return True
         old_HW, new_HW = self._aligner.align(old, middle), self._aligner.align(new, middle)
         explained, weight = fit_mix(middle.details_hw, old_HW, new_HW)
-        return 0.25 < weight < 0.75 and explained - correlate(old_HW, new_HW) > _MIN_WIPE_GAIN
+        if is_dissolve and explained >= _MIN_EXPLAINED:
+            return True
+        return may_be_wipe and 0.25 < weight < 0.75 and explained - correlate(old_HW, new_HW) > _MIN_WIPE_GAIN
 
     def _find_effect(self, recent: Sequence[Thumbnail]) -> Iterator[Transition]:
         """If the latest frames show a still, yield the effect by which it replaced another still."""

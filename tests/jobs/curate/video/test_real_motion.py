@@ -67,6 +67,10 @@ def test_a_jolt_is_no_cut_and_another_picture_is():
     assert scenes([PHOTO] * 10 + [backdrop(0)] * 10) == [(0, 1), (1, 2)]
 
 
+def test_a_cut_to_black_is_a_cut():
+    assert scenes([PHOTO] * 10 + [np.zeros_like(PHOTO)] * 10) == [(0, 1), (1, 2)]
+
+
 def test_a_jump_cut_keeps_the_background_and_is_a_cut():
     left, right = (with_figure(backdrop(0), x, 10, (100, 150)) for x in (5, 135))
     assert scenes([left] * 10 + [right] * 10) == [(0, 1), (1, 2)]
