@@ -163,6 +163,8 @@ _SUBJECTS = _PICTURES | {
     "reference": "Name of the reference image, which shows the subject.",
     "target": "Name of the target image, which the model learns to generate.",
     "similarity": "Cosine similarity between the embeddings of the two images.",
+    "adjusted_similarity": "The similarity, raised if the pair stands out or the source states its subject.",
+    "in_large_group": "Whether the image's group is larger than max_group, so only neighbours are paired.",
     "subject": "What both images show.",
     "subject_type": "The kind of subject.",
     "instruction": "The prompt for generating the target from the reference.",

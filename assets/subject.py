@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pyarrow as pa
+
 from nextscale.assets.checks import (
     ANSWERED,
     DECODABLE,
@@ -30,11 +32,17 @@ from nextscale.jobs.curate.pictures.rules import RULES as PICTURE_RULES
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, ScoreSettings
 from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN, with_thresholds
 from nextscale.jobs.curate.scores.settings import bounds_of
+from nextscale.jobs.curate.subject import IN_LARGE_GROUP
 from nextscale.jobs.curate.subject.rules import RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings, ConfirmSettings, GroupSettings
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import Source, without_fetch
 from nextscale.jobs.vlm.settings import SPEED_ONLY
+
+_NEIGHBOUR_CORRECTION = (
+    "pairs are found by nearest neighbours, and less similar views of a subject are kept; for more of them, "
+    "also set curation.subject.pairs_per_picture=5"
+)
 
 
 def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
@@ -76,7 +84,8 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             ),
             "Images that pass every threshold, deduplicated within each group; single images are rejected.",
             (thresholds_hold(PICTURE_RULES, "filters"), GROUPS),
-            version="2",
+            version="3",
+            corrections={"3": "large folders keep all their images, instead of `max_group` random ones"},
             only_decides=True,
         ),
         *_pairing_assets(recipe, source, encoder),
@@ -104,7 +113,8 @@ def _pairing_assets(recipe: Recipe, source: Source, encoder: StageEncoder) -> li
             "From here on, a record is a pair.",
             (UNIQUE_IDS, thresholds_hold(RULES), *pairs, *encoder.threshold_checks("curation.subject")),
             records_from=(),
-            version="2",
+            version="3",
+            corrections={"3": _NEIGHBOUR_CORRECTION},
             only_decides=True,
         ),
         stage(
@@ -128,11 +138,12 @@ def _pairing_assets(recipe: Recipe, source: Source, encoder: StageEncoder) -> li
 def _groups(output: Published) -> Verdict:
     rows = output.kept()
     sizes = Counter(rows["group"].to_pylist())
-    limit = output.settings.max_group
-    problems = [
-        f"group {group} kept {n} images, not 2 to {limit}"
+    limit, large = output.settings.max_group, _find_large_groups(rows)
+    problems = [f"group {group} kept a single image" for group, n in sizes.items() if n < 2]
+    problems += [
+        f"group {group} kept {n} images, but is not marked as larger than {limit}"
         for group, n in sizes.items()
-        if not 2 <= n <= limit
+        if n > limit and group not in large
     ]
     files = Counter(zip(rows["group"].to_pylist(), rows["sha256"].to_pylist(), strict=True))
     problems += [f"group {group} kept the same file {n} times" for (group, _), n in files.items() if n > 1]
@@ -142,7 +153,14 @@ def _groups(output: Published) -> Verdict:
         for row in rows.select(["source", "bytes", "width", "height"]).to_pylist()
         if row["bytes"] > filters.max_bytes or row["width"] * row["height"] > filters.max_pixels
     ]
-    return no_problems(problems, f"{len(sizes)} groups of 2 to {limit} images", groups=len(sizes))
+    return no_problems(problems, f"{len(sizes)} groups of at least 2 images", groups=len(sizes))
+
+
+def _find_large_groups(images: pa.Table) -> set[str]:
+    """Return the groups that a catalogue of subject/grouped marks as too large to compare every pair."""
+    if IN_LARGE_GROUP not in images.column_names:
+        return set()
+    return set(images.filter(images[IN_LARGE_GROUP])["group"].to_pylist())
 
 
 def _pairs_per_picture(output: Published) -> Verdict:
@@ -167,8 +185,14 @@ def _group_of(output: Published) -> dict[str, str]:
 
 
 def _every_pair(output: Published) -> Verdict:
-    """Check that the catalogue lists each of the n (n - 1) / 2 pairs in a group of n images exactly once."""
-    sizes = Counter(_group_of(output).values())
+    """Check that no pair is listed twice, and that none is missing.
+
+    A small group of n images must have n (n - 1) / 2 pairs. In a large group, every image must be in a pair.
+    """
+    group_of = _group_of(output)
+    sizes = Counter(group_of.values())
+    (folder,) = output.inputs["subject/grouped"]
+    large = _find_large_groups(read_table(storage.join(folder, CATALOGUE), ["group", IN_LARGE_GROUP]))
     rows = output.table(CATALOGUE, ["group", "reference", "target"]).to_pylist()
     found = Counter(row["group"] for row in rows)
     distinct = {(row["group"], frozenset((row["reference"], row["target"]))) for row in rows}
@@ -176,8 +200,11 @@ def _every_pair(output: Published) -> Verdict:
     problems = [
         f"group {group} has {sizes[group]} images, but {different[group]} pairs in {found[group]} rows"
         for group in sorted(sizes | found)
-        if not different[group] == found[group] == sizes[group] * (sizes[group] - 1) // 2
+        if different[group] != found[group]
+        or (group not in large and found[group] != sizes[group] * (sizes[group] - 1) // 2)
     ]
+    unpaired = group_of.keys() - {source for _, pair in distinct for source in pair}
+    problems += [f"{source} is in no pair" for source in sorted(unpaired) if sizes[group_of[source]] > 1]
     return no_problems(problems, f"{len(rows)} pairs of {len(sizes)} groups", pairs=len(rows))
 
 
@@ -221,9 +248,13 @@ def _pair_documents(output: Published) -> Verdict:
     )
 
 
-GROUPS = Check("groups_pairable", "Every group has at least two different images, and not too many.", _groups)
+GROUPS = Check("groups_pairable", "Every group has at least two different images.", _groups)
 PAIRS_PER_PICTURE = Check("pairs_per_picture", "No image is in too many pairs.", _pairs_per_picture)
-EVERY_PAIR = Check("every_pair", "Every pair of images in a group was considered once.", _every_pair)
+EVERY_PAIR = Check(
+    "every_pair",
+    "Every pair of a small group, and every image of a large group, was considered.",
+    _every_pair,
+)
 NO_PAIR_TWICE = Check("no_pair_twice", "No two images are paired twice, in either order.", _no_pair_twice)
 SAME_GROUP = Check("same_group", "Both images of a pair come from the same group.", _same_group)
 PAIR_DOCUMENTS = Check(

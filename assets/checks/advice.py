@@ -104,6 +104,8 @@ _HINTS = {
     "few_examples": "If instructions do not repeat, set {curation.edit.in_context.match=task}",
     "several_inputs": "Use edits of one image each",
     "alone": "Put images of one subject into one folder; each needs at least two that pass the filters",
+    "indistinct": "If each folder shows one individual, set {source}.one_subject_per_folder=true. To pair "
+    "images of one category, raise {curation.subject.max_group} to the size of the folder",
     "no_group": "Use a source whose images come in groups, such as folders",
     "subject/confirmed": "Name the subject in both captions with a word of curation.subject.words. Or let a "
     "model check: " + _MODEL_HINT.replace("Set", "set"),

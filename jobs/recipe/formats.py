@@ -142,7 +142,19 @@ def _list_optional_sources(values: Any) -> list[str]:
     return [family for family in families if any(_find_at_path(values, f"sources.{family}"))]
 
 
-_NEW_DEFAULTS: dict[int, tuple[Callable[[Any], Any], ...]] = {3: (_curate_sources,)}
+def _pair_more_subjects(values: Any) -> Any:
+    """Default subject pairs to the encoder's own threshold, and to all pairs of a subject with six photos.
+
+    Synthetic albums keep the earlier defaults, with which the published results on them were measured.
+    """
+    if "scene_albums" in _find_at_path(values, "sources.subject.kind"):
+        return values
+    for key, default in (("min_similarity", "auto"), ("pairs_per_picture", 5)):
+        values = _with_default(values, ["curation?", "subject?", key], default)
+    return values
+
+
+_NEW_DEFAULTS: dict[int, tuple[Callable[[Any], Any], ...]] = {3: (_curate_sources, _pair_more_subjects)}
 """The functions that fill in the defaults that each format after 2 has introduced."""
 
 _RENAMED = {("tokenizer.preset", "demo"): "scenes-128"}

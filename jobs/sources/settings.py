@@ -57,6 +57,10 @@ class FolderSource(Listed):
     """The caption column of a list such as `metadata.csv`, or the caption's key in the `.json` beside each
     image. If null, it is detected. If empty, no captions are taken from either.
     """
+    one_subject_per_folder: bool = Field(default=False, exclude_if=not_)
+    """Whether each folder shows one individual, as in DreamBooth. Subject pairs then ask for the same
+    subject, under the folder's name. Other families ignore this.
+    """
 
 
 class WebDatasetSource(Listed):

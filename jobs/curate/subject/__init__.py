@@ -4,10 +4,17 @@ A *group* is a set of images that appeared together, such as a folder, an album 
 *reference* is the image that the model sees, and the *target* is the image that it learns to generate.
 
 Read the stages in order. `score.py` measures the images, `pictures/embed.py` embeds them, and `group.py`
-filters each group. `candidates.py` pairs the images by embedding similarity, and `confirm.py` names the
-shared subject and writes the documents. Up to `grouped`, a record is an image. From `candidates` on, a record
-is a pair of images from one group.
+filters each group. `candidates.py` pairs the images by embedding similarity, with `proposals.py` and
+`neighbours.py`. `confirm.py` names the shared subject and writes the documents. Up to `grouped`, a record is
+an image. From `candidates` on, a record is a pair of images from one group.
 """
 
 JOINT = " + "
 """The separator that joins the names of two images into the name (`source`) of their pair."""
+
+IN_LARGE_GROUP = "in_large_group"
+"""The column of subject/grouped that marks the images of groups with over `max_group` kept images.
+
+Such images are paired only with their nearest neighbours. Outputs from before 0.5.0 lack the column, and have
+no such groups.
+"""

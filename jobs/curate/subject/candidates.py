@@ -1,8 +1,9 @@
 """The stage subject/candidates: pair images of a group that are neither too different nor too similar.
 
-This stage's input records are all pairs of kept images within a group, so its catalogue accounts for pairs
-and not for the images of the previous stage. Every pair of a group is considered once. If two groups contain
-the same two files, the pair counts only in the first group.
+This stage's input records are pairs of kept images within a group, so its catalogue accounts for pairs and
+not for the images of the previous stage. Every pair of a small group is considered once. In a large group,
+only the pairs of nearest neighbours are. If two groups contain the same two files, the pair counts only in
+the first group.
 
 Shapes: N images, G images of a group, P pairs, D width of an embedding.
 """
@@ -10,7 +11,7 @@ Shapes: N images, G images of a group, P pairs, D width of an embedding.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from typing import Any
@@ -37,8 +38,11 @@ from nextscale.jobs.curate.catalogue import (
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.rules import Verdicts, judge
+from nextscale.jobs.curate.subject import IN_LARGE_GROUP
 from nextscale.jobs.curate.subject import JOINT as JOINT
-from nextscale.jobs.curate.subject.rules import RULES
+from nextscale.jobs.curate.subject.own import read_stated_subject
+from nextscale.jobs.curate.subject.proposals import Bools, propose_all_pairs, propose_near_pairs
+from nextscale.jobs.curate.subject.rules import ADJUSTED, EVIDENCE_FACTOR, RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings
 from nextscale.jobs.curate.subject.show import show_candidates
 from nextscale.jobs.sources.shards import publish_shards, read_shards
@@ -50,9 +54,12 @@ Embeddings = npt.NDArray[np.floating[Any]]
 _DIGITS = 6
 """The number of decimals to which cosines are rounded, because machines disagree on further decimals."""
 
+_BLOCK = 4096
+"""The number of pairs whose embeddings are gathered at a time."""
+
 
 def run(spec: JobSpec[CandidateSettings], report: Reporter) -> Manifest:
-    """Form all image pairs within each group, filter them by similarity, and publish their catalogue."""
+    """Form the image pairs within each group, filter them by similarity, and publish their catalogue."""
     output = Output(spec.output)
     folder, embedded = only_input(spec, "subject/grouped"), only_input(spec, "subject/embedded")
     figures = encoder_figures(embedded, spec.settings)
@@ -60,7 +67,15 @@ def run(spec: JobSpec[CandidateSettings], report: Reporter) -> Manifest:
     grouped = mark_changed(read_catalogue(folder), list_changed(read_catalogue(embedded)))
     pictures = kept_rows(grouped).sort_by([("group", "ascending"), ("source", "ascending")])
     embeddings_ND = read_embeddings(embedded, pictures["source"].to_pylist())
-    pairs = pairs_within(pictures["group"].to_pylist(), pictures["sha256"].to_pylist(), embeddings_ND)
+    large = pictures.filter(pictures[IN_LARGE_GROUP]) if IN_LARGE_GROUP in pictures.column_names else None
+    pairs = pairs_within(
+        pictures["group"].to_pylist(),
+        pictures["sha256"].to_pylist(),
+        embeddings_ND,
+        subjects=[read_stated_subject(truth) for truth in pictures["truth"].to_pylist()],
+        large_groups=set(large["group"].to_pylist()) if large else (),
+        settings=limits,
+    )
     reference, target = pa.array(pairs.reference_P), pa.array(pairs.target_P)
     sources = [pictures["source"].take(side).combine_chunks() for side in (reference, target)]
     table = pa.table(
@@ -71,6 +86,7 @@ def run(spec: JobSpec[CandidateSettings], report: Reporter) -> Manifest:
             "reference": sources[0],
             "target": sources[1],
             "similarity": pa.array(pairs.similarity_P),
+            ADJUSTED: pa.array(pairs.adjust_similarities()),
         }
     )
     catalogue = in_order(reject(table, *judge_pairs(pairs, limits))).sort_by("source")
@@ -95,28 +111,50 @@ class Pairs:
     """The cosine similarity of each pair's embeddings."""
     ids: list[int]
     """The sample id of each pair's document, which depends on the two files but not on their order."""
+    has_evidence_P: Bools | bool = False
+    """Whether each pair stands out from its group, or the source states one subject for both images."""
+    needs_evidence_P: Bools | bool = False
+    """Whether each pair is from a large group, where some images are similar by chance."""
+
+    def adjust_similarities(self) -> Floats:
+        """Return the cosine [P] of each pair, with its distance from 1 shortened if the pair has evidence."""
+        raised_P = (1 - (1 - self.similarity_P) / EVIDENCE_FACTOR).round(_DIGITS)
+        return np.where(self.has_evidence_P, raised_P, self.similarity_P)
 
 
-def pairs_within(groups: Sequence[str], checksums: Sequence[str], embeddings_ND: Embeddings) -> Pairs:
-    """Form every pair of images within each group, and compute its cosine similarity.
+def pairs_within(
+    groups: Sequence[str],
+    checksums: Sequence[str],
+    embeddings_ND: Embeddings,
+    *,
+    subjects: Sequence[str | None] | None = None,
+    large_groups: Container[str] = (),
+    settings: CandidateSettings | None = None,
+) -> Pairs:
+    """Form the pairs of images within each group, and compute their cosine similarities.
 
-    The pairs are in the order of the images. A hash of both files decides which image of a pair is the
+    The pairs are in the order of the groups. A hash of both files decides which image of a pair is the
     target.
 
     Args:
         groups: the group of each image. The images of a group must be adjacent.
         checksums: the SHA-256 of each image's file, in hex.
         embeddings_ND: the embeddings, which may have any non-zero norm.
+        subjects: the subject that the source states for each image, if any.
+        large_groups: the groups in which only nearest neighbours are paired. Other groups give every pair.
+        settings: the stage's settings, without `auto`. Only large groups need them.
     """
-    sides: list[Numbers] = [np.empty((2, 0), np.int64)]
-    cosines: list[Floats] = [np.empty(0)]
-    for _, members in groupby(range(len(groups)), key=lambda n: groups[n]):
-        numbers_G = np.array(list(members), np.int64)
-        pairs_2P = np.stack(np.triu_indices(len(numbers_G), 1))
-        own_GD = embeddings_ND[numbers_G].astype(np.float64)
-        own_GD /= np.linalg.norm(own_GD, axis=1, keepdims=True)
+    sides, standouts = [np.empty((2, 0), np.int64)], [np.empty(0, bool)]
+    for group, members in groupby(range(len(groups)), key=lambda n: groups[n]):
+        # The search breaks ties by position, and names must not decide.
+        numbers_G = np.array(sorted(members, key=lambda n: checksums[n]), np.int64)
+        if settings and group in large_groups:
+            limits = (settings.pairs_per_picture, float(settings.max_similarity))
+            pairs_2P, standout_P = propose_near_pairs(embeddings_ND[numbers_G], *limits)
+        else:
+            pairs_2P, standout_P = propose_all_pairs(embeddings_ND[numbers_G])
         sides.append(numbers_G[pairs_2P])
-        cosines.append((own_GD @ own_GD.T)[tuple(pairs_2P)])
+        standouts.append(standout_P)
     first_P, second_P = np.concatenate(sides, axis=1)
     ids, swaps = [], []
     for first, second in zip(first_P, second_P, strict=True):
@@ -124,8 +162,28 @@ def pairs_within(groups: Sequence[str], checksums: Sequence[str], embeddings_ND:
         # Order by checksum, so that names and locations do not matter. Then swap if the id's last bit is set.
         swaps.append((checksums[first] > checksums[second]) ^ bool(ids[-1] & 1))
     swap_P = np.array(swaps, bool)
-    reference_P, target_P = np.where(swap_P, second_P, first_P), np.where(swap_P, first_P, second_P)
-    return Pairs(reference_P, target_P, np.concatenate(cosines).round(_DIGITS), ids)
+    subject_N = np.array(subjects or [None] * len(groups), object)
+    is_stated_P = subject_N[first_P].astype(bool) & (subject_N[first_P] == subject_N[second_P])
+    return Pairs(
+        np.where(swap_P, second_P, first_P),
+        np.where(swap_P, first_P, second_P),
+        _compute_cosines(embeddings_ND, first_P, second_P),
+        ids,
+        has_evidence_P=np.concatenate(standouts) | is_stated_P,
+        needs_evidence_P=np.array([group in large_groups for group in groups], bool)[first_P],
+    )
+
+
+def _compute_cosines(embeddings_ND: Embeddings, first_P: Numbers, second_P: Numbers) -> Floats:
+    """Compute the rounded cosine similarity of each pair of embeddings, given by their indices."""
+    cosines = [np.empty(0)]
+    for start in range(0, len(first_P), _BLOCK):
+        one_PD, other_PD = (
+            embeddings_ND[side_P[start : start + _BLOCK]].astype(np.float64) for side_P in (first_P, second_P)
+        )
+        norms_P = np.linalg.norm(one_PD, axis=1) * np.linalg.norm(other_PD, axis=1)
+        cosines.append(np.einsum("pd,pd->p", one_PD, other_PD) / norms_P)
+    return np.concatenate(cosines).round(_DIGITS)
 
 
 def pair_id(one: str, other: str) -> int:
@@ -136,10 +194,15 @@ def pair_id(one: str, other: str) -> int:
 def judge_pairs(pairs: Pairs, settings: CandidateSettings) -> Verdicts:
     """Return the rejection reason and the detail of each pair, which are None for a kept pair.
 
-    Among the pairs within both similarity limits, the most similar are taken first, as long as both of their
-    images are in fewer than `pairs_per_picture` pairs.
+    A pair must be within both similarity limits, and a pair of a large group also needs evidence. Among these
+    pairs, the most similar are taken first, as long as both of their images are in fewer than
+    `pairs_per_picture` pairs.
     """
-    reasons, details = judge(pa.table({"similarity": pairs.similarity_P}), RULES, settings)
+    measures = pa.table({"similarity": pairs.similarity_P, ADJUSTED: pairs.adjust_similarities()})
+    reasons, details = judge(measures, RULES, settings)
+    for number in np.flatnonzero(pairs.needs_evidence_P & np.logical_not(pairs.has_evidence_P)):
+        if reasons[number] is None:
+            reasons[number], details[number] = "indistinct", "other images are about as similar"
     seen: set[int] = set()
     for number, id_ in enumerate(pairs.ids):
         if reasons[number] is None and id_ in seen:

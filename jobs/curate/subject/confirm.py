@@ -42,6 +42,7 @@ from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN, thresholds_o
 from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.subject.documents import SIDES, Likeness, instruction, pair_document
 from nextscale.jobs.curate.subject.own import Own, SubjectWords, Told, own_verdict
+from nextscale.jobs.curate.subject.rules import ADJUSTED
 from nextscale.jobs.curate.subject.settings import ConfirmSettings
 from nextscale.jobs.curate.subject.show import show_confirmed
 from nextscale.jobs.formats.curated_tars import tar_bytes
@@ -160,8 +161,8 @@ class ConfirmWorker:
     ) -> None:
         """Connect to the VLM, and prepare the keywords that find a shared subject in captions without a VLM.
 
-        `alike_from` is the cosine similarity at or above which a pair that lacks a caption counts as showing
-        the same kind of subject.
+        `alike_from` is the adjusted similarity at or above which a pair that lacks a caption counts as
+        showing the same kind of subject.
         """
         self._output, self._settings, self._alike_from = output, settings, alike_from
         self._vlm = open_vlm(settings.vlm, cache)
@@ -225,7 +226,7 @@ class ConfirmWorker:
             pixels = row["width"] * row["height"]
             told.append(Told(images[source], pixels, row["caption"], row["truth"], row["group"]))
         is_asked = not isinstance(self._settings.vlm, SourceText)
-        look_alike = pair.get("similarity", -1.0) >= self._alike_from
+        look_alike = pair.get(ADJUSTED, pair.get("similarity", -1.0)) >= self._alike_from
         own = None if is_asked else own_verdict(told[0], told[1], self._words, look_alike)
         question = Question(
             format_id(pair["sample_id"]),

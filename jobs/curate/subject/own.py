@@ -1,9 +1,9 @@
 """Decide without a VLM whether two images share a subject, from the source's own data.
 
 Synthetic scenes are judged by their ground truth, which is verified: the subject must be visible in the
-pixels of both images. If a table names the same subject for both images, the table is believed. Other images
-are judged by their captions. For an image without a caption, the last part of its group's name is used, as in
-the folders `dog/` and `backpack/`.
+pixels of both images. If the source states the same subject for both images, the source is believed. Other
+images are judged by their captions. For an image without a caption, the last part of its group's name is
+used, as in the folders `dog/` and `backpack/`.
 
 Keywords from a small taxonomy (`curation.subject.words`) identify the class and not the individual: two
 captions that say `a dog` need not show the same dog. If a caption is missing and no keyword is shared, the
@@ -22,6 +22,7 @@ from typing import get_args
 from PIL import Image
 
 from nextscale.jobs.curate.oracle import oracle
+from nextscale.jobs.curate.subject.folder_names import UNNAMED
 from nextscale.jobs.curate.subject.settings import SubjectType
 from nextscale.jobs.media.images import decode
 from nextscale.jobs.media.words import fold, whole_words
@@ -66,7 +67,9 @@ def own_verdict(reference: Told, target: Told, words: SubjectWords, look_alike: 
     told = (reference, target)
     if reference.truth and target.truth and (known := oracle().subject(reference.truth, target.truth)):
         return _judge_scenes(told, *known)
-    if (stated := _stated_subject(reference)) and stated == _stated_subject(target):
+    if (stated := read_stated_subject(reference.truth)) and stated == read_stated_subject(target.truth):
+        if stated == UNNAMED and (shared := words(reference.caption or "", target.caption or "")):
+            return Own(shared, same=True)
         named = words(stated, stated)
         # Some datasets name a subject by a style word, as in `mosaic vase`.
         kind = named.kind if named and named.kind != "style" else "object"
@@ -81,12 +84,12 @@ def own_verdict(reference: Told, target: Told, words: SubjectWords, look_alike: 
     if not look_alike:
         return _reject("no_caption", "and no word of the taxonomy in the name of its folder")
     either = " ".join(texts)
-    return Own(words(either, either) or SubjectVerdict(shared=True, kind="object", subject="subject"))
+    return Own(words(either, either) or SubjectVerdict(shared=True, kind="object", subject=UNNAMED))
 
 
-def _stated_subject(image: Told) -> str | None:
-    """Return the subject that the source names for an image, cut to a length that fits an instruction."""
-    stated = json.loads(image.truth or "{}").get(STATED_SUBJECT)
+def read_stated_subject(truth: str | None) -> str | None:
+    """Return the subject that an image's column `truth` states, cut to a length that fits an instruction."""
+    stated = json.loads(truth or "{}").get(STATED_SUBJECT)
     return stated[:_MAX_SUBJECT_LENGTH] if isinstance(stated, str) else None
 
 

@@ -2,10 +2,24 @@
 
 from __future__ import annotations
 
+import pyarrow as pa
+
 from nextscale.jobs.curate.rules import Rule
 
+ADJUSTED = "adjusted_similarity"
+"""The column with a pair's cosine, raised if other evidence says that the images show one subject."""
+
+EVIDENCE_FACTOR = 1.6
+"""The factor by which such evidence shortens a pair's cosine distance."""
+
+
+def _read_adjusted(pairs: pa.Table) -> pa.ChunkedArray:
+    """Return the pairs' adjusted similarities. Catalogues from before 0.5.0 have only the cosines."""
+    return pairs[ADJUSTED if ADJUSTED in pairs.column_names else "similarity"]
+
+
 RULES = (
-    Rule("dissimilar", "min_similarity", "similarity", "cosine of the two embeddings"),
+    Rule("dissimilar", "min_similarity", _read_adjusted, "cosine of the two embeddings, adjusted"),
     Rule("too_similar", "max_similarity", "similarity", "cosine of the two embeddings"),
 )
 """The rules for a pair's embedding similarity, in the order in which they are applied."""

@@ -18,8 +18,11 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.pictures import measures as pictures
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import Measures, measure
-from nextscale.jobs.sources import Record
+from nextscale.jobs.curate.subject.folder_names import name_subject
+from nextscale.jobs.sources import STATED_SUBJECT, Record
+from nextscale.jobs.sources.settings import FolderSource, part_of
 from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.sources.values import canonical
 
 SCHEMA = pictures.SCORES_SCHEMA.append(pa.field("group", pa.string()))
 
@@ -33,7 +36,8 @@ def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
 def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[Record]:
     """Bundle the functions that read and measure images, and record each image's group, such as its album.
 
-    An image without a group is rejected. An image in several groups has the same sample id in each.
+    An image without a group is rejected. An image in several groups has the same sample id in each. If the
+    source has one subject per folder, the column `truth` states that subject.
     """
     of_pictures = pictures.measures(settings, earlier)
 
@@ -41,6 +45,10 @@ def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[R
         found = of_pictures.row(record, shard) | {"group": record.group}
         if found["reason"] is None and not record.group:
             found |= {"reason": "no_group", "detail": "it appeared in no page, album or folder"}
+        source = part_of(settings.source, shard.part)
+        if record.group and isinstance(source, FolderSource) and source.one_subject_per_folder:
+            subject = name_subject(record.group.removeprefix(shard.part))
+            found["truth"] = canonical({STATED_SUBJECT: subject})
         return found
 
     return replace(of_pictures, row=row, schema=SCHEMA)

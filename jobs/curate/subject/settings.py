@@ -63,15 +63,20 @@ class SubjectCuration(Section):
     """The thresholds for deduplication within a group, where a pair of near-duplicates would teach copying.
     """
     max_group: int = Field(default=32, ge=2)
-    """Maximum number of images per group. Larger groups are subsampled, since pairs grow quadratically."""
+    """The largest group in which every two images are compared. In a larger group, an image is compared with
+    its nearest neighbours, and a pair must stand out from the rest of the group.
+    """
     min_similarity: _Cosine = 0.6
-    """Minimum cosine similarity of a candidate pair's embeddings. `auto`: the default for the encoder."""
+    """Minimum cosine similarity of a candidate pair's embeddings. `auto`: the default for the encoder. A pair
+    that stands out, or whose subject the source states, may be 1.6 times as far apart in cosine distance.
+    """
     max_similarity: _Cosine = 0.97
     """Maximum cosine similarity of a candidate pair, above which its images are near-duplicates. `auto`: the
     default for the encoder.
     """
     pairs_per_picture: int = Field(default=3, ge=1)
     """Maximum number of candidate pairs that contain the same image. The most similar pairs are taken first.
+    In format 3, this defaults to 5 and `min_similarity` to `auto`, except for synthetic albums.
     """
     words: dict[SubjectType, list[str]] = WORDS
     """The keywords that name a subject in captions, by subject type. They are used with `vlm.kind: source`.

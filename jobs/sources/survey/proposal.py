@@ -4,18 +4,30 @@ from __future__ import annotations
 
 import os
 import posixpath
-from dataclasses import dataclass
+from collections import Counter
+from dataclasses import dataclass, replace
+from statistics import median
 from typing import Any
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.jobs.sources.settings import Listed
-from nextscale.jobs.sources.survey.contents import PATHS, UNKNOWN_COLUMNS
+from nextscale.jobs.sources.survey.contents import IMAGES, PATHS, UNKNOWN_COLUMNS, Contents
 from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
 from nextscale.jobs.sources.survey.mapping_advice import advise_mapping
 from nextscale.jobs.sources.survey.recognise import FEW, Find, recognise
 from nextscale.jobs.sources.survey.setting import SOURCES
 from nextscale.jobs.sources.survey.tree import Tree, hub_snapshot, list_tree
+
+_INDIVIDUALS = Contents(
+    "subject pairs, if each folder shows one individual",
+    "subject",
+    "folder",
+    (("one_subject_per_folder", True),),
+)
+
+_MAX_PHOTOS = 100
+"""The largest median number of images per folder that suggests individuals rather than categories."""
 
 
 @dataclass(frozen=True)
@@ -75,6 +87,9 @@ def propose(uri: str, family: str | None = None, kind: str | None = None) -> Pro
         settings |= {"uri": folder, "tars": place.removeprefix(folder).lstrip("/")}
     others = [find for find in finds if not found or find.files is not found.files]
     alternatives = [one for one in readings if one is not found]
+    # Only the user knows whether a folder shows one individual, so this reading is never the proposal.
+    if found and found.contents == IMAGES and (family == "subject" or _has_albums(found)):
+        alternatives.append(replace(found, contents=_INDIVIDUALS))
     chosen = family or (found and found.contents.family) or _family_of(str(kind))
     is_file = folder != place and "tars" not in settings
     return Proposal(chosen, settings, found, others, folder, tree, is_file, alternatives)
@@ -88,6 +103,12 @@ def _choose(finds: list[Find], family: str | None, kind: str | None) -> tuple[Fi
             if kind in (None, one.contents.kind) and (family is None or one.serves(family)):
                 return one, readings
     return None, []
+
+
+def _has_albums(images: Find) -> bool:
+    """Return whether the images are in several small folders, as in DreamBooth's dataset."""
+    sizes = Counter(posixpath.dirname(file.uri) for file in images.files).values()
+    return len(sizes) > 1 and 2 <= median(sizes) <= _MAX_PHOTOS
 
 
 def _folder_of(place: str) -> str:
