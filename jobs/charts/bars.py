@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import math
+import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import accumulate
 
 import matplotlib
 import numpy as np
@@ -12,6 +14,8 @@ import numpy.typing as npt
 from matplotlib.axes import Axes
 from matplotlib.ticker import MaxNLocator
 
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.tally import Tally, tally_stages
 from nextscale.jobs.charts.style import (
     BLUE,
     GREEN,
@@ -28,7 +32,7 @@ from nextscale.jobs.charts.style import (
 _WIDTH = 7.6
 _MAX_BARS = 40
 _MAX_NAME = 34
-_MAX_REASONS = 4
+_CAPTION_CHARACTERS = 95
 _SMOOTH_FROM = 40
 _BINS = 30
 _LOG_AXIS_RATIO = 50
@@ -42,6 +46,13 @@ class FunnelStage:
     name: str
     kept: int
     rejected: Mapping[str, int] = field(default_factory=dict)
+    errored: int = 0
+
+    def tally(self) -> Tally:
+        """Return the stage's counts as a run's summary and the web UI show them."""
+        total = self.kept + sum(self.rejected.values()) + self.errored
+        counts = Counts(total=total, kept=self.kept, rejected=dict(self.rejected), errored=self.errored)
+        return tally_stages([counts])
 
 
 def bar_chart(
@@ -74,32 +85,27 @@ def bar_chart(
 def funnel(stages: Sequence[FunnelStage], title: str = "What each stage kept") -> bytes:
     """Plot each stage's kept and rejected records as a stacked bar, and return the image's bytes.
 
-    The most frequent rejection reasons are listed below each bar.
+    Every rejection reason is listed below its bar, and so are the errored and the forgotten records.
     """
-    figure = new_figure(_WIDTH, 1.0 + 0.62 * max(1, len(stages)))
+    tallies = [stage.tally() for stage in stages]
+    captions = [textwrap.wrap(_describe_losses(tally), _CAPTION_CHARACTERS) for tally in tallies]
+    # Each further line of a caption moves the later bars down.
+    *rows, end = accumulate((0.77 + 0.23 * len(lines) for lines in captions), initial=0.0)
+    figure = new_figure(_WIDTH, 1.0 + 0.62 * max(1, end))
     axes = figure.add_subplot()
-    kept = [stage.kept for stage in stages]
-    rejected = [sum(stage.rejected.values()) for stage in stages]
-    rows = range(len(stages))
+    kept = [tally.kept for tally in tallies]
+    lost = [tally.total - tally.kept for tally in tallies]
     axes.barh(rows, kept, color=GREEN, height=0.42, label="kept")
-    axes.barh(rows, rejected, left=kept, color=RED, alpha=0.55, height=0.42, label="rejected")
-    widest = max([1, *(k + r for k, r in zip(kept, rejected, strict=True))])
-    for row, stage in enumerate(stages):
-        axes.text(
-            kept[row] + rejected[row] + widest / 90,
-            row,
-            f"{kept[row]:,} of {kept[row] + rejected[row]:,}" if rejected[row] else f"{kept[row]:,}",
-            va="center",
-            fontsize=10,
-            color=INK,
-        )
-        axes.text(
-            0, row + 0.26, _describe_reasons(stage), va="top", fontsize=8, color=MUTED, parse_math=False
-        )
-    _name_rows(axes, [stage.name for stage in stages])
+    axes.barh(rows, lost, left=kept, color=RED, alpha=0.55, height=0.42, label="rejected")
+    widest = max([1, *(tally.total for tally in tallies)])
+    for row, tally, lines in zip(rows, tallies, captions, strict=True):
+        label = f"{tally.kept:,} of {tally.total:,}" if tally.kept < tally.total else f"{tally.kept:,}"
+        axes.text(tally.total + widest / 90, row, label, va="center", fontsize=10, color=INK)
+        axes.text(0, row + 0.26, "\n".join(lines), va="top", fontsize=8, color=MUTED, parse_math=False)
+    _name_rows(axes, [stage.name for stage in stages], rows)
     dress(axes, title)
     axes.set_xlim(0, widest * 1.3)
-    axes.set_ylim(max(1, len(stages)) - 0.35, -0.5)
+    axes.set_ylim(max(1, end) - 0.35, -0.5)
     axes.xaxis.set_visible(False)
     axes.spines["bottom"].set_visible(False)
     return encode_figure(figure)
@@ -156,22 +162,17 @@ def loss_curves(
     return encode_figure(figure)
 
 
-def _name_rows(axes: Axes, names: list[str]) -> None:
+def _name_rows(axes: Axes, names: list[str], rows: Sequence[float] = ()) -> None:
     short = [name if len(name) <= _MAX_NAME else name[: _MAX_NAME - 1] + "…" for name in names]
-    axes.set_yticks(range(len(short)), short, parse_math=False)
+    axes.set_yticks(rows or range(len(short)), short, parse_math=False)
     axes.set_ylim(max(1, len(short)) - 0.4, -0.6)
 
 
-def _describe_reasons(stage: FunnelStage) -> str:
-    """Return a caption that lists a stage's most frequent rejection reasons with their counts."""
-    ranked = sorted(
-        ((n, reason) for reason, n in stage.rejected.items() if n), key=lambda pair: (-pair[0], pair[1])
-    )
-    if not ranked:
-        return "nothing rejected"
-    words = [f"{reason.replace('_', ' ')} {n:,}" for n, reason in ranked[:_MAX_REASONS]]
-    rest = sum(n for n, _ in ranked[_MAX_REASONS:])
-    return "rejected: " + ", ".join([*words, *([f"others {rest:,}"] if rest else [])])
+def _describe_losses(tally: Tally) -> str:
+    """Return a caption with all rejection reasons of a stage, and its errored and forgotten records."""
+    rejected = f"rejected: {tally.describe_reasons()}" if tally.rejected else "nothing rejected"
+    others = {"errored": tally.errored, "forgotten": tally.forgotten}
+    return "; ".join([rejected, *(f"{name}: {number:,}" for name, number in others.items() if number)])
 
 
 def _smooth(values: Sequence[float]) -> list[float]:

@@ -8,12 +8,13 @@ from __future__ import annotations
 import hashlib
 import heapq
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from nextscale.infra.catalogue import count_rows
 from nextscale.infra.document import Document, TextSegment
 from nextscale.infra.manifest import Output
 from nextscale.infra.reporter import Reporter
@@ -40,13 +41,28 @@ def show_stages(
     The catalogue must have one row per record and the column `stage`. Stages that rejected nothing are left
     out, except for the last stage.
     """
+    show(output, report, "funnel", funnel(count_funnel(catalogue, "stage", stages, stages[-1:]), title))
+
+
+def count_funnel(
+    catalogue: pa.Table, column: str, steps: Sequence[str], always: Container[str]
+) -> list[FunnelStage]:
+    """Count the records that are left after each step of curation, and the records that each step removed.
+
+    Args:
+        catalogue: a table with one row per record.
+        column: the column that names the step which removed a record, such as `stage` or `reason`.
+        steps: the steps in order. Any other step that the column names comes first, so no record is missed.
+        always: the steps that get a bar even if they removed nothing.
+    """
+    gone = catalogue.filter(pc.not_equal(catalogue["status"], "kept"))
     left, found = len(catalogue), []
-    for stage in stages:
-        gone = reasons_of(catalogue.filter(pc.equal(catalogue["stage"], stage)))
-        left -= sum(gone.values())
-        if gone or stage == stages[-1]:
-            found.append(FunnelStage(stage.replace("_", " "), left, dict(sorted(gone.items()))))
-    show(output, report, "funnel", funnel(found, title))
+    for step in (*sorted(set(gone[column].to_pylist()).difference(steps)), *steps):
+        counts = count_rows(gone.filter(pc.equal(gone[column], step)))
+        left -= counts.total
+        if counts.total or step in always:
+            found.append(FunnelStage(step.replace("_", " "), left, counts.rejected, counts.errored))
+    return found
 
 
 def show_documents(

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, get_args
 
 from rich.markup import escape
 
+from nextscale.assets.flows import Origin, describe_forgotten, find_flows
 from nextscale.assets.graph import job_assets
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.terminal_text import printable
 from nextscale.pipelines.api.console import (
     COUNTS,
-    count_cells,
-    format_reasons,
     make_console,
     start_table,
     title,
@@ -26,8 +25,6 @@ from nextscale.pipelines.workspace.fit_finetune import has_placeholder
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset
     from nextscale.pipelines.api.build import RunResult
-
-_SHOWN_REASONS = 2
 
 
 def print_summary(made: RunResult, seconds: float) -> None:
@@ -42,7 +39,7 @@ def print_summary(made: RunResult, seconds: float) -> None:
     is_news = made.made_by_others > 0 or any(one.seconds or not one.reused for one in made.outputs)
     print(_headline(made, seconds))
     if is_news and not made.broken:
-        _print_sources(made, assets)
+        _print_counts(made, assets)
     for line in _results(made, trained, is_news):
         print(printable(line))
     if is_news and trained and made.recipe.has_several_runs:
@@ -78,46 +75,35 @@ def _duration(seconds: float) -> str:
     return f"{minutes} min {rest} s" if minutes else f"{rest} s"
 
 
-def _print_sources(made: RunResult, assets: Mapping[str, JobAsset]) -> None:
-    """Print each source's in, kept, rejected and errored counts, over all partitions and curation stages."""
+def _print_counts(made: RunResult, assets: Mapping[str, JobAsset]) -> None:
+    """Print the counts of each flow of records over all partitions, and then every rejection reason."""
     counts = defaultdict[str, Counts](Counts)
     for one in made.outputs:
         counts[one.asset] += one.counts
-    table = start_table(("source",), COUNTS, ("up to", "main reasons"))
-    for chain in _chains([assets[key] for key in counts]):
-        if _family(chain[0]) == "t2i" and has_placeholder(made.recipe):
-            continue
-        every = sum((counts[key] for key in chain), Counts())
-        kept = counts[chain[-1]].kept
-        whole = every.model_copy(update={"total": counts[chain[0]].total, "kept": kept})
-        reasons = escape(printable(format_reasons(whole, _SHOWN_REASONS)))
-        table.add_row(_family(chain[0]), *count_cells(whole), chain[-1], reasons)
-    if table.row_count:
-        make_console().print(table)
-
-
-def _chains(assets: Sequence[JobAsset]) -> list[list[str]]:
-    """Return each source's main chain of curation stages, in which each receives what the previous kept.
-
-    The main chain is the longest. Shorter chains are side branches that only measure, such as `t2i/embedded`.
-    """
-    chains: dict[str, list[str]] = {}
-    longest: dict[str, list[str]] = {}
-    for asset in assets:
-        key, family = asset.key, _family(asset.key)
-        before = asset.records_from[0] if len(asset.records_from) == 1 else ""
-        if asset.group == f"curation_{family}" and asset.inputs[0].startswith("raw/"):
-            chains[key] = [key]
-        elif before in chains and _family(before) == family:
-            chains[key] = [*chains[before], key]
-        else:
-            continue
-        longest[family] = max(longest.get(family, []), chains[key], key=len)
-    return list(longest.values())
-
-
-def _family(key: str) -> str:
-    return key.partition("/")[0]
+    rows = [
+        (flow, *found)
+        for flow in find_flows(assets.values())
+        if (found := flow.tally(counts)) and not (flow.family == "t2i" and has_placeholder(made.recipe))
+    ]
+    if not rows:
+        return
+    rows.sort(key=lambda row: get_args(Origin).index(row[0].origin))
+    rare = [name for name in ("forgotten", "pending") if any(getattr(row[2], name) for row in rows)]
+    table, origin = start_table(("source",), (*COUNTS, *rare), ("unit", "up to")), "source"
+    for flow, last, tally in rows:
+        if flow.origin != origin:
+            table.add_row(origin := flow.origin, style="bold")
+        numbers = [tally.total, tally.kept, sum(tally.rejected.values()), tally.errored]
+        numbers += [getattr(tally, name) for name in rare]
+        table.add_row(flow.family, *(f"{number:,}" for number in numbers), flow.unit, last)
+    console = make_console()
+    console.print(table)
+    for flow, _, tally in rows:
+        if tally.rejected:
+            name = flow.family if flow.origin == "source" else f"{flow.origin} {flow.family}"
+            console.print(escape(printable(f"rejected {name} {flow.unit}: {tally.describe_reasons()}")))
+    if forgotten := describe_forgotten(made.home):
+        console.print(escape(printable(forgotten)))
 
 
 def _results(made: RunResult, trained: TrainingSummary | None, with_figures: bool) -> Iterator[str]:

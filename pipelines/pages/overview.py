@@ -10,6 +10,7 @@ from fastapi import APIRouter, Form, HTTPException, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.execution.killed import end_killed_runs
+from nextscale.assets.flows import describe_forgotten, find_flows
 from nextscale.assets.home.locate import raw_family
 from nextscale.infra import storage
 from nextscale.infra.manifest import Output, digest
@@ -44,7 +45,8 @@ def overview(site: Here, seen: str = "") -> Response:
     """
     home = site.home.look()
     activity = _activity(site, home)
-    version = digest([home.version, repr(activity), repr(home.inventories)])[:16]
+    forgotten = describe_forgotten(site.home.uri)
+    version = digest([home.version, repr(activity), repr(home.inventories), forgotten])[:16]
     if seen == version:
         return Response(status_code=204)
     lanes: dict[str, dict[str, list[Stage]]] = {part: defaultdict(list) for part in PARTS}
@@ -60,20 +62,11 @@ def overview(site: Here, seen: str = "") -> Response:
             lanes["Tokens"]["tokenizer" if "tokenizer" in (first, second) else "tokens"].append(stage)
         else:
             lanes["Training"][second].append(stage)
-    flows = {family: _find_main_path(stages) for family, stages in lanes["Curation"].items()}
-    return site.page("overview", home=home, lanes=lanes, flows=flows, version=version, **activity)
-
-
-def _find_main_path(stages: list[Stage]) -> list[Stage]:
-    """Return the longest chain of a family's stages that pass records on and end in documents.
-
-    The other stages only add scores or further records, such as embeddings or synthetic edits.
-    """
-    paths: dict[str, list[Stage]] = {}
-    for stage in stages:
-        before = (paths[key] for key in stage.asset.records_from or stage.asset.inputs[:1] if key in paths)
-        paths[stage.key] = [*max(before, key=len, default=[]), stage]
-    return max(paths.values(), key=lambda path: (bool(path[-1].asset.tokens), len(path)))
+    counts = {key: stage.counts for key, stage in home.stages.items() if stage.outputs}
+    flows = [(one, one.tally(counts)) for one in find_flows(stage.asset for stage in home.stages.values())]
+    return site.page(
+        "overview", home=home, lanes=lanes, flows=flows, forgotten=forgotten, version=version, **activity
+    )
 
 
 def _activity(site: Site, home: Snapshot) -> dict[str, Any]:

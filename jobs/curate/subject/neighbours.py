@@ -44,9 +44,7 @@ def find_neighbours(embeddings_GD: npt.NDArray[np.floating[Any]], count: int) ->
         count: the number of neighbours to find, which must be below half of `LEAF_SIZE`.
     """
     size = len(embeddings_GD)
-    rounded_GD = embeddings_GD.astype(np.float64)
-    rounded_GD *= _SCALE / np.maximum(np.linalg.norm(rounded_GD, axis=1, keepdims=True), 1e-12)
-    vectors_GD = rounded_GD.round().astype(np.float32)
+    vectors_GD = np.concatenate([_round(embeddings_GD[n : n + LEAF_SIZE]) for n in range(0, size, LEAF_SIZE)])
     # A key is `dot product * size + index`, so that sorting the keys ranks neighbours without ties.
     keys_GK = np.full((size, min(count, size - 1)), _NO_NEIGHBOUR, np.int64)
     for seed in range(_TREES if size > LEAF_SIZE else 1):
@@ -57,6 +55,13 @@ def find_neighbours(embeddings_GD: npt.NDArray[np.floating[Any]], count: int) ->
             keys_GK[leaf_L] = _merge_keys(keys_GK[leaf_L], keys_LL)
     products_GK, neighbours_GK = np.divmod(keys_GK[:, ::-1], size)
     return neighbours_GK, products_GK / _SCALE**2
+
+
+def _round(embeddings_LD: npt.NDArray[np.floating[Any]]) -> Singles:
+    """Scale embeddings to the length `_SCALE`, and round them to integers in single precision."""
+    doubles_LD = embeddings_LD.astype(np.float64)
+    lengths_L1 = np.maximum(np.linalg.norm(doubles_LD, axis=1, keepdims=True), 1e-12)
+    return np.asarray((doubles_LD * _SCALE / lengths_L1).round(), np.float32)
 
 
 def _split_into_leaves(vectors_GD: Singles, rows: Ints, rng: np.random.Generator) -> Iterator[Ints]:

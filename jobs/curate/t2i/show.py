@@ -14,12 +14,22 @@ from nextscale.infra.catalogue import PLUGIN_FAILED
 from nextscale.infra.document import TextSegment
 from nextscale.infra.manifest import Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import FunnelStage, bar_chart, funnel, histogram
+from nextscale.jobs.charts.bars import bar_chart, funnel, histogram
 from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.pictures.rules import REASONS
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
-from nextscale.jobs.curate.show import Row, by_reason, ranked, reasons_of, sample, show, show_stages, title_of
+from nextscale.jobs.curate.show import (
+    Row,
+    by_reason,
+    count_funnel,
+    ranked,
+    reasons_of,
+    sample,
+    show,
+    show_stages,
+    title_of,
+)
 from nextscale.jobs.formats.curated_tars import first_picture, iter_unit
 
 SHEET_PICTURES = 24
@@ -52,20 +62,16 @@ def show_filtered(
     output: Output, report: Reporter, catalogue: pa.Table, scored: str, scores: Sequence[str] = ()
 ) -> None:
     """Publish a funnel chart of the filters, and contact sheets of the kept and the rejected images."""
-    counts, left = reasons_of(catalogue), len(catalogue)
-    stages = []
     copies = [reason for reason in REASONS if reason.endswith("duplicate")]
-    failed = [PLUGIN_FAILED] if counts[PLUGIN_FAILED] else []
-    for reason in (*REASONS[: -len(copies)], *scores, *failed, *copies):
-        left -= counts[reason]
-        stages.append(FunnelStage(reason.replace("_", " "), left, {reason: counts[reason]}))
+    steps = (*REASONS[: -len(copies)], *scores, PLUGIN_FAILED, "duplicate_key", *copies)
+    stages = count_funnel(catalogue, "reason", steps, (*REASONS, *scores))
     show(output, report, "funnel", funnel(stages, f"Images kept by each filter, of {len(catalogue):,}"))
     show_decided(output, report, catalogue, scored)
 
 
 def show_captioned(output: Output, report: Reporter, catalogue: pa.Table, tars: list[str]) -> None:
     """Publish a contact sheet with captions, a histogram of caption lengths, and a funnel of all stages."""
-    show_stages(output, report, catalogue, STAGES, "Records kept by each stage")
+    show_stages(output, report, catalogue, STAGES, "Images kept by each stage")
     lengths = [len(text) for text in kept_rows(catalogue)["text"].to_pylist()]
     if not lengths:
         return

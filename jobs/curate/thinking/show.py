@@ -15,6 +15,6 @@ def show_thinking(
     output: Output, report: Reporter, catalogue: pa.Table, stages: Sequence[str], files: Sequence[FileEntry]
 ) -> None:
     """Publish a funnel chart of the stages, and a contact sheet of documents from the tars among `files`."""
-    show_stages(output, report, catalogue, stages, "Records kept by each stage")
+    show_stages(output, report, catalogue, stages, "Images kept by each stage")
     tars = [file.path for file in files if file.path.endswith(".tar")]
     show_documents(output, report, "documents", tars, columns=4, cell=220, label_lines=12)

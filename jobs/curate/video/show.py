@@ -37,7 +37,7 @@ from nextscale.jobs.curate.video.settings import MotionLimits, PaperMotion, Resi
 from nextscale.jobs.formats.curated_tars import Media, iter_unit
 from nextscale.jobs.sources.places import video_of
 
-STAGES = ("scored", "filtered", "selected", "interleaved")
+STAGES = ("scored", "filtered", "tracked", "selected", "interleaved")
 SHEET_CLIPS = 18
 FLOWS = 5
 STRIPS = 4
