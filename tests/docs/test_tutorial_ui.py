@@ -114,7 +114,7 @@ class Visit:
         assert "packs/finetune" not in self.not_fresh()
         assert "training/finetune" in self.not_fresh()
         self.browser.get(self.address)
-        sees(self.browser, ["stale", "40 raw → 40 kept", ", success.", ":00. Last run: none."])
+        sees(self.browser, ["stale", "40 images → 40 kept", ", success.", ":00. Last run: none."])
         resize(self.browser, 860)
         self.save("stale")
 

@@ -53,7 +53,7 @@ def changed(recipe, recorded):
 def test_shipped_recipes_keep_the_fingerprints_of_a_release(release, name):
     # The file of `photos` now has the passes and the cropping that its fit used to add.
     folder = SHIPPED / "format-2" if name == "photos" else SHIPPED
-    assert changed(read_recipe(str(folder / f"{name}.yaml")), RECORDED[release][name]) == []
+    assert changed(read_recipe(str(folder / f"{name}.yaml"), ["format=2"]), RECORDED[release][name]) == []
 
 
 @pytest.mark.parametrize("name", _WATERMARKED)

@@ -42,6 +42,9 @@ CORRECTED = {
 }
 """The keys and sections in which a command's recipe differs from the recorded one on purpose."""
 
+DEFAULTS_OF_FORMAT_3 = ("curation.subject.min_similarity", "curation.subject.pairs_per_picture")
+"""The keys that may differ in any new home."""
+
 
 @pytest.fixture
 def recorded(tmp_path, monkeypatch):
@@ -67,9 +70,11 @@ def test_a_command_gives_the_recorded_recipe(recorded, tmp_path, name):
     case = recorded[name]
     recipe = execute(CASES[name][-1], restore(case["before"], tmp_path / case["home"]))
     corrected = [*CORRECTED.get(name, "").split(), *["format"] * (not case["before"])]
+    defaulted = () if case["before"] else DEFAULTS_OF_FORMAT_3
     sections = {
         next((one for one in corrected if is_within(key, one)), key)
         for key in differing_keys(recipe, case["recipe"])
+        if key not in defaulted
     }
     assert sections == set(corrected)
 

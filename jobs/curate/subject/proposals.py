@@ -26,6 +26,12 @@ Embeddings = npt.NDArray[np.floating[Any]]
 _CLOSE = 5
 """The number of nearest neighbours that may show an image's subject, if the subject has few photos."""
 
+_CLOSE_RATIO = 0.85
+"""The largest ratio of such a neighbour's distance to that of the neighbour at `_NEAR_RANK`.
+
+Without this limit, the strangers among the neighbours would outvote a subject that has only two photos.
+"""
+
 _NEAR_RANK, _NEAR_RATIO = 8, 0.65
 """The neighbour that is assumed to show another subject, and the largest ratio of a pair's distance to it."""
 
@@ -95,7 +101,8 @@ def _find_standouts(pairs_2P: Ints, neighbours_GK: Ints, cosines_GK: Floats) -> 
     near = _as_sparse(neighbours_GK, 2 + cosines_GK)
     # The offset of 2 makes every stored value positive, and puts all other pairs at a distance of 3.
     distance_P = 3 - near.maximum(near.T)[sides]
-    close = _as_sparse(neighbours_GK[:, :_CLOSE], np.ones((size, _CLOSE)))
+    is_close_GK = distances_GK[:, :_CLOSE] < _CLOSE_RATIO * distances_GK[:, [_NEAR_RANK - 1]]
+    close = _as_sparse(neighbours_GK[:, :_CLOSE], is_close_GK.astype(np.float64))
     mutual = (close.multiply(close.T) + sparse.eye_array(size)).tocsr()
     shared_P = (mutual @ mutual)[sides]
     jaccard_P = shared_P / (mutual.sum(1)[pairs_2P].sum(0) - shared_P)

@@ -19,7 +19,7 @@ def _read_adjusted(pairs: pa.Table) -> pa.ChunkedArray:
 
 
 RULES = (
-    Rule("dissimilar", "min_similarity", _read_adjusted, "cosine of the two embeddings, adjusted"),
+    Rule("dissimilar", "min_similarity", _read_adjusted, "cosine of the two embeddings"),
     Rule("too_similar", "max_similarity", "similarity", "cosine of the two embeddings"),
 )
 """The rules for a pair's embedding similarity, in the order in which they are applied."""

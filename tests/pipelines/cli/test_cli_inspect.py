@@ -261,6 +261,7 @@ def test_the_user_chooses_family_kind_and_columns(inspect, tmp_path):
         ({"a/0.jpg": JPEG, "b/0.jpg": JPEG, "b/0.txt": CAT}, ["t2i", "edit"]),
         ({"train/0.jpg": JPEG, "test/0.jpg": JPEG}, ["t2i"]),
         ({"images/0.jpg": JPEG, "masks/0.jpg": JPEG}, ["t2i"]),
+        (dict.fromkeys(["dog/0.jpg", "dog/1.jpg", "vase/2.jpg", "vase/3.jpg"], JPEG), ["t2i", "subject"]),
         (LAYOUTS["edit table"][1], ["edit", "t2i"]),
         ({"a.parquet": parquet(image=JPEG, conditioning_image=JPEG, text=CAT)}, ["t2i", "edit"]),
         ({"a.parquet": parquet(image=JPEG, mask=JPEG, text=CAT)}, ["t2i"]),

@@ -56,7 +56,9 @@ def test_from_nothing_kept_to_a_warning(ray_session, tmp_path, monkeypatch, caps
     code, printed, said = run("--set", fix, "--select", "t2i/filtered")
     assert code == 0
     assert "warning: t2i/filtered [t2i-0001]: kept nothing of its only record: small 1" in printed
-    assert re.search(r"\nt2i +2 +1 +1 +0 +t2i/filtered +small 1", printed)  # over both drops
+    assert re.search(
+        r"\nt2i +2 +1 +1 +0 +images +t2i/filtered *\nrejected t2i images: small 1", printed
+    )  # over both drops
     assert "generate" not in printed
     assert printed.endswith(f"  run the rest:   nextscale run --home {home}\n")
     (small,) = shown("large_enough")

@@ -6,7 +6,6 @@ import hashlib
 import io
 import json
 import tarfile
-from collections import Counter
 from dataclasses import dataclass, replace
 from itertools import combinations
 from pathlib import Path
@@ -162,17 +161,13 @@ def test_each_filter_finds_what_was_planted_for_it(
 
 
 @pytest.mark.integration
-def test_large_groups_are_cut_by_lot(planted: Planted) -> None:
+def test_large_groups_keep_their_images_and_are_marked(planted: Planted) -> None:
     scores, expected = planted.scores, planted.expected
-    found = fates(scores, SETTINGS)
-    kept = Counter(source.rpartition("/")[0] for source, fate in found.items() if fate == "kept")
-    assert max(kept.values()) == SETTINGS.max_group
-    over = [source for source, fate in found.items() if fate == "over_group_limit"]
-    assert all(expected[source] == "kept" for source in over)
-    assert Counter(source.rpartition("/")[0] for source in over).keys() == {
+    assert fates(scores, SETTINGS) == expected
+    decided = kept_rows(decide_groups(scores.filter(scores["reason"].is_null()), SETTINGS))
+    assert set(decided.filter(decided["in_large_group"])["group"].to_pylist()) == {
         source.rpartition("/")[0] for source in expected if source.endswith("e3.png")
     }
-    assert {source.rpartition("/")[2] for source in over} != {"e2.png", "e3.png"}, "names do not decide"
 
 
 @pytest.mark.integration

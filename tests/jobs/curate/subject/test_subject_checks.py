@@ -267,3 +267,20 @@ def test_a_recipe_without_a_source_has_no_stages_and_urls_are_fetched_first() ->
     assert subject.assets(recipe(None), "raw/subject") == []
     first, *_ = subject.assets(recipe(OmniCorpusSource(uri="here")), "subject/fetched")
     assert (first.inputs, first.records_from) == (("subject/fetched",), ("subject/fetched",))
+
+
+def test_a_large_group_needs_a_pair_for_every_image(tmp_path: Path) -> None:
+    grouped = catalogue(tmp_path / "in", pictures())
+    marked = grouped.table("data/catalogue.parquet").append_column("in_large_group", pa.array([True] * 7))
+    grouped = publish(tmp_path / "large", lambda o: [o.publish_table("data/catalogue.parquet", marked)])
+    for missing, holds in ((1, True), (2, False)):
+        rows = every_pair()[missing:]
+        output = catalogue(tmp_path / str(missing), rows, LIMITS, grouped=grouped.folder)
+        assert verdict(EVERY_PAIR, output) is holds
+
+
+@pytest.mark.parametrize(("number", "expected"), [(2, (0.6, 3)), (3, ("auto", 5))])
+def test_format_3_pairs_by_the_encoders_threshold(number: int, expected: tuple[object, int]) -> None:
+    settings = [f"format={number}", "sources.subject={kind: folder, uri: here}", "curation.subject={}"]
+    pairing = load_recipe(DEMO_RECIPE, settings).curation.subject
+    assert (pairing.min_similarity, pairing.pairs_per_picture) == expected
