@@ -32,8 +32,7 @@ from nextscale.jobs.curate.pictures.rules import RULES as PICTURE_RULES
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, ScoreSettings
 from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN, with_thresholds
 from nextscale.jobs.curate.scores.settings import bounds_of
-from nextscale.jobs.curate.subject import IN_LARGE_GROUP
-from nextscale.jobs.curate.subject.rules import RULES
+from nextscale.jobs.curate.subject.rules import IN_LARGE_GROUP, RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings, ConfirmSettings, GroupSettings
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import Source, without_fetch

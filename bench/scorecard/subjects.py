@@ -49,7 +49,7 @@ _KINDS = {
 def score(setup: Setup) -> list[dict[str, Any]]:
     """Score the pairs of each checkout in each case, and time the pairing of this checkout."""
     cases = _plant_cases(setup)
-    entries = []
+    entries: list[dict[str, Any]] = []
     for method, checkout in setup.checkouts.items():
         declaration = "one_subject_per_folder"
         can_declare = declaration in (checkout / "jobs/sources/settings.py").read_text(encoding="utf-8")

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, get_args
 
 from rich.markup import escape
 
-from nextscale.assets.flows import Origin, describe_forgotten, find_flows
 from nextscale.assets.graph import job_assets
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.terminal_text import printable
@@ -21,6 +20,7 @@ from nextscale.pipelines.api.console import (
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
 from nextscale.pipelines.cli.summary_model import TrainingSummary, last_trained, tokenizer_lines
 from nextscale.pipelines.workspace.fit_finetune import has_placeholder
+from nextscale.pipelines.workspace.flows import Origin, describe_forgotten, find_flows
 
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset

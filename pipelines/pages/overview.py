@@ -10,7 +10,6 @@ from fastapi import APIRouter, Form, HTTPException, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.execution.killed import end_killed_runs
-from nextscale.assets.flows import describe_forgotten, find_flows
 from nextscale.assets.home.locate import raw_family
 from nextscale.infra import storage
 from nextscale.infra.manifest import Output, digest
@@ -24,6 +23,7 @@ from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.thresholds import limits_of
 from nextscale.pipelines.pages.training_table import get_title
 from nextscale.pipelines.pages.watching import TrainingSnapshot
+from nextscale.pipelines.workspace.flows import describe_forgotten, find_flows
 from nextscale.pipelines.workspace.labels import read_labels
 
 PARTS = ("Curation", "Tokens", "Training", "Benchmarks")

@@ -93,7 +93,7 @@ def test_a_new_setting_changes_no_fingerprint_until_it_is_set(monkeypatch):
     settings = import_module("nextscale.assets.training").TrainSettings
     with_later = create_model("TrainSettings", __base__=settings, stage=(later, ...))
     monkeypatch.setattr("nextscale.assets.training.TrainSettings", with_later)
-    recipe = read_recipe(str(SHIPPED / "folder.yaml"))
+    recipe = read_recipe(str(SHIPPED / "folder.yaml"), ["format=2"])
 
     def with_z_loss(value):
         stages = {name: later(**dict(stage), z_loss=value) for name, stage in recipe.stages.items()}

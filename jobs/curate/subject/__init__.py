@@ -11,10 +11,3 @@ an image. From `candidates` on, a record is a pair of images from one group.
 
 JOINT = " + "
 """The separator that joins the names of two images into the name (`source`) of their pair."""
-
-IN_LARGE_GROUP = "in_large_group"
-"""The column of subject/grouped that marks the images of groups with over `max_group` kept images.
-
-Such images are paired only with their nearest neighbours. Outputs from before 0.5.0 lack the column, and have
-no such groups.
-"""

@@ -22,7 +22,7 @@ from nextscale.jobs.curate.pictures.measures import HIDDEN
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.stages import publish_decided, read_scores
-from nextscale.jobs.curate.subject import IN_LARGE_GROUP
+from nextscale.jobs.curate.subject.rules import IN_LARGE_GROUP
 from nextscale.jobs.curate.subject.score import SCHEMA
 from nextscale.jobs.curate.subject.settings import GroupSettings
 from nextscale.jobs.curate.subject.show import show_grouped

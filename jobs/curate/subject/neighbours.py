@@ -37,7 +37,7 @@ _NO_NEIGHBOUR = -(2**62)
 def find_neighbours(embeddings_GD: npt.NDArray[np.floating[Any]], count: int) -> tuple[Ints, Floats]:
     """Return the indices [G, K] and cosines [G, K] of each image's nearest other images, nearest first.
 
-    K is `count`, or G - 1 if that is less. Of equally near images, the later comes first.
+    K is `count`, or G - 1 if that is less. Of equally near images, the earlier comes first.
 
     Args:
         embeddings_GD: at least one embedding, of any norm.
@@ -45,16 +45,16 @@ def find_neighbours(embeddings_GD: npt.NDArray[np.floating[Any]], count: int) ->
     """
     size = len(embeddings_GD)
     vectors_GD = np.concatenate([_round(embeddings_GD[n : n + LEAF_SIZE]) for n in range(0, size, LEAF_SIZE)])
-    # A key is `dot product * size + index`, so that sorting the keys ranks neighbours without ties.
+    # A key is `dot product * size - index`, so that sorting the keys ranks neighbours without ties.
     keys_GK = np.full((size, min(count, size - 1)), _NO_NEIGHBOUR, np.int64)
     for seed in range(_TREES if size > LEAF_SIZE else 1):
         for leaf_L in _split_into_leaves(vectors_GD, np.arange(size), np.random.default_rng(seed)):
             leaf_LD = vectors_GD[leaf_L]
-            keys_LL = (leaf_LD @ leaf_LD.T).astype(np.int64) * size + leaf_L
+            keys_LL = (leaf_LD @ leaf_LD.T).astype(np.int64) * size - leaf_L
             np.fill_diagonal(keys_LL, _NO_NEIGHBOUR)
             keys_GK[leaf_L] = _merge_keys(keys_GK[leaf_L], keys_LL)
-    products_GK, neighbours_GK = np.divmod(keys_GK[:, ::-1], size)
-    return neighbours_GK, products_GK / _SCALE**2
+    negated_GK, neighbours_GK = np.divmod(-keys_GK[:, ::-1], size)
+    return neighbours_GK, -negated_GK / _SCALE**2
 
 
 def _round(embeddings_LD: npt.NDArray[np.floating[Any]]) -> Singles:

@@ -6,6 +6,13 @@ import pyarrow as pa
 
 from nextscale.jobs.curate.rules import Rule
 
+IN_LARGE_GROUP = "in_large_group"
+"""The column of subject/grouped that marks the images of groups with over `max_group` kept images.
+
+Such images are paired only with their nearest neighbours. Outputs from before 0.5.0 lack the column, and have
+no such groups.
+"""
+
 ADJUSTED = "adjusted_similarity"
 """The column with a pair's cosine, raised if other evidence says that the images show one subject."""
 

@@ -61,7 +61,7 @@ def test_a_category_gives_no_pairs_unless_it_is_declared_or_the_group_is_small()
 
 
 def test_a_declared_folder_keeps_distant_views_but_no_stray_image() -> None:
-    vectors = np.vstack([make_clusters(1, 4, 0.48), make_clusters(1, 1, 0, seed=1)])
+    vectors = np.vstack([make_clusters(1, 4, 0.44), make_clusters(1, 1, 0, seed=1)])
     assert not list_kept(decide(vectors, is_large=False))
     kept = list_kept(decide(vectors, is_large=False, subject="dog"))
     assert (len(kept), max(map(max, kept))) == (6, 3)

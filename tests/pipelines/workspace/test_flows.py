@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pyarrow as pa
 
-from nextscale.assets.flows import Flow, describe_forgotten, find_flows
 from nextscale.assets.graph import job_assets
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.tally import Tally
 from nextscale.jobs.curate.show import count_funnel
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.workspace.flows import Flow, describe_forgotten, find_flows
 
 FLOW = Flow("t2i", "source", "images", ("a", "b", "c"))
 FIRST = Counts(total=10, kept=6, rejected={"forgotten": 1, "truncated": 2}, errored=1)

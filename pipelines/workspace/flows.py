@@ -1,4 +1,4 @@
-"""This module groups the curation stages into flows, whose counts a run's summary and the web UI show.
+"""Group the curation stages into flows, whose counts a run's summary and the web UI show.
 
 A *flow* is a chain of stages in which each receives the records that the previous stage kept. All counts of a
 flow therefore have one unit. A new flow starts where images become pairs, where records are generated from
