@@ -199,7 +199,8 @@ def judge_pairs(pairs: Pairs, settings: CandidateSettings) -> Verdicts:
     """
     measures = pa.table({"similarity": pairs.similarity_P, ADJUSTED: pairs.adjust_similarities()})
     reasons, details = judge(measures, RULES, settings)
-    for number in np.flatnonzero(pairs.needs_evidence_P & np.logical_not(pairs.has_evidence_P)):
+    lacks_evidence_P = pairs.needs_evidence_P & np.logical_not(pairs.has_evidence_P)
+    for number in np.flatnonzero(lacks_evidence_P).tolist():
         if reasons[number] is None:
             reasons[number], details[number] = "indistinct", "other images are about as similar"
     seen: set[int] = set()

@@ -226,7 +226,7 @@ class ConfirmWorker:
             pixels = row["width"] * row["height"]
             told.append(Told(images[source], pixels, row["caption"], row["truth"], row["group"]))
         is_asked = not isinstance(self._settings.vlm, SourceText)
-        look_alike = pair.get(ADJUSTED, pair.get("similarity", -1.0)) >= self._alike_from
+        look_alike = pair.get(ADJUSTED if ADJUSTED in pair else "similarity", -1.0) >= self._alike_from
         own = None if is_asked else own_verdict(told[0], told[1], self._words, look_alike)
         question = Question(
             format_id(pair["sample_id"]),
