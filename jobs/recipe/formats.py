@@ -152,7 +152,21 @@ def _let_raft_follow_device(values: Any) -> Any:
     return _map_at_path(values, "curation.video.flow", of_flow)
 
 
-_NEW_DEFAULTS: dict[int, tuple[Callable[[Any], Any], ...]] = {3: (_curate_sources, _let_raft_follow_device)}
+def _pair_more_subjects(values: Any) -> Any:
+    """Default subject pairs to the encoder's own threshold, and to all pairs of a subject with six photos.
+
+    Synthetic albums keep the earlier defaults, with which the published results on them were measured.
+    """
+    if "scene_albums" in _find_at_path(values, "sources.subject.kind"):
+        return values
+    for key, default in (("min_similarity", "auto"), ("pairs_per_picture", 5)):
+        values = _with_default(values, ["curation?", "subject?", key], default)
+    return values
+
+
+_NEW_DEFAULTS: dict[int, tuple[Callable[[Any], Any], ...]] = {
+    3: (_curate_sources, _let_raft_follow_device, _pair_more_subjects)
+}
 """The functions that fill in the defaults that each format after 2 has introduced."""
 
 _RENAMED = {("tokenizer.preset", "demo"): "scenes-128"}

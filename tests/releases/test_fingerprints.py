@@ -53,7 +53,7 @@ def changed(recipe, recorded):
 def test_shipped_recipes_keep_the_fingerprints_of_a_release(release, name):
     # A recipe that has changed for new homes keeps its released file in `format-2/`.
     folder = SHIPPED / "format-2" if (SHIPPED / "format-2" / f"{name}.yaml").exists() else SHIPPED
-    assert changed(read_recipe(str(folder / f"{name}.yaml")), RECORDED[release][name]) == []
+    assert changed(read_recipe(str(folder / f"{name}.yaml"), ["format=2"]), RECORDED[release][name]) == []
 
 
 @pytest.mark.parametrize("name", _WATERMARKED)
