@@ -109,9 +109,9 @@ def plant_cases(setup: Setup) -> dict[str, list[Span]]:
     for kind, (effect, lengths) in _PLANTED.items():
         for number in range(_EACH):
             overlap, alone = round(lengths[number % len(lengths)] * FPS), round(1.5 * FPS)
-            pair = (plant.repeat_footage(shots[at], alone + overlap) for at in _draw_two(rng, len(shots)))
+            old, new = (plant.repeat_footage(shots[at], alone + overlap) for at in _draw_two(rng, len(shots)))
             truth[name := f"{kind}--{number}.mp4"] = [(alone / FPS, (alone + overlap) / FPS)]
-            plant.write_video(setup.work / "shots" / name, plant.join_shots(*pair, effect, overlap))
+            plant.write_video(setup.work / "shots" / name, plant.join_shots(old, new, effect, overlap))
     for name, frames in _make_stills_and_jolts(shots, rng):
         plant.write_video(setup.work / "planted" / f"{name}.mp4", frames)
     _plant_copies(setup.work / "copies", shots, rng)

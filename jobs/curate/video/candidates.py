@@ -56,7 +56,7 @@ def measure_sharpness(pixels_hw3: Pixels) -> float:
     """
     grey_hw = cv2.cvtColor(pixels_hw3, cv2.COLOR_RGB2GRAY)
     bends = (cv2.filter2D(grey_hw, cv2.CV_16S, kernel.astype(np.float32)) for kernel in _DIFFERENCES)
-    return min(cv2.norm(bend_hw, cv2.NORM_L2SQR) for bend_hw in bends) / grey_hw.size
+    return float(min(cv2.norm(bend_hw, cv2.NORM_L2SQR) for bend_hw in bends) / grey_hw.size)
 
 
 def choose_candidates(times: Sequence[float], sharpness: Sequence[float]) -> list[float]:

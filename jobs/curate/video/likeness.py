@@ -59,7 +59,7 @@ class Thumbnail:
     def standardised_hw(self) -> npt.NDArray[np.uint8]:
         """The image with a fixed mean and contrast, so that optical flow ignores changes of the light."""
         mean, spread = (float(one[0, 0]) for one in cv2.meanStdDev(self.grey_hw))
-        return np.clip(128 + (self.grey_hw - mean) * (45 / max(spread, 4.0)), 0, 255).astype(np.uint8)
+        return np.asarray(np.clip(128 + (self.grey_hw - mean) * (45 / max(spread, 4.0)), 0, 255), np.uint8)
 
 
 class Aligner:
