@@ -1,0 +1,83 @@
+"""Format the scorecard's results as the table in docs/curation.md. A test checks that the page has it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+Entry = Mapping[str, Any]
+
+
+class Line(NamedTuple):
+    """A row of the table: a decision of the results, and the limits that it should reach."""
+
+    label: str
+    decision: str
+    min_recall: float | None = None
+    min_precision: float | None = None
+    max_false_rate: float | None = None
+    """The largest acceptable fraction of the negative cases that the method answers with yes."""
+
+
+LINES = (
+    Line("a single-shot video stays whole", "a shot stays whole: single shot", 0.95),
+    Line("so does its close-up", "a shot stays whole: close-up"),
+    Line("a transition is found", "a transition is found", 0.9),
+    Line("a still with an overlay, or a slideshow, gives no document", "a still gives no document", 0.9),
+    Line("a document has no frame of a planted jolt", "a document has no smeared frame", 1),
+    Line("a document's frames all differ", "a document's frames all differ", 1),
+    Line("a trimmed copy of a video is found", "a trimmed copy of a video is found"),
+    Line("a subject in a mixed folder gets a pair", "a subject gets a pair", 0.9),
+    Line("two photos of one subject are paired", "two photos of one subject are paired", 0.7, 0.95),
+    Line("a good edit is kept", "a good edit is kept", 0.95),
+    Line("a gentle change of the tones is kept", "a good edit is kept: gentle grading"),
+    Line(
+        "a shifted, cropped or unrelated result is rejected",
+        "a target that is only shifted, cropped or another photo is rejected",
+        0.9,
+    ),
+    Line(
+        "a mirrored, cropped or framed copy is found",
+        "a mirrored, cropped or framed copy is found",
+        0.9,
+        max_false_rate=0.001,
+    ),
+)
+
+
+def format_table(parts: Mapping[str, Any]) -> str:
+    """Return the Markdown table for the `figures` of `scorecard-cpu.json`."""
+    rows = ["| decision | 0.4.0 | now | goal | other tools |", "|---|---|---|---|---|"]
+    entries = [entry for part in parts.values() for entry in part["decisions"]]
+    for line in LINES:
+        methods = {entry["method"]: entry for entry in entries if entry["decision"] == line.decision}
+        before, after = methods.pop("before"), methods.pop("after")
+        peers = "<br>".join(f"{name}: {_format_entry(entry)}" for name, entry in methods.items())
+        cells = (line.label, _format_entry(before), _format_entry(after), _format_goal(line, after), peers)
+        rows.append(f"| {' | '.join(cells)} |")
+    return "\n".join(rows)
+
+
+def _format_entry(entry: Entry) -> str:
+    """Format a method's recall as a count, followed by its precision and its cost where they apply."""
+    found, wrong = entry["true_positives"], entry["false_positives"]
+    text = f"{found} of {found + entry['false_negatives']}"
+    if wrong or (found and entry["true_negatives"]):
+        text += f", P {entry['precision']:.3f}"
+    return text if entry["core_seconds"] is None else f"{text}, {entry['core_seconds']:.0f} s"
+
+
+def _format_goal(line: Line, entry: Entry) -> str:
+    """Format a row's limits, and whether the entry reaches all of them."""
+    if line.min_recall is None:
+        return ""
+    goal, is_met = f"{line.min_recall:.0%}", entry["recall"] >= line.min_recall
+    if line.min_precision is not None:
+        goal, is_met = f"{goal}, P {line.min_precision}", is_met and entry["precision"] >= line.min_precision
+    if line.max_false_rate is not None:
+        rate = entry["false_positives"] / (entry["false_positives"] + entry["true_negatives"])
+        goal, is_met = (
+            f"{goal}, losing {line.max_false_rate:.1%} of others",
+            is_met and rate <= line.max_false_rate,
+        )
+    return f"{goal}: {'met' if is_met else '**missed**'}"
