@@ -20,7 +20,7 @@ def test_the_manual_has_the_table_of_the_results():
 def test_a_goal_that_is_not_reached_is_marked():
     worse = copy.deepcopy(PARTS)
     for entry in worse["copies"]["decisions"]:
-        entry["false_positives"] += 20
+        entry["false_positives"] *= 20
     assert format_table(worse).count("missed") == format_table(PARTS).count("missed") + 1
 
 

@@ -39,7 +39,8 @@ _IMAGES = (
 )
 _TAKEN = {
     "t2i": f"{_IMAGES} text topic subtopic topic_probability low_aesthetic",
-    "subject": f"{_IMAGES} subject subject_type instruction alone dissimilar too_similar",
+    "subject": f"{_IMAGES} subject subject_type instruction alone dissimilar too_similar "
+    "adjusted_similarity in_large_group",
     "thinking": f"{_IMAGES} instruction reasoning no_instruction instruction_long no_reasoning "
     "reasoning_long only_repeats",
     "video": f"{_IMAGES} start end fps rated looks_rank clarity_rank crop class intervals change speed "

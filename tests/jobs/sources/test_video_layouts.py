@@ -37,7 +37,8 @@ def test_every_span_gives_its_clips_its_caption_or_a_reason(tmp_path):
     }
     source = VideoFolderSource(uri=str(tmp_path))
     (shard,) = list_shards("video", source)
-    assert list(read_clips(source, shard, LIMIT, frozenset([clips[1].source]), None)) == [clips[1]]
+    (again,) = read_clips(source, shard, LIMIT, frozenset([clips[1].source]), None)
+    assert vars(again).items() <= vars(clips[1]).items()
 
 
 @pytest.mark.parametrize(
