@@ -21,10 +21,14 @@ class Line(NamedTuple):
 
 LINES = (
     Line("a single-shot video stays whole", "a shot stays whole: single shot", 0.95),
-    Line("so does its close-up", "a shot stays whole: close-up"),
+    Line("so does its middle, enlarged 2.5 times", "a shot stays whole: close-up"),
     Line("a transition is found", "a transition is found", 0.9),
     Line("a still with an overlay, or a slideshow, gives no document", "a still gives no document", 0.9),
-    Line("a document has no frame of a planted jolt", "a document has no smeared frame", 1),
+    Line(
+        "a document of a video with planted motion blur has no blurred frame",
+        "a document has no smeared frame",
+        1,
+    ),
     Line("a document's frames all differ", "a document's frames all differ", 1),
     Line("a trimmed copy of a video is found", "a trimmed copy of a video is found"),
     Line("a subject in a mixed folder gets a pair", "a subject gets a pair", 0.9),
@@ -61,8 +65,9 @@ def format_table(parts: Mapping[str, Any]) -> str:
 def _format_entry(entry: Entry) -> str:
     """Format a method's recall as a count, followed by its precision and its cost where they apply."""
     found, wrong = entry["true_positives"], entry["false_positives"]
+    is_detection = entry["decision"] == "a transition is found"  # It has no negative cases to count.
     text = f"{found} of {found + entry['false_negatives']}"
-    if wrong or (found and entry["true_negatives"]):
+    if wrong or (found and (entry["true_negatives"] or is_detection)):
         text += f", P {entry['precision']:.3f}"
     return text if entry["core_seconds"] is None else f"{text}, {entry['core_seconds']:.0f} s"
 
@@ -77,7 +82,7 @@ def _format_goal(line: Line, entry: Entry) -> str:
     if line.max_false_rate is not None:
         rate = entry["false_positives"] / (entry["false_positives"] + entry["true_negatives"])
         goal, is_met = (
-            f"{goal}, losing {line.max_false_rate:.1%} of others",
+            f"{goal}, with at most {line.max_false_rate:.1%} of distinct images lost",
             is_met and rate <= line.max_false_rate,
         )
     return f"{goal}: {'met' if is_met else '**missed**'}"

@@ -188,8 +188,8 @@ class Video:
             end: the end time in seconds, exclusive.
             rate: the number of frames to sample per second, by their time stamps. None yields all frames.
             short_side: the maximum length of the shorter side. Larger frames are scaled down.
-            only: the times of the frames to yield, taken from an earlier iteration with the same `start`.
-                Decoding stops after the last of these times.
+            only: the times of the frames to yield, taken from an earlier iteration. Decoding stops after
+                the last of these times. If that iteration had another `start`, a damaged video may lack some.
             also: the times of further frames to yield, between the frames that `rate` samples.
 
         Raises:

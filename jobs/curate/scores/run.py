@@ -65,8 +65,12 @@ _METADATA_CHECKSUM = "metadata_checksum"
 """The name of the column that holds a checksum of a record's metadata, for plug-ins that score metadata.
 
 It is stored in the units' tables, so that an old score is not reused after the metadata has changed. The
-sample id would not show that, because it does not depend on the metadata.
+sample id would not show that, because it does not depend on the metadata. For other plug-ins, a clip has the
+checksum of its candidate frames' times there, because a score must cover the frames that a document shows.
 """
+
+_CANDIDATES = "candidate_times"
+"""The column of `jobs.curate.video.candidates`, which is not imported because only videos need that code."""
 
 _NOT_NEEDED = ("signature", "truth")
 _IDENTIFY = ("source", "sample_id", "sha256", "metadata")
@@ -158,7 +162,8 @@ class Caller:
         if spec.cache is None:
             return self._publish(unit)
         made_by = digest([spec.asset, spec.version, as_compared(self._plugin)])[:16]
-        content = digest([unit.name, [[row.get(name) for name in _IDENTIFY] for row in unit.payload.rows]])
+        rows = [[*map(row.get, _IDENTIFY), *(row.get(_CANDIDATES) or ())] for row in unit.payload.rows]
+        content = digest([unit.name, rows])
         place = storage.join(spec.cache, "plugins", made_by, f"{content[:32]}.json")
         return _run_cached(place, output, lambda: self._publish(unit))
 
@@ -170,17 +175,20 @@ class Caller:
             values = track(self._values(replace(unit.payload, rows=left)), len(left))
             found |= {row["source"]: _outcome(columns, value) for row, value in values}
         rows = [(found[row["source"]] or CHANGED_OUTCOME) | self._identity(row) for row in unit.payload.rows]
-        schema = (
-            schema.append(pa.field(_METADATA_CHECKSUM, pa.string())) if self._first == "metadata" else schema
-        )
+        if self._first == "metadata" or any(_METADATA_CHECKSUM in row for row in rows):
+            schema = schema.append(pa.field(_METADATA_CHECKSUM, pa.string()))
         table = pa.Table.from_pylist(rows, schema=schema)
         entry = Output(self._spec.output).publish_table(f"data/{unit.name}{_SUFFIX}", table)
         counts = count_rows(reject(table, table["reason"].to_pylist(), table["detail"].to_pylist()))
         return Receipt(unit=unit.name, files=(entry,), counts=counts)
 
     def _identity(self, row: Row) -> Row:
-        read = {_METADATA_CHECKSUM: digest(row.get("metadata"))[:16]} if self._first == "metadata" else {}
-        return {name: row[name] for name in ("sample_id", "source", "shard")} | read
+        identity = {name: row[name] for name in ("sample_id", "source", "shard")}
+        if self._first == "metadata":
+            return identity | {_METADATA_CHECKSUM: digest(row.get("metadata"))[:16]}
+        return identity | (
+            {_METADATA_CHECKSUM: digest(row[_CANDIDATES])[:16]} if row.get(_CANDIDATES) else {}
+        )
 
     def _find_earlier_row(self, row: Row) -> Row | None:
         """Return the record's row from an earlier output if the plug-in's input was the same, else None."""

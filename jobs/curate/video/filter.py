@@ -20,7 +20,7 @@ from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import exact_duplicates, in_order, read_catalogue, reject, set_column
-from nextscale.jobs.curate.pictures.decisions import by_worth, with_usable_caption
+from nextscale.jobs.curate.pictures.decisions import by_worth
 from nextscale.jobs.curate.pictures.duplicates import near_duplicates
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates
@@ -137,16 +137,15 @@ def _find_duplicates(scores: pa.Table, reasons: list[str | None], limits: Duplic
 def _find_trimmed_copies(scores: pa.Table, reasons: list[str | None]) -> dict[int, int]:
     """Map the row of each clip that mostly repeats footage of other videos to the row of one such clip.
 
-    A video with a caption is preferred, and then the video with more seconds left, so that an excerpt is the
-    copy and its original stays whole.
+    The video with more seconds left is preferred, so that an excerpt is the copy and its original stays.
     """
     if SIGNATURE not in scores.column_names:
         return {}
     rows = [row for row in by_worth(scores, Captions()) if reasons[row] is None]
     signatures, videos = (scores[name].to_pylist() for name in (SIGNATURE, "sha256"))
-    has_caption, lengths = with_usable_caption(scores, Captions()), Counter[str]()
+    lengths = Counter[str]()
     for row in rows:
         lengths[videos[row]] += len(signatures[row] or b"")
-    rows.sort(key=lambda row: (not has_caption[row], -lengths[videos[row]]))
+    rows.sort(key=lambda row: -lengths[videos[row]])
     copies = find_copies([signatures[row] for row in rows], [videos[row] for row in rows])
     return {rows[copy]: rows[original] for copy, original in copies.items()}

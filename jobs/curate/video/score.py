@@ -59,8 +59,8 @@ The image measures are taken from the clip's middle frame.
 CROPPED_SCHEMA = SCHEMA.append(pa.field(CROP, pa.list_(pa.int32())))
 """The schema of the clip measures with `crop_bars`. Sizes and measures describe the cropped frames."""
 
-OPTIONAL = (pa.field(CANDIDATES, pa.list_(pa.float64())), pa.field(SIGNATURE, pa.binary()))
-"""The columns that synthetic scenes and older outputs lack."""
+OPTIONAL = (pa.field(CANDIDATES, pa.list_(pa.float64())), pa.field(SIGNATURE, pa.large_binary()))
+"""The columns that synthetic scenes and older outputs lack. A drop's signatures may exceed 2 GB."""
 
 HIDDEN = (*pictures.HIDDEN, SIGNATURE)
 """The columns that are stored only in the per-shard tables."""

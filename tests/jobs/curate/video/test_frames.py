@@ -13,7 +13,9 @@ from made_videos import make_video
 from PIL import Image
 from support import iter_documents
 
+from nextscale.assets import video
 from nextscale.assets.home.forgotten_images import SIGNATURES, update_signatures
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Output, read_table, table_bytes
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.forgotten import SCHEMA, ForgottenImages, read_signatures
@@ -21,9 +23,11 @@ from nextscale.jobs.curate.originals import plan_units
 from nextscale.jobs.curate.pictures.measures import measure
 from nextscale.jobs.curate.scores.blocked_hashes import BlockedHashes
 from nextscale.jobs.curate.scores.inputs import read_items
+from nextscale.jobs.curate.scores.run import Caller
 from nextscale.jobs.curate.video.select import select
 from nextscale.jobs.curate.video.settings import FrameFilters
 from nextscale.jobs.curate.video.track import Tracker
+from nextscale.jobs.runtime.earlier import earlier_rows
 from nextscale.jobs.sources.settings import VideoFolderSource
 from nextscale.jobs.sources.shards import read_shards
 
@@ -127,6 +131,27 @@ def test_scores_and_block_lists_see_every_frame_of_the_document(curated, tmp_pat
     (tmp_path / "list").write_text(f"phash:{measure(frames[0])['perceptual_hash']:016x}\n")
     listed, files = BlockedHashes(str(tmp_path / "list"), 2), [item.files() for item in items]
     assert listed(files, [item.images["extracts"]() for item in items]) == [True, False]
+
+
+def test_a_score_is_not_reused_for_other_candidate_frames(curated, tmp_path):
+    """A clip keeps its name and id when an upgrade moves its candidates."""
+    _, frames = document_of(curated, "sharp")
+    (tmp_path / "list").write_text(f"phash:{measure(frames[-1])['perceptual_hash']:016x}\n")
+    blocked = f"{{target: 'builtin:hashes', options: {{path: {tmp_path / 'list'}}}}}"
+    recipe = recipe_of(curated["scored"].settings.source, f"curation.video.scores.blocked={blocked}")
+    (asset,) = (one for one in video.assets(recipe) if one.key == "video/score_blocked")
+    settings, unit, found, earlier = asset.settings(recipe, None), unit_of(curated, "sharp"), [], None
+    (clip,) = unit.payload.rows
+    for number, times in enumerate(([0.0], clip["candidate_times"])):
+        clip["candidate_times"], folder = times, str(tmp_path / str(number))
+        spec = JobSpec[type(settings)](
+            asset=asset.key, fingerprint="f", output=folder, settings=settings, cache=str(tmp_path / "cache")
+        )
+        receipt = Caller(spec, earlier)(unit)
+        found += read_table(f"{folder}/{receipt.files[0].path}")["blocked"].to_pylist()
+        commit(spec, receipt.files, receipt.counts, {})
+        earlier = earlier_rows([folder], ".values.parquet")
+    assert found == [0, 1]
 
 
 def test_a_candidate_that_cannot_be_decoded_again_is_left_out(curated, tmp_path):
