@@ -124,6 +124,8 @@ _HINTS = {
     "{curation.video.frame_filters.max_border=1}",
     "video/selected solid": "Set {curation.video.frame_filters.min_entropy=0}",
     "video/selected blurred": "Set {curation.video.frame_filters.min_sharpness=0}",
+    "video/selected smeared": "Set {curation.video.frame_filters.min_relative_sharpness=0}",
+    "video/selected same_frames": "Set {curation.video.frame_filters.min_difference=0}",
     "video/selected aspect": "Raise {curation.video.frame_filters.max_aspect}",
     "unavailable": "The videos can no longer be fetched: download them, and set their folder in {source}",
     "private_address": "If these servers are your own, set {source}.fetch.private_addresses=true",

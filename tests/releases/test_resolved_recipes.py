@@ -41,7 +41,7 @@ CORRECTED = {
     "one-gpu, edits": "curation.edit",
     # A new home curates as section 5 of the paper says.
     "paper-7b": "sources.video expected.edit.count curation.edit.judge curation.edit.synthetic "
-    "curation.subject.min_similarity curation.subject.max_similarity "
+    "curation.subject.max_similarity "
     "curation.video.flow curation.video.motion",
 }
 """The keys and sections in which a command's recipe differs from the recorded one on purpose."""

@@ -94,7 +94,7 @@ def _find_overlap(clip_TP: Array, other_TP: Array) -> range:
 
 
 def _are_equal(one_TP: Array, other_TP: Array) -> bool:
-    """Return whether two stretches of equal length show the same picture with the same changes."""
+    """Return whether two stretches of equal length show the same image with the same changes."""
     one_P, other_P = one_TP.mean(axis=0), other_TP.mean(axis=0)
     if _correlate(one_P - one_P.mean(), other_P - other_P.mean()) < _MIN_LOOK:
         return False

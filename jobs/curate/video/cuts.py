@@ -2,7 +2,7 @@
 
 PySceneDetect proposes the cuts: frames that differ from the previous frame much more than their neighbours
 do. A jolt of the camera or a flash does that too, so a cut counts only if the frames on its two sides show
-unrelated pictures (`likeness.py`). `gradual.py` finds dissolves and wipes, and `fades.py` finds fades.
+unrelated images (`likeness.py`). `gradual.py` finds dissolves and wipes, and `fades.py` finds fades.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ def find_scenes(frames: Iterable[Frame]) -> list[tuple[float, float]]:
 
 
 def _verify_cut(time: float, recent: Sequence[Thumbnail], cuts: list[_Cut], aligner: Aligner) -> None:
-    """Add a proposed cut to `cuts` if it changes the picture, or remove the last cut if it began a flash."""
+    """Add a proposed cut to `cuts` if it changes the image, or remove the last cut if it began a flash."""
     place = next(place for place, thumbnail in enumerate(recent) if thumbnail.time >= time)
     before, after = recent[max(0, place - 1)], recent[place]
     sides = (recent[max(0, place - 2) : place], recent[place : place + 2])

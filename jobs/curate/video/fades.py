@@ -38,10 +38,12 @@ _MAX_STEP = 0.7
 """The largest fraction of a fade's change that may happen between two frames. A larger step is a cut."""
 
 _LEVEL_TOLERANCE = 0.02
-"""The fraction by which the contrast of the picture's details may still rise after a fade has ended."""
+"""The fraction by which the contrast of the image's details may still rise after a fade has ended."""
 
 _MIN_GAIN_SHARE = 0.6
-"""The minimum part of the rise in a fade's second half that the picture's own details share, in logarithms.
+"""How much the details' contrast must rise in a fade's second half, relative to the whole frame's contrast.
+
+Both rises are logarithms, and they are equal in a fade of a still image.
 """
 
 

@@ -1,7 +1,7 @@
 """Find gradual transitions between shots: dissolves, wipes, and any effect between two stills.
 
 Windows of several lengths slide over the video. Steady motion can look like a mix of a window's first and
-last frames, so a window counts only if these two frames show unrelated pictures even after aligning them. The
+last frames, so a window counts only if these two frames show unrelated images even after aligning them. The
 thresholds come from the tuning videos of `bench/scorecard/`.
 
 Shapes: N frames; H, W pixels of a thumbnail; Y, X cells of a thumbnail.
@@ -41,7 +41,7 @@ _EDGE = 0.04
 """The fraction of a transition's change at each end that is too small to see."""
 
 _STILL_SECONDS, _STILL_LIKENESS = 0.4, 0.98
-"""A picture counts as a still while frames that are this far apart are at least this alike."""
+"""An image counts as a still while frames that are this far apart are at least this alike."""
 _MIN_IN_PLACE = 0.3
 """The minimum fraction of the frame that shows either still in its place, halfway through an effect."""
 _MAX_EFFECT_SECONDS = 5.0
@@ -85,7 +85,7 @@ class TransitionFinder:
         difference = np.abs(new_YX - old_YX).mean()
         if difference < _MIN_DIFFERENCE:
             return False
-        # A dissolve averages two pictures, which halves the variance of their details. Motion keeps it.
+        # A dissolve averages two images, which halves the variance of their details. Motion keeps it.
         bend = np.abs(middle_YX - (old_YX + new_YX) / 2).mean()
         detail = np.median((middle.energy_yx + 1) / ((old.energy_yx + new.energy_yx) / 2 + 1))
         is_dissolve = bend < _MAX_BEND * difference and detail < _MAX_DETAIL
@@ -108,7 +108,7 @@ class TransitionFinder:
         old, self._still = self._still, recent[-1]
         if old is None or not 0 < new.time - old.time <= _MAX_EFFECT_SECONDS or not _is_replaced(old, new):
             return
-        # A camera that pans from one rest to the next leaves no part of either picture in place.
+        # A camera that pans from one rest to the next leaves no part of either image in place.
         middle = _take_last(recent, recent[-1].time - (old.time + new.time) / 2)[0]
         in_place = sum(correlate(middle.details_hw, end.details_hw) for end in (old, new))
         if in_place > _MIN_IN_PLACE and self._aligner.measure_likeness(old, new) < MIN_LIKENESS:
@@ -131,7 +131,7 @@ def _take_last(frames: Sequence[Thumbnail], seconds: float) -> Sequence[Thumbnai
 
 
 def _trim_window(window: Sequence[Thumbnail]) -> Transition:
-    """Build the transition of a window, without the frames at each end that still show only one picture."""
+    """Build the transition of a window, without the frames at each end that still show only one image."""
     moved_NYX = np.stack([one.cells_yx for one in window]) - window[0].cells_yx
     done_N = (moved_NYX * moved_NYX[-1]).sum(axis=(1, 2)) / (moved_NYX[-1] ** 2).sum()
     half = int(np.argmax(done_N >= 0.5))

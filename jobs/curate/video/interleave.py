@@ -80,14 +80,16 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     show_documents(output, report, catalogue, [file.path for file in files if file.path.endswith(".tar")])
     if not len(kept_rows(own)):
         report.log(f"none of {len(catalogue)} clips was kept: the chart `funnel` and the catalogue say why")
-    replies = merge_usage(receipt.metadata for receipt in receipts)
+    usages = [dict(receipt.metadata) for receipt in receipts]
+    useless = sum(usage.pop(USELESS_TEXTS, 0) for usage in usages)
+    replies = merge_usage(usages)
     if spec.settings.vlm.kind == "source" and replies["no_answer"]:
         report.log(
             f"{replies['no_answer']} of {replies['asked']} frames have no text before them. A caption "
             "introduces the first frame only; for texts in between, set `vlm` in the recipe to a model"
         )
     figures: dict[str, Any] = {"vlm": replies}
-    if useless := sum(receipt.metadata.get(USELESS_TEXTS, 0) for receipt in receipts):
+    if useless:
         figures[USELESS_TEXTS] = useless
         report.log(
             f"{useless} transition texts said nothing or repeated an earlier text, and were left out. "

@@ -1,6 +1,6 @@
 """Compare the thumbnails of frames after compensating for motion, to tell motion from a change of shot.
 
-Motion moves a picture's details, whereas a transition replaces them. Optical flow therefore brings the
+Motion moves an image's details, whereas a transition replaces them. Optical flow therefore brings the
 details of two frames of one shot into line, but not those of two shots.
 
 Shapes: H, W pixels of a thumbnail; Y, X cells of a thumbnail.
@@ -23,7 +23,7 @@ _WIDTH, _HEIGHT, _CELL = 96, 64, 8
 _PLACES_HW2 = np.stack(np.meshgrid(np.arange(_WIDTH), np.arange(_HEIGHT)), axis=2).astype(np.float32)
 
 MIN_LIKENESS = 0.5
-"""The likeness from which two frames show the same picture. Optical flow gives unrelated frames up to 0.4."""
+"""The likeness from which two frames show the same image. Optical flow gives unrelated frames up to 0.4."""
 
 _NOISE = 1.0
 """The variance that noise and compression alone give the details of a cell, in squared grey levels."""

@@ -1,4 +1,4 @@
-"""Find the changes in a video that come from graphics on top of the picture, and are no motion of the scene.
+"""Find the changes in a video that come from graphics on top of the image, and are no motion of the scene.
 
 A region of changing cells is an overlay if it behaves in one of three ways:
 

@@ -110,6 +110,10 @@ def test_only_the_sources_of_a_selection_are_read(
     fix = "curation.video.motion.min_change=0"
     assert f"Set {fix} (now 0.004)" in capsys.readouterr().err.splitlines()[-1]
     sys.argv += ["--set", fix]
+    assert main() == 1
+    fix = "curation.video.frame_filters.min_difference=0"
+    assert f"Set {fix}" in capsys.readouterr().err.splitlines()[-1]
+    sys.argv += ["--set", fix]
     assert main() == 0
     said = capsys.readouterr().out
     (last,) = (line for line in said.splitlines() if line.startswith("output of video/selected"))

@@ -138,8 +138,8 @@ def walk(seed, count, first=0):
     ]
 
 
-def smeared(picture):
-    return cv2.blur(picture, (15, 1))
+def smeared(picture, pixels=15):
+    return cv2.blur(picture, (pixels, 1))
 
 
 @pytest.fixture(scope="module")
@@ -147,7 +147,9 @@ def curated(curate, tmp_path_factory):
     folder = tmp_path_factory.mktemp("videos")
     videos = {
         "jolt": [smeared(one) if 39 <= n <= 41 else one for n, one in enumerate(walk(1, 62))],
-        "shaking": [smeared(one) if 13 <= n <= 27 else one for n, one in enumerate(walk(2, 62))],
+        "shaking": [
+            smeared(one, int(np.clip(45 - 4 * abs(n - 20), 1, 15))) for n, one in enumerate(walk(2, 62))
+        ],
         "passing": [with_figure(backdrop(3), 45 * n - 340) for n in range(42)],
         "street": walk(4, 70),
         "street-trimmed": walk(4, 66, first=13),

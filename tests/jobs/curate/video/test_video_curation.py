@@ -188,9 +188,21 @@ def test_a_model_is_asked_about_the_first_frame_and_each_change(
     for document, _ in iter_documents(stages["interleaved"].folder):
         texts = [segment.text for segment in document.segments if isinstance(segment, TextSegment)]
         assert texts[:2] == ["1 picture", "2 pictures, True"]
-        assert len(set(texts)) == len(texts)
-    figures = stages["interleaved"].manifest.metadata
-    assert figures["vlm"]["answered"] > figures["useless_texts"] > 0
+        assert len(document.segments) == 2 * len(texts)
+    assert stages["interleaved"].manifest.metadata["vlm"]["answered"] > 0
+
+
+def test_a_transition_text_that_says_nothing_is_left_out_and_counted(
+    curate: Curate, recipe: Recipe, curated: Stages, tmp_path: Path
+) -> None:
+    def answer(seen: Seen) -> dict[str, str]:
+        return {"text": "Cars."} if "one video" in seen.text else {"caption": "A street."}
+
+    stage = asked(curate, recipe, curated, tmp_path / "home", answer)["interleaved"]
+    documents = [document.segments for document, _ in iter_documents(stage.folder)]
+    for segments in documents:
+        assert [one.text for one in segments if isinstance(one, TextSegment)] == ["A street."]
+    assert stage.manifest.metadata["useless_texts"] == sum(len(segments) - 2 for segments in documents) > 0
 
 
 def test_a_clip_that_a_model_does_not_describe_is_rejected(
