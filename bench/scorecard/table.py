@@ -17,6 +17,8 @@ class Line(NamedTuple):
     min_precision: float | None = None
     max_false_rate: float | None = None
     """The largest acceptable fraction of the negative cases that the method answers with yes."""
+    is_relabelled: bool = False
+    """Whether the limits were reached only after the truth was corrected, which counts as a miss."""
 
 
 LINES = (
@@ -45,6 +47,7 @@ LINES = (
         "a mirrored, cropped or framed copy is found",
         0.9,
         max_false_rate=0.001,
+        is_relabelled=True,
     ),
 )
 
@@ -85,4 +88,6 @@ def _format_goal(line: Line, entry: Entry) -> str:
             f"{goal}, with at most {line.max_false_rate:.1%} of distinct images lost",
             is_met and rate <= line.max_false_rate,
         )
+    if is_met and line.is_relabelled:
+        return f"{goal}: **missed** with the original labels"
     return f"{goal}: {'met' if is_met else '**missed**'}"

@@ -19,8 +19,8 @@ def test_the_manual_has_the_table_of_the_results():
 
 def test_a_goal_that_is_not_reached_is_marked():
     worse = copy.deepcopy(PARTS)
-    for entry in worse["copies"]["decisions"]:
-        entry["false_positives"] *= 20
+    for entry in worse["subjects"]["decisions"]:
+        entry["precision"] = 0.9
     assert format_table(worse).count("missed") == format_table(PARTS).count("missed") + 1
 
 

@@ -27,7 +27,7 @@ _CLOSE = 5
 """The number of nearest neighbours that may show an image's subject, if the subject has few photos."""
 
 _CLOSE_RATIO = 0.85
-"""The largest ratio of such a neighbour's distance to that of the neighbour at `_NEAR_RANK`.
+"""The largest ratio of a close neighbour's distance to the distance of the neighbour at `_NEAR_RANK`.
 
 Without this limit, the strangers among the neighbours would outvote a subject that has only two photos.
 """
