@@ -30,8 +30,8 @@ from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.manifest import Manifest, _read_manifests, read_manifest, read_table
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
+from nextscale.jobs.sources.listings.uncounted_records import files_without_records, lost_records
 from nextscale.jobs.sources.shards import SHARDS, Shard, read_shards
-from nextscale.jobs.sources.uncounted_records import files_without_records, lost_records
 from nextscale.jobs.vlm.review import review
 from nextscale.jobs.vlm.settings import Asked
 

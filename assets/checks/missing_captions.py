@@ -5,8 +5,8 @@ from __future__ import annotations
 from nextscale.assets.checks.advice import advise_on_captions
 from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.caption_probe import count_captionless
 from nextscale.jobs.sources.discover import raw_outputs
+from nextscale.jobs.sources.listings.caption_probe import count_captionless
 from nextscale.jobs.vlm.settings import Asked
 
 

@@ -19,7 +19,7 @@ from nextscale.infra.catalogue import BASE_FIELDS, PLUGIN_FAILED, SOURCE_CHANGED
 from nextscale.infra.catalogue import CATALOGUE as CATALOGUE
 from nextscale.infra.manifest import FileEntry, Output, read_manifest, read_table
 from nextscale.jobs.runtime.attempts import UNEXPECTED, WORKER_DIED
-from nextscale.jobs.sources.changed_files import CHANGED_DETAIL
+from nextscale.jobs.sources.listings.changed_files import CHANGED_DETAIL
 from nextscale.jobs.sources.shards import publish_shards, read_shards
 from nextscale.jobs.vlm.answer_monitor import excerpt
 from nextscale.jobs.vlm.question import Reply

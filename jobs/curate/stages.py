@@ -66,7 +66,7 @@ from nextscale.jobs.runtime.earlier import Earlier
 from nextscale.jobs.runtime.unit_progress import track
 from nextscale.jobs.runtime.units import TRIES_IF_COUNTED, Unit, run_units
 from nextscale.jobs.sources import AnyRecord, VideoRecord
-from nextscale.jobs.sources.changed_files import is_missing_file, make_changed_record
+from nextscale.jobs.sources.listings.changed_files import is_missing_file, make_changed_record
 from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, without_versions
 
 SUFFIX = ".scores.parquet"

@@ -8,8 +8,8 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from nextscale.jobs.example_data.selection import MAX_FILE_BYTES, is_licence
+from nextscale.jobs.sources.layouts.tars import iter_headers, open_tar
 from nextscale.jobs.sources.survey.file_types import FileType, file_type
-from nextscale.jobs.sources.tars import iter_headers, open_tar
 
 MAX_MEMBERS = 20_000
 MAX_UNPACKED_BYTES = 2_000_000_000

@@ -24,11 +24,11 @@ from nextscale.infra.reporter import Reporter
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.runtime.units import Unit, _require_gpus, run_units
 from nextscale.jobs.sources import RECORD_TYPES, AnyRecord
-from nextscale.jobs.sources.plugin_reader import SUFFIX, as_table, sizes
-from nextscale.jobs.sources.plugin_records import as_record
+from nextscale.jobs.sources.listings.uncounted_records import records_of
+from nextscale.jobs.sources.readers.plugin_reader import SUFFIX, as_table, sizes
+from nextscale.jobs.sources.readers.plugin_records import as_record
 from nextscale.jobs.sources.settings import FetchSettings, PluginSource, Source, part_of
 from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, without_versions
-from nextscale.jobs.sources.uncounted_records import records_of
 
 FILE_BYTES = 128 << 20
 """The size at which a file of imported records is closed, because a worker holds the file in memory."""

@@ -12,8 +12,8 @@ from typing import Any
 from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.text import decode_file, split_lines
 from nextscale.jobs.sources import is_text
-from nextscale.jobs.sources.columns import column_key, format_columns
 from nextscale.jobs.sources.files import DAMAGE
+from nextscale.jobs.sources.tabular.columns import column_key, format_columns
 from nextscale.jobs.sources.text_files.delimited import is_table, open_table
 from nextscale.jobs.sources.text_files.json_lines import is_json, iter_lines
 from nextscale.jobs.sources.text_files.lines import Opener, open_content, require_text

@@ -24,7 +24,7 @@ from nextscale.jobs.sources.settings import (
     SceneVideosSource,
 )
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.values import canonical
+from nextscale.jobs.sources.tabular.values import canonical
 
 WANTED = "scenes"
 

@@ -35,13 +35,13 @@ from nextscale.jobs.compat.earlier_listings import CORRECTED_SOURCES, EarlierSet
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources import is_text
-from nextscale.jobs.sources.changed_files import is_missing_file
-from nextscale.jobs.sources.entries import without_columns
+from nextscale.jobs.sources.listings.changed_files import is_missing_file
+from nextscale.jobs.sources.listings.entries import without_columns
+from nextscale.jobs.sources.listings.stamps import revise_versions
 from nextscale.jobs.sources.places import Root
 from nextscale.jobs.sources.read import reader_of
 from nextscale.jobs.sources.settings import FolderSource, Listed, Mix, OneSource, Source, part_of
 from nextscale.jobs.sources.shards import Shard, publish_shards
-from nextscale.jobs.sources.stamps import revise_versions
 from nextscale.jobs.sources.survey.advice import NoRecordsError
 from nextscale.jobs.sources.survey.inventory import InventoryEntry, Summary, publish_inventory, read_summaries
 from nextscale.jobs.sources.survey.scan import Scan, scan, tree_of

@@ -16,7 +16,7 @@ from typing import Any
 from nextscale.infra import storage
 from nextscale.jobs.sources import Record
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.values import canonical
+from nextscale.jobs.sources.tabular.values import canonical
 
 
 @dataclass(frozen=True)

@@ -24,34 +24,34 @@ from nextscale.jobs.sources import (
     VideoRecord,
 )
 from nextscale.jobs.sources import settings as kinds
-from nextscale.jobs.sources.changed_files import has_changed, tolerate_changes
 from nextscale.jobs.sources.fetched import Link
+from nextscale.jobs.sources.listings.changed_files import has_changed, tolerate_changes
 from nextscale.jobs.sources.places import Root, root_of_part
 from nextscale.jobs.sources.settings import OneSource, Source, UrlSource, part_of
 from nextscale.jobs.sources.shards import Shard
 
 _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
-    "sources.videos": (kinds.VideoFolderSource, kinds.VideoWebDatasetSource),
-    "sources.folder": kinds.FolderSource,
-    "sources.webdataset": kinds.WebDatasetSource,
-    "sources.jsonl": kinds.JsonlSource,
-    "sources.parquet": (
+    "sources.readers.videos": (kinds.VideoFolderSource, kinds.VideoWebDatasetSource),
+    "sources.readers.folder": kinds.FolderSource,
+    "sources.readers.webdataset": kinds.WebDatasetSource,
+    "sources.readers.jsonl": kinds.JsonlSource,
+    "sources.readers.parquet": (
         kinds.ParquetSource,
         kinds.CommonCatalogSource,
         kinds.LlavaOneVisionSource,
         kinds.MegaMathSource,
     ),
     "sources.mapped.reader": kinds.TableSource,
-    "sources.url_lists": kinds.UrlSource,
-    "sources.plugin_reader": kinds.PluginSource,
+    "sources.readers.url_lists": kinds.UrlSource,
+    "sources.readers.plugin_reader": kinds.PluginSource,
     "scenes.source": (kinds.Drawn, kinds.SceneTextsSource),
-    "sources.video_lists": kinds.VideoListSource,
-    "sources.uniworld": kinds.UniWorldSource,
-    "sources.realedit": kinds.RealEditSource,
-    "sources.pairs": kinds.PairsSource,
-    "sources.sharegpt4o": kinds.ShareGpt4oSource,
-    "sources.texts": (kinds.TextJsonlSource, kinds.NemotronCcSource),
-    "sources.messages": kinds.MessagesSource,
+    "sources.published.video_lists": kinds.VideoListSource,
+    "sources.published.uniworld": kinds.UniWorldSource,
+    "sources.published.realedit": kinds.RealEditSource,
+    "sources.readers.pairs": kinds.PairsSource,
+    "sources.published.sharegpt4o": kinds.ShareGpt4oSource,
+    "sources.readers.texts": (kinds.TextJsonlSource, kinds.NemotronCcSource),
+    "sources.readers.messages": kinds.MessagesSource,
 }
 """The source classes that each reader module handles, keyed by the module's path below `jobs`.
 

@@ -21,7 +21,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_format
 from nextscale.infra.manifest import FileEntry, Output, digest, read_table
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.entries import FileWithFacts, facts_of
+from nextscale.jobs.sources.listings.entries import FileWithFacts, facts_of
 from nextscale.jobs.sources.places import root_of_part
 from nextscale.jobs.sources.settings import JsonlSource, Source, part_of
 

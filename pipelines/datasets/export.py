@@ -18,7 +18,7 @@ from nextscale.jobs.data_cards.card import make_card
 from nextscale.jobs.data_cards.contents import Licensed
 from nextscale.jobs.data_cards.licences import publishable_licence
 from nextscale.jobs.data_cards.markdown import render_dataset_readme
-from nextscale.jobs.sources.changes import changes_of
+from nextscale.jobs.sources.listings.changes import changes_of
 from nextscale.pipelines.datasets.records import ASSETS, NOUNS, Records
 from nextscale.pipelines.datasets.writers import DATA, IMAGES, METADATA, WRITERS
 from nextscale.pipelines.workspace.fit_finetune import has_placeholder

@@ -8,8 +8,8 @@ from nextscale.assets.planner.status import StageStatus
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.terminal_text import printable
-from nextscale.jobs.sources.changes import changes_of
 from nextscale.jobs.sources.discover import inventory_of, raw_asset
+from nextscale.jobs.sources.listings.changes import changes_of
 from nextscale.jobs.sources.places import roots
 from nextscale.pipelines.workspace.home import Workspace
 

@@ -31,7 +31,7 @@ STORED = {
     "jobs/curate/edit/measured.py": "A picture cannot be read: ",
     "jobs/curate/scores/settings.py": "pictures turns ",
     "jobs/curate/subject/candidates.py": "a picture stands in ",
-    "jobs/sources/uniworld.py": "picture ",
+    "jobs/sources/published/uniworld.py": "picture ",
     "jobs/vlm/invalid_answers.py": "Is there readable text in the picture?",
     "jobs/vlm/request.py": "Picture ",
     "pipelines/compare_packers.py": "picture: ",

@@ -16,8 +16,8 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
 from nextscale.jobs.compat.earlier_listings import EarlierSetting
 from nextscale.jobs.sources import discover as discovery
-from nextscale.jobs.sources.changes import changes_of
 from nextscale.jobs.sources.discover import discover, raw_outputs
+from nextscale.jobs.sources.listings.changes import changes_of
 from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import Workspace
 

@@ -22,7 +22,7 @@ from nextscale.jobs.curate.subject.folder_names import name_subject
 from nextscale.jobs.sources import STATED_SUBJECT, Record
 from nextscale.jobs.sources.settings import FolderSource, part_of
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.values import canonical
+from nextscale.jobs.sources.tabular.values import canonical
 
 SCHEMA = pictures.SCORES_SCHEMA.append(pa.field("group", pa.string()))
 

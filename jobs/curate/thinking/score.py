@@ -24,7 +24,7 @@ from nextscale.jobs.curate.thinking.documents import triplet_id
 from nextscale.jobs.sources import Record
 from nextscale.jobs.sources.settings import PluginSource, Source, TableSource, TripletParquetSource, part_of
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.values import canonical
+from nextscale.jobs.sources.tabular.values import canonical
 
 SCHEMA = pa.schema(
     [

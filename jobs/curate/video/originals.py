@@ -19,7 +19,7 @@ from nextscale.jobs.curate.video.candidates import CANDIDATES
 from nextscale.jobs.curate.video.clips import Fetch, cropped, read_clips
 from nextscale.jobs.fetch.videos import fetch_video
 from nextscale.jobs.sources import VideoRecord
-from nextscale.jobs.sources.changed_files import is_missing_file
+from nextscale.jobs.sources.listings.changed_files import is_missing_file
 from nextscale.jobs.sources.settings import Source
 
 UNAVAILABLE = "unavailable"

@@ -21,13 +21,13 @@ from nextscale.infra.text import decode_file
 from nextscale.jobs.sources import MAX_CAPTION_BYTES
 from nextscale.jobs.sources.files import DAMAGE, why_damaged
 from nextscale.jobs.sources.layouts.zips import DamagedZipError, name_in_archive, read_file
-from nextscale.jobs.sources.list_columns import KNOWN_NAMES
 from nextscale.jobs.sources.names import split
-from nextscale.jobs.sources.tables import parquet_files
+from nextscale.jobs.sources.tabular.list_columns import KNOWN_NAMES
+from nextscale.jobs.sources.tabular.tables import parquet_files
+from nextscale.jobs.sources.tabular.values import holds_pictures, plain
 from nextscale.jobs.sources.text_files.delimited import is_table, open_table
 from nextscale.jobs.sources.text_files.json_lines import is_json, iter_lines
 from nextscale.jobs.sources.text_files.lines import Opener, open_content, read_head
-from nextscale.jobs.sources.values import holds_pictures, plain
 
 MAX_WHOLE_BYTES = 512 << 20
 """The maximum size of a list that must be loaded whole: a JSON object, or a member of a zip file."""

@@ -20,9 +20,6 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.git_lfs import pointer_error
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import is_text, json_caption
-from nextscale.jobs.sources import list_columns as guess
-from nextscale.jobs.sources.columns import find_column, format_columns
-from nextscale.jobs.sources.entries import with_columns, with_facts
 from nextscale.jobs.sources.layouts.list_rows import (
     LFS_POINTER,
     Broken,
@@ -34,12 +31,15 @@ from nextscale.jobs.sources.layouts.list_rows import (
 )
 from nextscale.jobs.sources.layouts.parallel_lists import find_parallel_lists, read_parallel_lists
 from nextscale.jobs.sources.layouts.paths import Finder, PathError, Tree
-from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.listings.entries import with_columns, with_facts
+from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.mapped.cells import cell
 from nextscale.jobs.sources.names import split
 from nextscale.jobs.sources.settings import FolderSource, VideoFolderSource
-from nextscale.jobs.sources.spans import parse_span
-from nextscale.jobs.sources.values import canonical, json_value
+from nextscale.jobs.sources.tabular import list_columns as guess
+from nextscale.jobs.sources.tabular.columns import find_column, format_columns
+from nextscale.jobs.sources.tabular.spans import parse_span
+from nextscale.jobs.sources.tabular.values import canonical, json_value
 
 OTHER_CAPTIONS = "other_captions"
 """The key in a record's metadata that holds all its captions after the first."""

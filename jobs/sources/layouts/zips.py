@@ -20,9 +20,9 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.changed_files import is_missing_file, make_changed_record
-from nextscale.jobs.sources.entries import facts_of, with_facts
 from nextscale.jobs.sources.files import why_damaged
+from nextscale.jobs.sources.listings.changed_files import is_missing_file, make_changed_record
+from nextscale.jobs.sources.listings.entries import facts_of, with_facts
 
 _HEADER = struct.Struct("<4s22xHH")
 """The layout of a member's local header: the signature, and the lengths of the name and the extra field."""

@@ -15,7 +15,6 @@ from nextscale.jobs.sources import (
     TextRecord,
     VideoRecord,
 )
-from nextscale.jobs.sources.edit_files import MAX_PICTURES
 from nextscale.jobs.sources.layouts.list_rows import parse_number
 from nextscale.jobs.sources.mapped.cells import (
     Media,
@@ -32,6 +31,7 @@ from nextscale.jobs.sources.mapped.cells import (
 )
 from nextscale.jobs.sources.mapped.rows import TableRow
 from nextscale.jobs.sources.mapped.turns import join_columns, parse_dialogue
+from nextscale.jobs.sources.readers.edit_files import MAX_PICTURES
 from nextscale.jobs.sources.settings import (
     Columns,
     DialogueColumns,
@@ -42,9 +42,9 @@ from nextscale.jobs.sources.settings import (
     VideoColumns,
     as_names,
 )
-from nextscale.jobs.sources.spans import parse_span
+from nextscale.jobs.sources.tabular.spans import parse_span
+from nextscale.jobs.sources.tabular.values import canonical, json_value
 from nextscale.jobs.sources.text_files.delimited import is_table
-from nextscale.jobs.sources.values import canonical, json_value
 
 _RECORD_TYPES: dict[type[Columns], type[AnyRecord]] = {
     ImageColumns: Record,

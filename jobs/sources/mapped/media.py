@@ -16,14 +16,14 @@ from nextscale.infra.catalogue import SOURCE_CHANGED
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord, Record, TextRecord, VideoRecord
-from nextscale.jobs.sources.changed_files import CHANGED_DETAIL, has_changed, is_missing_file
-from nextscale.jobs.sources.edit_files import leaves
-from nextscale.jobs.sources.entries import facts_of, with_facts
 from nextscale.jobs.sources.layouts.paths import Finder, PathError
 from nextscale.jobs.sources.layouts.zips import DamagedZipError, name_in_archive, read_file
+from nextscale.jobs.sources.listings.changed_files import CHANGED_DETAIL, has_changed, is_missing_file
+from nextscale.jobs.sources.listings.entries import facts_of, with_facts
 from nextscale.jobs.sources.mapped.cells import Media, is_url
 from nextscale.jobs.sources.mapped.drafts import Draft
-from nextscale.jobs.sources.texts import checked
+from nextscale.jobs.sources.readers.edit_files import leaves
+from nextscale.jobs.sources.readers.texts import checked
 
 _MAX_COMBINED_BYTES = 256 << 20
 """The maximum size of an image that holds several views. A stage's own limit applies to each view."""

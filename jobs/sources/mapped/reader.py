@@ -18,13 +18,12 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.git_lfs import refuse_pointers
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import AnyRecord, describe_text
-from nextscale.jobs.sources.changed_files import make_changed_record
-from nextscale.jobs.sources.columns import format_columns
-from nextscale.jobs.sources.entries import facts_of
 from nextscale.jobs.sources.fetched import Link, iter_pictures
 from nextscale.jobs.sources.layouts.paths import Finder, Tree
 from nextscale.jobs.sources.layouts.zip_folders import with_members
-from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.listings.changed_files import make_changed_record
+from nextscale.jobs.sources.listings.entries import facts_of
+from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.mapped.cells import has_column, is_url, list_columns, top_column
 from nextscale.jobs.sources.mapped.drafts import Draft, draft_records, named_paths
 from nextscale.jobs.sources.mapped.media import Loader, find_files
@@ -40,9 +39,10 @@ from nextscale.jobs.sources.settings import (
 )
 from nextscale.jobs.sources.shards import Shard, in_parts
 from nextscale.jobs.sources.survey.file_types import FileType, file_type
-from nextscale.jobs.sources.tables import count_rows, has_only_bytes, parquet_files, read_schema
+from nextscale.jobs.sources.tabular.columns import format_columns
+from nextscale.jobs.sources.tabular.tables import count_rows, has_only_bytes, parquet_files, read_schema
+from nextscale.jobs.sources.tabular.values import canonical
 from nextscale.jobs.sources.text_files.lines import packed_copies
-from nextscale.jobs.sources.values import canonical
 
 WANTED = "Parquet, JSON or CSV files with rows"
 

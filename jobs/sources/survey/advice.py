@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.names import split
 from nextscale.jobs.sources.settings import WebDatasetSource
 from nextscale.jobs.sources.survey.file_types import FileType, file_type

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from nextscale.jobs.sources.pairs import NUMBERED
+from nextscale.jobs.sources.readers.pairs import NUMBERED
 from nextscale.jobs.sources.survey.roles import AFTER, AUXILIARY, BEFORE
 
 _DEPTH = 3

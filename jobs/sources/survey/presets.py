@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from nextscale.infra.document import Family
-from nextscale.jobs.sources.list_columns import Rows
 from nextscale.jobs.sources.mapped.cells import has_column
 from nextscale.jobs.sources.settings import Names, as_names
+from nextscale.jobs.sources.tabular.list_columns import Rows
 
 
 @dataclass(frozen=True)

@@ -31,7 +31,7 @@ from nextscale.jobs.sources.settings import ImageTableSource, UrlSource, fetch_o
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.survey.file_types import format_count
 from nextscale.jobs.sources.survey.setting import Setting
-from nextscale.jobs.sources.tables import count_rows, parquet_files
+from nextscale.jobs.sources.tabular.tables import count_rows, parquet_files
 
 EXAMPLES = 5
 

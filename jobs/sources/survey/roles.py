@@ -8,18 +8,6 @@ from dataclasses import replace
 from typing import Any
 
 from nextscale.jobs.sources import IMAGE_MARK, Turn
-from nextscale.jobs.sources.columns import column_key
-from nextscale.jobs.sources.list_columns import (
-    INSTRUCTION_NAMES,
-    Rows,
-    columns_of,
-    likeliest_captions,
-    likeliest_paths,
-    named_captions,
-    path_columns,
-    span_columns,
-    texts_in,
-)
 from nextscale.jobs.sources.mapped.cells import (
     Media,
     as_media,
@@ -33,6 +21,18 @@ from nextscale.jobs.sources.mapped.turns import is_exchange, is_message, parse_d
 from nextscale.jobs.sources.names import VIDEOS
 from nextscale.jobs.sources.settings import Names, as_names
 from nextscale.jobs.sources.survey.presets import Reading
+from nextscale.jobs.sources.tabular.columns import column_key
+from nextscale.jobs.sources.tabular.list_columns import (
+    INSTRUCTION_NAMES,
+    Rows,
+    columns_of,
+    likeliest_captions,
+    likeliest_paths,
+    named_captions,
+    path_columns,
+    span_columns,
+    texts_in,
+)
 
 BEFORE = re.compile(r"before|source|src|input|orig|control|condition|ref", re.IGNORECASE)
 """The pattern of a column or folder name that suggests the input images of edits."""

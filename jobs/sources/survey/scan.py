@@ -11,7 +11,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.git_lfs import is_pointer
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import is_text
-from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.names import CAPTIONS, split
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.survey.advice import explain_refusal, not_a_folder, require_records, warning

@@ -6,7 +6,7 @@ from collections.abc import Container, Iterator
 
 from nextscale.infra.storage import FileInfo
 from nextscale.infra.walk import BROKEN_LINK
-from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.names import split
 from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
 from nextscale.jobs.sources.survey.inventory import InventoryEntry

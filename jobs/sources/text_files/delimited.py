@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from itertools import count
 
 from nextscale.infra.text import line_decoder
-from nextscale.jobs.sources.columns import find_column
 from nextscale.jobs.sources.files import DAMAGE, why_damaged
+from nextscale.jobs.sources.tabular.columns import find_column
 from nextscale.jobs.sources.text_files.csv_rows import MAX_ROW_BYTES, Dialect, parse_row
 from nextscale.jobs.sources.text_files.csv_sniffing import sniff
 from nextscale.jobs.sources.text_files.lines import (

@@ -9,7 +9,7 @@ from typing import IO
 
 from nextscale.infra.text import line_decoder
 from nextscale.jobs.sources.files import DAMAGE
-from nextscale.jobs.sources.json_array import DamagedError, iter_json_values
+from nextscale.jobs.sources.text_files.json_array import DamagedError, iter_json_values
 from nextscale.jobs.sources.text_files.lines import (
     Opener,
     iter_raw_lines,

@@ -27,8 +27,8 @@ from nextscale.assets.planner.plan import StageResult, materialize_stale
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import Manifest, Output, Receipt, digest, find_manifest
-from nextscale.jobs.sources import jsonl
 from nextscale.jobs.sources.discover import discover
+from nextscale.jobs.sources.readers import jsonl
 from nextscale.jobs.sources.settings import JsonlSource
 from nextscale.jobs.sources.shards import Shard
 

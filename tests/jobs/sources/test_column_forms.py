@@ -13,6 +13,7 @@ import pytest
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import list_files
 from nextscale.jobs.sources.read import reader_of
+from nextscale.jobs.sources.readers.url_lists import links
 from nextscale.jobs.sources.settings import (
     CommonCatalogSource,
     CoyoSource,
@@ -24,7 +25,6 @@ from nextscale.jobs.sources.settings import (
     ReLaionSource,
     UrlSource,
 )
-from nextscale.jobs.sources.url_lists import links
 
 TEXTS = ["a harbour", "a harbour", None, "a café"]
 

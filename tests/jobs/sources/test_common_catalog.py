@@ -8,7 +8,7 @@ import pytest
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import list_files
 from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.parquet import list_shards, read
+from nextscale.jobs.sources.readers.parquet import list_shards, read
 from nextscale.jobs.sources.settings import CommonCatalogSource
 
 LIMIT = 1000

@@ -16,6 +16,7 @@ from tests.platforms import needs_linux
 from nextscale.infra.storage import list_files
 from nextscale.jobs.sources.files import why_damaged
 from nextscale.jobs.sources.read import reader_of
+from nextscale.jobs.sources.readers.url_lists import links
 from nextscale.jobs.sources.settings import (
     CommonCatalogSource,
     LlavaOneVisionSource,
@@ -27,7 +28,6 @@ from nextscale.jobs.sources.settings import (
     TextJsonlSource,
     UrlSource,
 )
-from nextscale.jobs.sources.url_lists import links
 
 ROWS = 30
 GROUP = 10

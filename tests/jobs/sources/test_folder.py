@@ -5,7 +5,7 @@ import pytest
 
 from nextscale.infra.storage import FileInfo, list_files
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record
-from nextscale.jobs.sources.folder import list_shards, read
+from nextscale.jobs.sources.readers.folder import list_shards, read
 from nextscale.jobs.sources.settings import FolderSource
 
 LIMIT = 1000

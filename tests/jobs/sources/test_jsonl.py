@@ -13,7 +13,7 @@ import pytest
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import list_files
 from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.jsonl import list_shards, read
+from nextscale.jobs.sources.readers.jsonl import list_shards, read
 from nextscale.jobs.sources.settings import JsonlSource
 
 LIMIT = 1000

@@ -14,9 +14,9 @@ import pytest
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output, read_table
 from nextscale.infra.storage import list_files
-from nextscale.jobs.sources import folder
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.read import read_pictures, read_videos
+from nextscale.jobs.sources.readers import folder
 from nextscale.jobs.sources.settings import FolderSource, VideoFolderSource
 from nextscale.jobs.sources.shards import SHARDS, contents, publish_shards, read_shards, without_versions
 

@@ -10,7 +10,7 @@ import pytest
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import list_files
 from nextscale.jobs.sources import DialogueRecord
-from nextscale.jobs.sources.parquet import list_shards, read
+from nextscale.jobs.sources.readers.parquet import list_shards, read
 from nextscale.jobs.sources.settings import LlavaOneVisionSource
 
 TURNS = pa.list_(pa.struct([("from", pa.string()), ("value", pa.string())]))

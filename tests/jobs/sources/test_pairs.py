@@ -4,7 +4,7 @@ import pytest
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources import pairs
+from nextscale.jobs.sources.readers import pairs
 from nextscale.jobs.sources.settings import PairsSource, Sources
 
 

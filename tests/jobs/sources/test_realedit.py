@@ -6,7 +6,7 @@ import pytest
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import list_files
 from nextscale.jobs.sources import EditRecord
-from nextscale.jobs.sources.realedit import list_shards, read
+from nextscale.jobs.sources.published.realedit import list_shards, read
 from nextscale.jobs.sources.settings import RealEditSource
 
 LIMIT = 100

@@ -10,9 +10,9 @@ from crafted_tars import CRAFTED
 
 from nextscale.infra.storage import list_files
 from nextscale.jobs.sources import EditRecord
-from nextscale.jobs.sources.edit_files import MAX_PICTURES
+from nextscale.jobs.sources.published.sharegpt4o import list_shards, read
+from nextscale.jobs.sources.readers.edit_files import MAX_PICTURES
 from nextscale.jobs.sources.settings import ShareGpt4oSource
-from nextscale.jobs.sources.sharegpt4o import list_shards, read
 
 LIMIT = 100
 INDEX = "text_and_image_to_image.json"

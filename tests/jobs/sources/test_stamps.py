@@ -12,9 +12,9 @@ from small_project import small_recipe
 from tests.waiting import wait_until
 
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources import stamps
-from nextscale.jobs.sources.changes import changes_of
 from nextscale.jobs.sources.discover import discover, raw_outputs
+from nextscale.jobs.sources.listings import stamps
+from nextscale.jobs.sources.listings.changes import changes_of
 
 TIME = (1.7e9, 1.7e9)
 

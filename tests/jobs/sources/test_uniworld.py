@@ -9,9 +9,9 @@ import pytest
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import list_files
 from nextscale.jobs.sources import EditRecord
+from nextscale.jobs.sources.published.uniworld import list_shards, read
 from nextscale.jobs.sources.settings import UniWorldSource
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.uniworld import list_shards, read
 
 LIMIT = 100
 JSON = "json/imgedit/laion_add_part0_edit.json"

@@ -9,8 +9,8 @@ import pytest
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import list_files
 from nextscale.jobs.sources.fetched import Link
+from nextscale.jobs.sources.readers.url_lists import links, list_shards
 from nextscale.jobs.sources.settings import CoyoSource, MegalithSource, ReLaionSource, UrlSource
-from nextscale.jobs.sources.url_lists import links, list_shards
 
 MEGALITH = {
     "url": ["http://f/0.jpg", "http://f/1.jpg", None],

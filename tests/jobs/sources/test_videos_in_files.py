@@ -8,9 +8,11 @@ from pathlib import Path
 import pytest
 
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import VideoRecord, videos
+from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.read import read_videos
+from nextscale.jobs.sources.readers import videos
+from nextscale.jobs.sources.readers.videos import FULL
 from nextscale.jobs.sources.settings import (
     Mix,
     OneVideo,
@@ -19,7 +21,6 @@ from nextscale.jobs.sources.settings import (
     VideoSource,
     VideoWebDatasetSource,
 )
-from nextscale.jobs.sources.videos import FULL
 
 LIMIT = 1000
 

@@ -18,8 +18,8 @@ from hypothesis import strategies as st
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import list_files
 from nextscale.jobs.sources import Record
+from nextscale.jobs.sources.readers.webdataset import list_shards, read
 from nextscale.jobs.sources.settings import WebDatasetSource
-from nextscale.jobs.sources.webdataset import list_shards, read
 
 LIMIT = 5000
 

@@ -23,14 +23,14 @@ from nextscale.infra.git_lfs import refuse_pointers
 from nextscale.infra.manifest import digest
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record, json_caption
-from nextscale.jobs.sources.columns import format_columns
 from nextscale.jobs.sources.files import is_jsonl, why_damaged
-from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.names import PICTURES, split
 from nextscale.jobs.sources.settings import JsonlSource
 from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.sources.tabular.columns import format_columns
+from nextscale.jobs.sources.tabular.values import canonical, json_value
 from nextscale.jobs.sources.text_files.json_lines import iter_lines
-from nextscale.jobs.sources.values import canonical, json_value
 
 WANTED = ".jsonl files"
 

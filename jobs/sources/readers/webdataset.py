@@ -29,15 +29,15 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record, json_caption
-from nextscale.jobs.sources.edit_files import by_path
 from nextscale.jobs.sources.layouts.caption_files import decode_caption, named_after
 from nextscale.jobs.sources.layouts.sidecars import parse_sidecar
+from nextscale.jobs.sources.layouts.tar_links import MAX_HELD_BYTES, Links
+from nextscale.jobs.sources.layouts.tars import is_tar, iter_headers, open_tar
 from nextscale.jobs.sources.names import CAPTIONS, DATA, PICTURES, VIDEOS, of_kind, split
+from nextscale.jobs.sources.readers.edit_files import by_path
 from nextscale.jobs.sources.settings import TripletWebDatasetSource, VideoWebDatasetSource, WebDatasetSource
 from nextscale.jobs.sources.shards import Shard, in_parts
-from nextscale.jobs.sources.tar_links import MAX_HELD_BYTES, Links
-from nextscale.jobs.sources.tars import is_tar, iter_headers, open_tar
-from nextscale.jobs.sources.values import canonical
+from nextscale.jobs.sources.tabular.values import canonical
 
 WANTED = ".tar files"
 

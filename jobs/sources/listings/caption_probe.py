@@ -7,8 +7,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import TypeVar
 
-from nextscale.jobs.sources.entries import facts_of
 from nextscale.jobs.sources.layouts.groups import groups_of
+from nextscale.jobs.sources.listings.entries import facts_of
 from nextscale.jobs.sources.names import PICTURES
 from nextscale.jobs.sources.places import roots
 from nextscale.jobs.sources.read import read_pictures

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.text_files.delimited import Table, is_table
 from nextscale.jobs.sources.text_files.lines import packed_copies
 

@@ -21,14 +21,14 @@ from typing import Any
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import ChatRecord, TextRecord, Turn
 from nextscale.jobs.sources.files import is_jsonl, why_damaged
-from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.mapped.turns import parse_message
+from nextscale.jobs.sources.readers.texts import _SAMPLE_BYTES, _SAMPLE_LINES, _json_records, checked
 from nextscale.jobs.sources.settings import MessagesSource
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tables import Column, Lost, iter_rows, parquet_files, read_schema
+from nextscale.jobs.sources.tabular.tables import Column, Lost, iter_rows, parquet_files, read_schema
 from nextscale.jobs.sources.text_files.json_lines import is_json, iter_lines
 from nextscale.jobs.sources.text_files.lines import packed_copies
-from nextscale.jobs.sources.texts import _SAMPLE_BYTES, _SAMPLE_LINES, _json_records, checked
 
 WANTED = ".jsonl or .parquet files"
 

@@ -12,10 +12,11 @@ from dataclasses import replace
 from typing import Any
 
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import Record, Span, SpannedVideo, VideoRecord, folder, webdataset
-from nextscale.jobs.sources.entries import facts_of
+from nextscale.jobs.sources import Record, Span, SpannedVideo, VideoRecord
 from nextscale.jobs.sources.layouts.zips import name_in_archive, with_content
+from nextscale.jobs.sources.listings.entries import facts_of
 from nextscale.jobs.sources.names import VIDEOS
+from nextscale.jobs.sources.readers import folder, webdataset
 from nextscale.jobs.sources.settings import VideoFolderSource, VideoWebDatasetSource
 from nextscale.jobs.sources.shards import Shard
 

@@ -20,7 +20,10 @@ from itertools import islice
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import EditRecord, is_text
-from nextscale.jobs.sources.edit_files import (
+from nextscale.jobs.sources.listings.listing import Listing
+from nextscale.jobs.sources.published.image_folders import SAMPLE_ENTRIES, find_folders
+from nextscale.jobs.sources.published.known_tables import MissingColumnError, choose_tables
+from nextscale.jobs.sources.readers.edit_files import (
     Entry,
     Files,
     by_path,
@@ -31,9 +34,6 @@ from nextscale.jobs.sources.edit_files import (
     require_inside,
     with_pictures,
 )
-from nextscale.jobs.sources.image_folders import SAMPLE_ENTRIES, find_folders
-from nextscale.jobs.sources.known_tables import MissingColumnError, choose_tables
-from nextscale.jobs.sources.listing import Listing
 from nextscale.jobs.sources.settings import RealEditSource
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.text_files.delimited import Table, open_table

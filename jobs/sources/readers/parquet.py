@@ -29,14 +29,15 @@ import pyarrow as pa
 from nextscale.infra import storage
 from nextscale.infra.manifest import digest
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import AnyRecord, DialogueRecord, Record, TextRecord, llava_json
-from nextscale.jobs.sources.columns import column_key, find_column
-from nextscale.jobs.sources.jsonl import read_named
-from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources import AnyRecord, DialogueRecord, Record, TextRecord
+from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.mapped.drafts import draft_dialogue
 from nextscale.jobs.sources.mapped.media import Loader
 from nextscale.jobs.sources.mapped.rows import parquet_row
 from nextscale.jobs.sources.names import PICTURES, split
+from nextscale.jobs.sources.published import llava_json
+from nextscale.jobs.sources.readers.jsonl import read_named
+from nextscale.jobs.sources.readers.texts import checked
 from nextscale.jobs.sources.settings import (
     CommonCatalogSource,
     LlavaOneVisionSource,
@@ -45,10 +46,17 @@ from nextscale.jobs.sources.settings import (
     TripletParquetSource,
 )
 from nextscale.jobs.sources.shards import NAMES_FILES, Shard
-from nextscale.jobs.sources.tables import Column, Lost, count_rows, iter_rows, parquet_files, read_schema
-from nextscale.jobs.sources.texts import checked
-from nextscale.jobs.sources.url_columns import SAMPLE_ROWS, guess_caption_column, only_candidate
-from nextscale.jobs.sources.values import (
+from nextscale.jobs.sources.tabular.columns import column_key, find_column
+from nextscale.jobs.sources.tabular.tables import (
+    Column,
+    Lost,
+    count_rows,
+    iter_rows,
+    parquet_files,
+    read_schema,
+)
+from nextscale.jobs.sources.tabular.url_columns import SAMPLE_ROWS, guess_caption_column, only_candidate
+from nextscale.jobs.sources.tabular.values import (
     Row,
     holds_captions,
     holds_pictures,

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from nextscale.infra.document import Family
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import list_drops, raw_outputs
-from nextscale.jobs.sources.entries import facts_of
+from nextscale.jobs.sources.listings.entries import facts_of
+from nextscale.jobs.sources.listings.stamps import parse_version
 from nextscale.jobs.sources.shards import Shard, read_shards
-from nextscale.jobs.sources.stamps import parse_version
 
 _Files = dict[str, object]
 

@@ -17,10 +17,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import Record, url_tables
-from nextscale.jobs.sources.columns import find_column
+from nextscale.jobs.sources import Record
 from nextscale.jobs.sources.fetched import Link, iter_pictures
-from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.listings.listing import Listing
+from nextscale.jobs.sources.readers import url_tables
 from nextscale.jobs.sources.settings import (
     CoyoSource,
     MegalithSource,
@@ -30,9 +30,16 @@ from nextscale.jobs.sources.settings import (
     UrlSource,
 )
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tables import Column, Lost, count_rows, iter_rows, parquet_files, read_schema
-from nextscale.jobs.sources.text_files.delimited import is_table
-from nextscale.jobs.sources.values import (
+from nextscale.jobs.sources.tabular.columns import find_column
+from nextscale.jobs.sources.tabular.tables import (
+    Column,
+    Lost,
+    count_rows,
+    iter_rows,
+    parquet_files,
+    read_schema,
+)
+from nextscale.jobs.sources.tabular.values import (
     Row,
     canonical,
     holds_captions,
@@ -44,6 +51,7 @@ from nextscale.jobs.sources.values import (
     text_bytes,
     texts,
 )
+from nextscale.jobs.sources.text_files.delimited import is_table
 
 WANTED = ".parquet files"
 

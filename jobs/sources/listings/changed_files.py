@@ -16,11 +16,11 @@ from nextscale.infra.catalogue import SOURCE_CHANGED
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import AnyRecord
-from nextscale.jobs.sources.entries import facts_of
 from nextscale.jobs.sources.fetched import Link
+from nextscale.jobs.sources.listings.entries import facts_of
+from nextscale.jobs.sources.listings.stamps import parse_version
 from nextscale.jobs.sources.places import Root
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.stamps import parse_version
 
 R = TypeVar("R", bound=AnyRecord | Link)
 

@@ -6,8 +6,8 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from nextscale.jobs.sources.columns import column_key
 from nextscale.jobs.sources.names import split
+from nextscale.jobs.sources.tabular.columns import column_key
 
 Rows = Sequence[Mapping[str, Any]]
 

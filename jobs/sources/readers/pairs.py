@@ -23,18 +23,18 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.infra.text import decode_text
 from nextscale.jobs.sources import UNREADABLE, EditRecord, json_caption
-from nextscale.jobs.sources.changed_files import CHANGED_DETAIL, is_missing_file
-from nextscale.jobs.sources.edit_files import Entry, Files, by_path, leaves, read_entries
-from nextscale.jobs.sources.entries import facts_of
 from nextscale.jobs.sources.layouts.lists import Lists
 from nextscale.jobs.sources.layouts.paths import Tree
 from nextscale.jobs.sources.layouts.sidecars import parse_sidecar
-from nextscale.jobs.sources.list_columns import INSTRUCTION_NAMES
-from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.listings.changed_files import CHANGED_DETAIL, is_missing_file
+from nextscale.jobs.sources.listings.entries import facts_of
+from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.names import CAPTIONS, PICTURES, split
+from nextscale.jobs.sources.readers.edit_files import Entry, Files, by_path, leaves, read_entries
 from nextscale.jobs.sources.settings import FolderSource, PairsSource, as_names
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.survey.file_types import FileType, file_type
+from nextscale.jobs.sources.tabular.list_columns import INSTRUCTION_NAMES
 
 WANTED = "images in a folder of inputs and in a folder of outputs"
 

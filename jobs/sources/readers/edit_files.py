@@ -20,10 +20,10 @@ from nextscale.infra.catalogue import SOURCE_CHANGED
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import EditRecord, is_text
-from nextscale.jobs.sources.changed_files import CHANGED_DETAIL, has_changed, is_missing_file
-from nextscale.jobs.sources.image_folders import find_folders
-from nextscale.jobs.sources.json_array import DamagedError, Element, iter_elements
+from nextscale.jobs.sources.listings.changed_files import CHANGED_DETAIL, has_changed, is_missing_file
+from nextscale.jobs.sources.published.image_folders import find_folders
 from nextscale.jobs.sources.shards import Shard, in_parts
+from nextscale.jobs.sources.text_files.json_array import DamagedError, Element, iter_elements
 
 Files = Mapping[str, FileInfo]
 """The listed files of a source, keyed by their path relative to the source's folder."""
