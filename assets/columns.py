@@ -38,6 +38,7 @@ _RECORDS = {
     "detail": "More about the reason, such as the measure and its limit.",
     "stage": "The stage that kept or rejected the record.",
     "shard": "The shard of the source that holds the record.",
+    "split": "The use of the dataset's own split: train, validation (held out), or test or other (left out).",
     "unit": "The work unit that processed the record; its files are named after it.",
     "offset": "Byte offset of the image in its unit's tar.",
     "subset": "The subset of the data that the record belongs to.",

@@ -48,7 +48,7 @@ from nextscale.jobs.curate.edit.settings import (
 )
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import PairsSource, Source, without_fetch
+from nextscale.jobs.sources.settings import EditTableSource, Mix, PairsSource, Source, as_names, without_fetch
 from nextscale.jobs.vlm.settings import SPEED_ONLY, SourceText, VlmSettings
 
 _PAIR_CORRECTION = "several inputs of one edit are read, and so are instructions in sidecars and tables"
@@ -123,7 +123,12 @@ def _source_assets(curation: EditCuration, source: Source, vlm: VlmSettings, lis
     # A VLM judge sees for itself how much has changed, so only the pixel-based judge needs this limit.
     max_changed = curation.max_changed if curation.judge == "measured" else None
     scores = score_assets("edit/scored", curation.scores, source, curation.limits.max_bytes)
+    parts = source.parts.values() if isinstance(source, Mix) else [source]
     read = add_correction(reader_version_fields(source, "3", "4"), source, "5", _PAIR_CORRECTION, PairsSource)
+    if any(isinstance(one, EditTableSource) and len(as_names(one.columns.before)) > 1 for one in parts):
+        read = add_correction(
+            read, source, "6", "rows may use either `control` or `control_0` and `control_1`"
+        )
     asked = vlm_asset_fields("3", vlm if "vlm" in (curation.judge, curation.tasks) else None)
     return [
         stage(

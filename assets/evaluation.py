@@ -54,7 +54,7 @@ def _samples(output: Published) -> Verdict:
         for prompt, number in samples.items()
         if number != evaluation.samples_per_prompt
     ]
-    if not rows:
+    if evaluation.prompts and not rows:
         problems.append("nothing was sampled")
     if isinstance(evaluation.prompts, list) and set(samples) != set(evaluation.prompts):
         problems.append(f"{len(samples)} prompts were sampled, the recipe has {len(evaluation.prompts)}")

@@ -17,6 +17,7 @@ from nextscale.assets.checks.filter_rates import KEEPS_MOST
 from nextscale.assets.checks.image_sizes import LARGE_ENOUGH, MEASURED_BY
 from nextscale.assets.checks.kept_records import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.checks.sidecars import SIDECARS_READ
+from nextscale.assets.checks.split_copies import SPLITS_APART
 from nextscale.assets.partitions import SEPARATOR, Partitioning
 from nextscale.infra import storage
 from nextscale.infra.document import Family
@@ -142,6 +143,7 @@ class JobAsset:
         return storage.join(home, self.area, part, name)
 
 
+_MEASURES = [source.measuring_stage for source in SOURCE_SPECS.values()]
 _READS_SIDECARS = [SOURCE_SPECS[family].measuring_stage for family in families_with_records("image", "video")]
 
 
@@ -176,6 +178,7 @@ def stage(
     family, is_first = key.partition("/")[0], inputs[0].startswith("raw/")
     checks += (FILES_HAVE_RECORDS,) if is_first else ()
     checks += (SIDECARS_READ,) if key in _READS_SIDECARS else ()
+    checks += (SPLITS_APART,) if key in _MEASURES else ()
     checks += (LARGE_ENOUGH,) if key in MEASURED_BY else ()
     checks += (KEEPS_MOST,) if hasattr(settings, "scores") or key in _FILTER else ()
     usual: dict[str, Any] = {

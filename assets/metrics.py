@@ -18,7 +18,9 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
     if stage not in _measured_stages(recipe):
         return []
     evaluation = recipe.evaluation
-    has_own = isinstance(evaluation.prompts, list) or evaluation.prompts == "captions"
+    has_own = (
+        isinstance(evaluation.prompts, list) and evaluation.prompts
+    ) or evaluation.prompts == "captions"
     own = [f"evaluation/{stage}/fixed_prompts"] if has_own and stage in evaluation.stages else []
     packs = [f"packs/{name}" for name in _t2i_stages(recipe, stage)]
     return [

@@ -19,7 +19,8 @@ _IMAGE_CORRECTIONS = (
     "duplicates, and 16-bit images are scaled to the bits that they use"
 )
 PADDING_CORRECTION = "the bars of images that were padded to a square, as by img2dataset, are removed"
-FOLDER_CORRECTION = f"{PADDING_CORRECTION}, and parallel lists of images and captions are read"
+_FOLDER_CORRECTION = f"{PADDING_CORRECTION}, and parallel lists of images and captions are read"
+BARS_CORRECTION = "bars are removed at any aspect ratio, and a detector's file of boxes is no caption"
 
 
 def reader_version_fields(
@@ -38,6 +39,12 @@ def reader_version_fields(
         "version": images or read,
         "corrections": {read: _CORRECTED} | ({images: _IMAGE_CORRECTIONS} if images else {}),
     }
+
+
+def image_version_fields(source: Source) -> dict[str, Any]:
+    """Return the `version` and `corrections` fields of `t2i/scored` and `subject/scored`."""
+    fields = add_correction(reader_version_fields(source, "5", "6", "7"), source, "8", _FOLDER_CORRECTION)
+    return add_correction(fields, source, "9", BARS_CORRECTION)
 
 
 def add_correction(

@@ -23,7 +23,7 @@ from nextscale.assets.checks import (
 from nextscale.assets.embedding_stages import StageEncoder
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import FOLDER_CORRECTION, add_correction, reader_version_fields
+from nextscale.assets.reader_corrections import image_version_fields
 from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
@@ -65,7 +65,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             (listed,),
             ScoreSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
             "Every decodable image, with its scores and its group.",
-            **add_correction(reader_version_fields(source, "5", "6", "7"), source, "8", FOLDER_CORRECTION),
+            **image_version_fields(source),
         ),
         encoder.embed(
             "subject", embed, "An embedding and an aesthetic score for each usable image.", "3", "4"

@@ -28,12 +28,13 @@ from nextscale.assets.checks import (
 from nextscale.assets.embedding_stages import StageEncoder
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import per_record_asset, score_assets
-from nextscale.assets.reader_corrections import FOLDER_CORRECTION, add_correction, reader_version_fields
+from nextscale.assets.reader_corrections import add_correction, image_version_fields
 from nextscale.assets.tokenizer import semantic_assets
 from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.infra import storage
 from nextscale.infra.job import Resources
 from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.infra.splits import REASONS, TEST
 from nextscale.jobs.curate.pictures.rules import RULES
 from nextscale.jobs.curate.pictures.settings import Captions, EmbedSettings, ScoreSettings
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
@@ -61,6 +62,10 @@ COMPARED = 128
 _COMPARED_DROPS = 16
 """The maximum number of earlier drops that the duplicate check reads, evenly spaced from the latest back."""
 
+_CLASS_CORRECTION = (
+    "a photo's class is found inside archives, and without folders such as `images` or `train`"
+)
+_TOPIC_CORRECTION = "a photo's class gives its topic if it has no caption, or if there is no taxonomy"
 _COPIES_CORRECTION = (
     "mirrored, cropped and framed copies are found, if you run with "
     "`--set curation.t2i.altered_copies=across_drops`"
@@ -111,7 +116,7 @@ def _filter_assets(recipe: Recipe, source: Source, captions: Captions | None, li
             ScoreSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
             "Every record, decoded, scored and hashed, before any threshold is applied.",
             (SCORES,),
-            **add_correction(reader_version_fields(source, "5", "6", "7"), source, "8", FOLDER_CORRECTION),
+            **image_version_fields(source),
         ),
         *scores,
         stage(
@@ -185,6 +190,8 @@ def _main_subject_assets(recipe: Recipe, source: Source, kept: str) -> list[JobA
                 TypicalSettings(crop=False, max_images=round(section.shortlist * section.max_images)),
                 "The images of each folder that seem typical enough to be measured in full.",
                 (UNIQUE_IDS,),
+                version="2",
+                corrections={"2": _CLASS_CORRECTION},
                 only_decides=True,
             ),
         ]
@@ -203,9 +210,13 @@ def _main_subject_assets(recipe: Recipe, source: Source, kept: str) -> list[JobA
             "t2i/typical",
             "curate.t2i.main_subject.typical",
             (kept, "t2i/located", "t2i/scored"),
-            TypicalSettings(crop=section.crop, max_images=section.max_images),
+            TypicalSettings(
+                crop=section.crop, max_images=section.max_images, crop_captioned=section.crop_captioned
+            ),
             "The typical images of each folder, with their crops.",
             (UNIQUE_IDS,),
+            version="2",
+            corrections={"2": f"{_CLASS_CORRECTION}, and photos with their own caption are not cropped"},
             only_decides=True,
         ),
     ]
@@ -225,7 +236,7 @@ def _balance_assets(recipe: Recipe, kept: str) -> list[JobAsset]:
             ),
             "A topic for each image.",
             (UNIQUE_IDS, TOPICS),
-            version="3",
+            **add_correction({"version": "3"}, recipe.sources.given()["t2i"], "4", _TOPIC_CORRECTION),
             only_decides=True,
         ),
         stage(
@@ -250,6 +261,9 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
         else None
     )
     altered_across_drops = curation.across_drops and curation.altered_copies == "across_drops"
+    fields = vlm_asset_fields("4", captioner)
+    if "{folder}" in (curation.captions.fallback or "") or (crops and captioner):
+        fields |= add_correction(fields, source, "6", f"{_CLASS_CORRECTION}, and a model captions the crop")
     described = [per_record_asset(CAPTIONER, "t2i/scored", plugin, source, max_bytes)] if plugin else []
     return [
         stage(
@@ -277,7 +291,7 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
             (UNIQUE_IDS, ANSWERED, DECODABLE, DOCUMENTS, CAPTIONS),
             thresholds={"vlm": SPEED_ONLY},
             tokens="t2i",
-            **vlm_asset_fields("4", captioner),
+            **fields,
         ),
     ]
 
@@ -285,7 +299,7 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
 def _scores(output: Published) -> Verdict:
     """Check that kept images have all scores and are within the size limits.
 
-    Images that were not kept must have no scores.
+    Images that were not kept must have no scores, except for those of the test split.
     """
     limits, kept = output.settings, output.kept()
     measures = [field.name for field in kept.schema if pa.types.is_floating(field.type)]
@@ -305,7 +319,7 @@ def _scores(output: Published) -> Verdict:
     problems += [
         f"{row['source']} was rejected as {row['reason']} although it has scores"
         for row in output.catalogue().to_pylist()
-        if row["status"] != "kept" and row["width"] is not None
+        if row["status"] != "kept" and row["width"] is not None and row["reason"] != REASONS[TEST]
     ]
     return no_problems(problems, f"{len(kept)} images, each with {len(measures)} scores", kept=len(kept))
 
@@ -356,7 +370,11 @@ def _topics(output: Published) -> Verdict:
     topics = output.settings.topics
     known = {*topics.taxonomy, topics.other}
     found = Counter(output.kept()["topic"].to_pylist())
-    problems = [f"{n} images have topic {topic!r}" for topic, n in found.items() if topic not in known]
+    problems = [
+        f"{n} images have topic {topic!r}"
+        for topic, n in found.items()
+        if topics.taxonomy and topic not in known
+    ]
     return no_problems(problems, f"{found.total()} images in {len(found)} topics", topics=len(found))
 
 

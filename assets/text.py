@@ -16,11 +16,14 @@ from nextscale.assets.checks import (
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import reader_version_fields
+from nextscale.assets.reader_corrections import add_correction, reader_version_fields
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.text.rules import RULES
 from nextscale.jobs.curate.text.settings import TextFilterSettings, TextMixSettings, TextScoreSettings
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources.settings import MessagesSource
+
+_CHAT_CORRECTION = "dialogues that have images, videos or sounds, or are labelled as bad, are rejected"
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
@@ -36,7 +39,9 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "text"),),
             TextScoreSettings(source=source, max_bytes=curation.max_bytes),
             "Every text, with statistics on length, words and repetition, and a MinHash signature.",
-            **reader_version_fields(source, "3", "4"),
+            **add_correction(
+                reader_version_fields(source, "3", "4"), source, "5", _CHAT_CORRECTION, MessagesSource
+            ),
         ),
         *scores,
         stage(
@@ -48,7 +53,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             ),
             "Texts that pass every threshold and are not duplicates.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters")),
-            version="4",
+            version="5",
+            corrections={"5": "`duplicate_of` always names a kept text"},
             only_decides=True,
         ),
         stage(

@@ -20,7 +20,12 @@ from nextscale.assets.checks import (
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import PADDING_CORRECTION, add_correction, reader_version_fields
+from nextscale.assets.reader_corrections import (
+    BARS_CORRECTION,
+    PADDING_CORRECTION,
+    add_correction,
+    reader_version_fields,
+)
 from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.jobs.curate.pictures.settings import Filters, ScoreSettings
 from nextscale.jobs.curate.scores.settings import bounds_of
@@ -64,7 +69,12 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "thinking"),),
             ScoreSettings(source=source, max_bytes=filters.max_bytes, max_pixels=filters.max_pixels),
             "Every triplet of instruction, reasoning and image, with the image decoded and scored.",
-            **add_correction(reader_version_fields(source, "1", "2", "3"), source, "4", PADDING_CORRECTION),
+            **add_correction(
+                add_correction(reader_version_fields(source, "1", "2", "3"), source, "4", PADDING_CORRECTION),
+                source,
+                "5",
+                BARS_CORRECTION,
+            ),
         ),
         *scores,
         stage(

@@ -33,9 +33,10 @@ from nextscale.jobs.curate.understanding.settings import (
     WriteSettings,
 )
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import LlavaOneVisionSource, without_fetch
+from nextscale.jobs.sources.settings import LlavaOneVisionSource, TableSource, without_fetch
 from nextscale.jobs.vlm.settings import SPEED_ONLY
 
+_TABLE_CORRECTION = "dialogues with a sound or a bad answer are rejected, and parts with a `value` are read"
 _LLAVA_CORRECTION = (
     "a dialogue is not kept without its image if that is in `images`, or is only a path in Parquet"
 )
@@ -98,7 +99,17 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             CheckDialoguesSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
             "Every dialogue of the source, decoded and scored.",
             **add_correction(
-                reader_version_fields(source, "4", "5"), source, "6", _LLAVA_CORRECTION, LlavaOneVisionSource
+                add_correction(
+                    reader_version_fields(source, "4", "5"),
+                    source,
+                    "6",
+                    _LLAVA_CORRECTION,
+                    LlavaOneVisionSource,
+                ),
+                source,
+                "7",
+                _TABLE_CORRECTION,
+                TableSource,
             ),
         ),
         *scores,

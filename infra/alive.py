@@ -12,13 +12,14 @@ A liveness file contains the id of the machine, followed by a free-form *note* f
 from __future__ import annotations
 
 import fcntl
+import itertools
 import os
 import tempfile
 import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from nextscale.infra.permissions import explain_denied_writes
@@ -78,17 +79,16 @@ def in_turn(path: Path, on_wait: Callable[[], None] = lambda: None) -> Iterator[
 
     `on_wait` is called once if this process has to wait. Yields the file's descriptor, as `show_life` does.
     """
-    waits = False
-    while True:
-        try:
-            with show_life(path) as descriptor:
-                yield descriptor
-                return
-        except TakenError:
-            if not waits:
+    with ExitStack() as stack:
+        for attempt in itertools.count():
+            # Only the attempt is guarded, because the caller's block may raise a `TakenError` of its own.
+            with suppress(TakenError):
+                descriptor = stack.enter_context(show_life(path))
+                break
+            if not attempt:
                 on_wait()
-            waits = True
             time.sleep(TURN_SECONDS)
+        yield descriptor
 
 
 def find_dead(folder: Path) -> list[Path]:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import importlib
 import os
-import re
 from collections.abc import Iterator
 from types import ModuleType
 from typing import Any
@@ -15,9 +14,8 @@ from typing import Any
 import fsspec
 from fsspec.asyn import sync
 
+from nextscale.infra import hub_datasets
 from nextscale.infra.errors import UserError, one_line
-
-_COMMIT = re.compile(r"[0-9a-f]{40}")
 
 # fmt: off
 _NETWORK_ERRORS = frozenset({
@@ -52,7 +50,7 @@ def connect(uri: str, s3_attempts: int) -> tuple[Any, str]:
     """
     scheme, _, path = uri.partition("://")
     if scheme == "hf":
-        return _connect_to_hub(uri, path)
+        return hub_datasets.connect(uri)
     if scheme == "s3":
         # Many S3-compatible stores reject botocore's optional checksums. Signatures cover the content anyway.
         checksums = {name: os.environ.get(f"AWS_{name.upper()}", "when_required") for name in _CHECKSUMS}
@@ -83,29 +81,6 @@ def _import_extra(module: str, extra: str, uri: str) -> ModuleType:
     except ImportError as error:
         fix = f"Install it in the checkout of nextscale: pip install '.[{extra}]'"
         raise UserError(f"this store needs the extra `{extra}`", uri, fix) from error
-
-
-def _connect_to_hub(uri: str, path: str) -> tuple[Any, str]:
-    """Return the file system and path for an `hf://` dataset URI, with the revision pinned to a commit.
-
-    A commit never changes, so its listings can stay cached.
-    """
-    from huggingface_hub import HfApi, HfFileSystem, parse_hf_uri
-
-    if not path.startswith("datasets/") or path.strip("/").count("/") < 2:
-        raise UserError("not the address of a dataset", uri, "Write hf://datasets/owner/name@commit")
-    found = parse_hf_uri(uri.rstrip("/"))
-    commit = found.revision
-    if not _COMMIT.fullmatch(commit or ""):
-        commit = HfApi().dataset_info(found.id, revision=commit, expand=["sha"]).sha
-    fs, pinned = HfFileSystem(), f"datasets/{found.id}@{commit}/{found.path_in_repo}".rstrip("/")
-    try:
-        fs.resolve_path(pinned)
-    # It is also raised for a refused token, which must not look like a missing file.
-    except FileNotFoundError as error:
-        fs.invalidate_cache()
-        raise explain(uri, error.__cause__ or error) from error
-    return fs, pinned
 
 
 def objects(uri: str, fs: Any, folder: str) -> Iterator[tuple[str, int, str]]:

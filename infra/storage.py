@@ -30,7 +30,7 @@ from typing import IO, Any, TypeVar, cast
 
 import fsspec
 
-from nextscale.infra import object_stores
+from nextscale.infra import hub_datasets, object_stores
 from nextscale.infra.errors import UserError
 from nextscale.infra.permissions import explain_denied_writes
 from nextscale.infra.remote_file import RemoteFile
@@ -253,7 +253,17 @@ def list_everything(uri: str) -> tuple[list[FileInfo], dict[str, str]]:
         files.sort(key=lambda file: file.uri)
         return files, {f"{top}/{place.removeprefix(base)}": why for place, why in sorted(left_out.items())}
 
+    if uri.startswith("hf://"):
+        _guard_hub(uri, hub_datasets.forget_branch)
     return _guard(uri, find)
+
+
+def pin(uri: str) -> str:
+    """Return the URI of a dataset on the Hub with its current commit, and any other URI unchanged."""
+    if not uri.startswith("hf://"):
+        return uri
+    _guard_hub(uri, hub_datasets.forget_branch)
+    return _guard_hub(uri, hub_datasets.pin)
 
 
 def list_folders(uri: str) -> list[str]:
@@ -433,6 +443,16 @@ def _guard(uri: str, act: Callable[[Any, str], T]) -> T:
         raise
     except Exception as error:
         raise (object_stores.explain if is_remote(uri) else _explain_local)(uri, error) from error
+
+
+def _guard_hub(uri: str, act: Callable[[str], T]) -> T:
+    """Call `act(uri)` without connecting first, and convert failures as `_guard` does."""
+    try:
+        return act(uri)
+    except UserError:
+        raise
+    except Exception as error:
+        raise object_stores.explain(uri, error) from error
 
 
 def _explain_local(uri: str, error: Exception) -> Exception:

@@ -30,7 +30,10 @@ FAULTS = {
 
 
 class Stores(ThreadingHTTPServer):
-    """Serves `objects`. Requests from number `failing` on, counted in `requests`, meet `fault`."""
+    """Serves `objects`. Requests from number `failing` on, counted in `requests`, meet `fault`.
+
+    The request with the number `limited` is told to come back in 17 seconds. `paths` logs all requests.
+    """
 
     daemon_threads = True
 
@@ -38,6 +41,7 @@ class Stores(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.address = f"http://127.0.0.1:{self.server_port}"
         self.objects, self.requests, self.fault, self.failing = {}, 0, None, 0
+        self.paths, self.limited = [], None
 
     def handle_error(self, request, client_address):
         """Clients hang up after errors."""
@@ -55,6 +59,9 @@ class _Handler(BaseHTTPRequestHandler):
         server, url = self.server, urlsplit(self.path)
         self.fault = server.fault if server.requests >= server.failing else None
         server.requests += 1
+        server.paths.append(url.path)
+        if server.limited == server.requests - 1:
+            return self.answer(429, headers={"RateLimit": '"api";r=0;t=17'})
         self.query = {name: values[0] for name, values in parse_qs(url.query).items()}
         if FAULTS.get(self.fault):
             return self.refuse(*FAULTS[self.fault])
@@ -196,6 +203,8 @@ def stand_in_stores(patch):
     """The server, with every client pointed at it and at nothing else."""
     from huggingface_hub import constants
 
+    from nextscale.infra import hub_datasets
+
     server = Stores()
     azure = f"AccountName=account;AccountKey={TOKEN};BlobEndpoint={server.address}/account"
     for name, value in {
@@ -212,6 +221,7 @@ def stand_in_stores(patch):
     patch.setattr(constants, "ENDPOINT", server.address)
     patch.setattr(constants, "HF_HUB_OFFLINE", False)
     patch.setattr(constants, "HF_HUB_DISABLE_IMPLICIT_TOKEN", True)
+    patch.setattr(hub_datasets, "_COMMITS", {})
     _forget_clients()
     threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
     try:

@@ -27,6 +27,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.*.settings",
         "jobs.curate.edit.changes",
         "jobs.curate.forgotten",
+        "jobs.curate.pictures.split_copies",
         "jobs.curate.pictures.thresholds",
         "jobs.curate.scores.builtin_settings",
         "jobs.curate.scores.licence_settings",

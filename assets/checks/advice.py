@@ -94,6 +94,10 @@ _HINTS = {
     "t2i/balanced over_quota": "Give these topics a weight, or set {curation.t2i.balance.target=even}",
     "no_caption": "Add captions, or name their column or key in {source}: {inspect}",
     "no_answer": _MODEL_HINT,
+    "fails_condition": "Change the conditions in {source}.where",
+    **dict.fromkeys(
+        ("test_split", "other_split"), "Nothing is wrong if this drop is in that split; see {source}.splits"
+    ),
     "plugin_failed": "Fix the plug-in",
     "atypical": "Raise curation.t2i.main_subject.max_images",
     "source_changed": "Run again when the files are complete",

@@ -11,12 +11,14 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.families import families_with_records
 from nextscale.infra.manifest import read_table
+from nextscale.infra.splits import REASONS
 from nextscale.infra.terminal_text import printable
 from nextscale.jobs.curate.scores.builtin_settings import Licences
 from nextscale.jobs.curate.scores.licence_settings import UNKNOWN
 from nextscale.jobs.curate.scores.licences import read_stated_licence
 from nextscale.jobs.curate.scores.settings import score_name
 
+_INTENDED = ("alone", *REASONS.values())
 _TEXTS = ("caption", "instruction", "reasoning")
 
 
@@ -24,7 +26,7 @@ def _keeps_most(output: Published) -> Verdict:
     counts = output.manifest.counts
     reason, number = next(iter(Counter(counts.rejected).most_common(1)), ("", 0))
     # If nothing is kept, the check `not_empty` reports that instead.
-    if output.context is None or not counts.kept or 2 * number <= counts.total or reason == "alone":
+    if output.context is None or not counts.kept or 2 * number <= counts.total or reason in _INTENDED:
         return Verdict(True, counts.describe())
     why = f"{number:,} of {counts.total:,} records are rejected as {reason}. If that is not intended: "
     return Verdict(False, printable(why + advise(output, reason)))

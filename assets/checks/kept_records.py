@@ -12,6 +12,7 @@ from nextscale.assets.checks import Check, CheckedAsset, Published, Verdict
 from nextscale.assets.checks.advice import advise
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import read_manifest
+from nextscale.infra.splits import REASONS
 from nextscale.infra.terminal_text import printable
 from nextscale.jobs.curate.understanding.settings import WriteSettings
 from nextscale.jobs.recipe import Recipe
@@ -112,7 +113,9 @@ def _is_switched_off(output: Published) -> bool:
 
 def _not_empty(output: Published) -> Verdict:
     counts = output.manifest.counts
-    why = "" if counts.kept or output.context is None or _is_switched_off(output) else explain_empty([output])
+    is_left_out = 0 < counts.total == sum(counts.rejected.get(reason, 0) for reason in REASONS.values())
+    is_fine = counts.kept or is_left_out or output.context is None or _is_switched_off(output)
+    why = "" if is_fine else explain_empty([output])
     return Verdict(not why, why or counts.describe())
 
 

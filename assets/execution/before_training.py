@@ -39,7 +39,8 @@ def sample_captioned_folders(locator: Locator, drops: Drops) -> list[str]:
 def with_previews(spec: JobSpec[Any], locator: Locator, captioned: list[str]) -> JobSpec[Any]:
     """Return a training's spec with settings for preview images, if the recipe evaluates its stage."""
     recipe, stage = locator.project.recipe, spec.settings.stage_name
-    if stage not in recipe.evaluation.stages or (recipe.evaluation.prompts == "captions" and not captioned):
+    prompts = recipe.evaluation.prompts
+    if stage not in recipe.evaluation.stages or not prompts or (prompts == "captions" and not captioned):
         return spec
     level = recipe.levels[recipe.stages[stage].level]
     previews = Previews(evaluation=recipe.evaluation, level=level, seed=recipe.seed, captioned=captioned)

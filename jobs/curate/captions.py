@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import unicodedata
-from pathlib import PurePosixPath
 
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.media.words import letters
+from nextscale.jobs.sources.classes import describe_class
 
 Verdict = tuple[str | None, str | None, str | None]
 """The result of validating a caption: (text, None, None) if it is usable, else (None, reason, detail)."""
@@ -34,13 +34,14 @@ def judge_caption(caption: str | None, problem: str | None, settings: Captions) 
     return text, None, None
 
 
-def fallback_caption(source: str, settings: Captions) -> Verdict:
+def fallback_caption(class_: str, settings: Captions) -> Verdict:
     """Build and validate the caption for a record that has none, from the setting `captions.fallback`.
 
-    `{folder}` is replaced by the name of the folder that contains the file `source`.
+    `{folder}` is replaced by the name of the record's class, as `find_classes` returns it.
     """
-    folder = PurePosixPath(source.partition("#")[0]).parent.name.replace("_", " ")
-    return judge_caption((settings.fallback or "").replace("{folder}", folder), None, settings)
+    return judge_caption(
+        (settings.fallback or "").replace("{folder}", describe_class(class_)), None, settings
+    )
 
 
 def apply_template(verdict: Verdict, settings: Captions) -> Verdict:

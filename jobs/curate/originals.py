@@ -15,6 +15,7 @@ import pyarrow as pa
 from nextscale.infra.catalogue import SOURCE_CHANGED
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_manifest
+from nextscale.infra.splits import SPLIT
 from nextscale.jobs.media.images import decode_rgba
 from nextscale.jobs.media.padding import Box
 from nextscale.jobs.media.portable import encode_png_or_jpeg
@@ -95,8 +96,9 @@ def cut(items: Iterable[T], size_of: Callable[[T], int], limit: int | None) -> I
 
 
 def select_rows(images: pa.Table, columns: Iterable[str]) -> list[Row]:
-    """Convert the given columns of an image catalogue to rows, with the columns needed to remove padding."""
-    more = (UNPADDED_BOX.name, "format") if UNPADDED_BOX.name in images.column_names else ()
+    """Convert the given columns of an image catalogue to rows, with the split and the box of any padding."""
+    more: tuple[str, ...] = (UNPADDED_BOX.name, "format") if UNPADDED_BOX.name in images.column_names else ()
+    more += (SPLIT,) if SPLIT in images.column_names else ()
     rows: list[Row] = images.select(list(dict.fromkeys([*columns, *more]))).to_pylist()
     return rows
 

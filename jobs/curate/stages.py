@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 import pyarrow as pa
 
@@ -26,6 +26,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.splits import REASONS, SPLIT, TEST
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
     EARLIER,
@@ -67,9 +68,12 @@ from nextscale.jobs.runtime.unit_progress import track
 from nextscale.jobs.runtime.units import TRIES_IF_COUNTED, Unit, run_units
 from nextscale.jobs.sources import AnyRecord, VideoRecord
 from nextscale.jobs.sources.listings.changed_files import is_missing_file, make_changed_record
+from nextscale.jobs.sources.selection.rows import has_content
 from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, without_versions
 
 SUFFIX = ".scores.parquet"
+
+_SPLIT = pa.field(SPLIT, pa.string())
 
 Row = dict[str, Any]
 R = TypeVar("R", bound=AnyRecord)
@@ -105,8 +109,8 @@ class Measures(Generic[R]):
 
     @property
     def full_schema(self) -> pa.Schema:
-        """The schema with the optional columns."""
-        return pa.schema([*self.schema, *self.optional])
+        """The schema with the optional columns, which always include `split`."""
+        return pa.schema([*self.schema, *self.optional, _SPLIT])
 
 
 def measure(
@@ -158,7 +162,7 @@ def measure(
 def read_scores(folder: str, schema: pa.Schema, without: tuple[str, ...] = ()) -> pa.Table:
     """Read the stored measures of a drop's usable records (the rows without a reason), sorted by source."""
     files = [file for file in read_manifest(folder).files if file.path.endswith(SUFFIX)]
-    scores = read_parts(folder, files, _drop_fields(schema, without))
+    scores = read_parts(folder, files, _drop_fields(schema, without).append(_SPLIT))
     return scores.filter(scores["reason"].is_null())
 
 
@@ -264,7 +268,7 @@ def measure_shard(unit: Unit[Shard], output: Output, measures: Measures[Any], se
     else:
         attempts.begin("shard")
         table = _measure_span(measures, unit.payload)
-    table = drop_empty_columns(table, [field.name for field in measures.optional])
+    table = drop_empty_columns(table, [SPLIT, *(field.name for field in measures.optional)])
     entry = output.publish_table(f"data/{unit.name}{SUFFIX}", table)
     return Receipt(unit=unit.name, files=(entry,), counts=count_rows(_set_status(table)))
 
@@ -300,6 +304,13 @@ def _measure_span(measures: Measures[Any], shard: Shard, start: int = 0, end: in
 
 def _measure_record(measures: Measures[Any], record: AnyRecord, shard: Shard) -> Iterator[Row]:
     """Split a record into its parts, and yield each part's row. An error in one part spares the others."""
+    split = {SPLIT: record.split} if record.split else {}
+    # A test record is measured before it is rejected, so that its copies in the training data can be found.
+    if record.reason == REASONS[TEST] and has_content(record):
+        rows = _measure_record(measures, replace(cast(Any, record), reason=None, detail=None), shard)
+        left_out = {"reason": record.reason, "detail": record.detail}
+        yield from (row if row.get("reason") else row | left_out for row in rows)
+        return
     parts = iter(measures.split(record))
     while True:
         part = record
@@ -312,7 +323,7 @@ def _measure_record(measures: Measures[Any], record: AnyRecord, shard: Shard) ->
             die()
         except Exception as error:
             row = measures.row(_explain_failure(measures.record, part, error), shard)
-        yield row
+        yield row | split
 
 
 def _explain_failure(kind: type[R], record: AnyRecord, error: Exception) -> R:

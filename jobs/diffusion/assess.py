@@ -41,7 +41,7 @@ from nextscale.jobs.models.load import explain_not_finite, load_tokenizer
 from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.tokenizer.dataset import Pictures, find_documents, hold_out
+from nextscale.jobs.tokenizer.dataset import Pictures, find_documents, hold_out_images
 from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges
 from nextscale.jobs.tokenizer.perceptual import Lpips
 from nextscale.model.scales import ScaleSchedule, nearest
@@ -202,7 +202,7 @@ def _held_out(
         spec.inputs["t2i/captioned"], lambda one: (caption_of(one), one.metadata.get("truth"))
     )
     pictures, schedules = Pictures([ref for ref, _ in found], cache_bytes=0), spec.settings.level.schedules()
-    held_out = hold_out([ref.sample_id for ref in pictures.refs])[1]
+    held_out = hold_out_images(pictures.refs)[1]
     sizes = {enlarged(schedule, upscale): schedule for schedule in schedules}
     allowed = [n for n in held_out if format_id(pictures.refs[n].sample_id) not in spec.settings.forgotten]
     large = [

@@ -21,7 +21,7 @@ from nextscale.jobs.tokenizer.dataset import (
     PictureRef,
     Pictures,
     find_documents,
-    hold_out,
+    hold_out_images,
     to_buckets,
 )
 from nextscale.jobs.train.loop import Task
@@ -76,7 +76,7 @@ class TrainingPictures:
         self.captions = [caption for _, (caption, _) in found]
         reasons = [reason or self._too_small(ref) for ref, (_, reason) in found]
         # Hold out the same images as the tokenizer's training does.
-        for number in hold_out([ref.sample_id for ref in refs])[1]:
+        for number in set(range(len(refs))).difference(hold_out_images(refs)[0]):
             reasons[number] = "held_out"
         kept = [number for number, reason in enumerate(reasons) if not reason]
         self.counts = Counts(total=len(refs), kept=len(kept), rejected=dict(Counter(filter(None, reasons))))

@@ -18,11 +18,13 @@ import pyarrow.parquet as pq
 from PIL import Image
 
 from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import _read_manifests, read_manifest
+from nextscale.infra.manifest import _read_manifests, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.splits import SPLIT, VALIDATION
 from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.curate.t2i.tar_offsets import documents_in
 from nextscale.jobs.evaluate.settings import MetricsSettings
@@ -86,7 +88,8 @@ def read_split(spec: JobSpec[MetricsSettings], report: Reporter) -> Split:
     """
     settings, salt = spec.settings, make_salt(spec.seed, "metrics")
     packs = [spec.inputs[f"packs/{stage}"][0] for stage in settings.trained_on]
-    rows = (_still_held_out(one, spec) for one in _rows(packs[:1], "reason", "held_out"))
+    further = [*read_held_out_origins(spec.inputs), *_read_validation_ids(spec.inputs["t2i/captioned"])]
+    rows = (_still_held_out(one, spec, further) for one in _rows(packs[:1], "reason", "held_out"))
     held_out, _ = _sample_rows(rows, settings.metrics.samples, salt)
     most = max(settings.metrics.searched, settings.metrics.samples)
     stages = [_sample_rows(_rows([folder], "status", "kept"), most, salt) for folder in packs]
@@ -109,13 +112,21 @@ def _rows(packs: Sequence[str], column: str, value: str) -> Iterator[pa.Table]:
                     yield pa.Table.from_batches([batch.filter(wanted)]).select(columns[:2])
 
 
-def _still_held_out(rows: pa.Table, spec: JobSpec[MetricsSettings]) -> pa.Table:
+def _read_validation_ids(folders: Sequence[str]) -> Iterator[int]:
+    """Yield the sample ids of the curated images that are in their dataset's validation split."""
+    for folder in (one for one in folders if CATALOGUE in read_manifest(one).paths(".parquet")):
+        rows = read_table(storage.join(folder, CATALOGUE), ["sample_id", SPLIT])
+        if SPLIT in rows.column_names:
+            yield from rows.filter(pc.equal(rows[SPLIT], VALIDATION))["sample_id"].to_pylist()
+
+
+def _still_held_out(rows: pa.Table, spec: JobSpec[MetricsSettings], further: Sequence[int]) -> pa.Table:
     """Keep only the rows that every stage of the model holds out.
 
     A later stage may hold out a smaller fraction, and see the other images in dialogues or edits.
+    `further` are the sample ids that all stages hold out besides that fraction.
     """
     origins = pa.ListArray.from_arrays(np.arange(len(rows) + 1), rows["sample_id"].combine_chunks())
-    further = read_held_out_origins(spec.inputs)
     return rows.filter(_held_out_reasons(origins, spec.settings.held_out, spec.seed, further) > 0)
 
 

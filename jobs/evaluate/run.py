@@ -90,6 +90,9 @@ def run(spec: JobSpec[EvaluateSettings], report: Reporter) -> Manifest:
     """
     output = Output(spec.output)
     cases = build_cases(spec.settings.evaluation.prompts, spec.seed, spec.inputs.get("t2i/captioned", ()))
+    if not cases:  # The recipe has an empty list of prompts.
+        empty = output.publish_table("data/scores.parquet", SCORES_SCHEMA.empty_table())
+        return commit(spec, [empty], Counts(), figures([]))
     followed = cases[:: math.ceil(len(cases) / FOLLOWED)]
     earlier = _sample_earlier(spec, output, followed, report)
     receipts = _sample(spec, output, cases, report)

@@ -83,8 +83,8 @@ class Evaluation(Section):
     """The prompts to generate images from.
 
     `scenes` selects fixed prompts about synthetic scenes, and a number selects that many random ones; both
-    have a ground truth. You can also give a list of your own prompts, or `captions` to use a few captions of
-    the curated images; these are scored by `metrics`.
+    have a ground truth. You can also give a list of your own prompts, which may be empty, or `captions` to
+    use a few captions of the curated images; these are scored by `metrics`.
     """
     samples_per_prompt: int = Field(default=4, ge=1)
     """The number of images to generate for each prompt."""

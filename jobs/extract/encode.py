@@ -16,11 +16,12 @@ import numpy as np
 import pyarrow as pa
 
 from nextscale.infra.document import Document, TextSegment, parse_id
+from nextscale.infra.splits import SPLIT
 from nextscale.jobs.extract.codes import Codes, PictureEncoder, bucketed
 from nextscale.jobs.extract.prepare import Picture, Prepared, Refusal, load, prepare
 from nextscale.jobs.extract.settings import Views
 from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row
+from nextscale.jobs.formats.schemas import DocumentTokens, SegmentTokens, choose_tokens_schema, to_row
 from nextscale.jobs.formats.sequences import LINE_BREAK, as_dialogue, to_parts
 from nextscale.jobs.runtime.ahead import ahead
 from nextscale.jobs.runtime.attempts import die
@@ -56,7 +57,7 @@ class Piece:
         The records of the documents that got no tokens go into the table's metadata.
         """
         refused = json.dumps([refusal.to_json() for refusal in self.refused])
-        table = pa.Table.from_pylist(self.rows, schema=TOKENS_SCHEMA)
+        table = pa.Table.from_pylist(self.rows, schema=choose_tokens_schema(self.rows))
         return table.replace_schema_metadata({_REFUSED: refused.encode()})
 
     @classmethod
@@ -79,8 +80,9 @@ def join(pieces: Sequence[Piece]) -> Piece:
 
 
 def with_selection_columns(row: dict[str, Any], document: Document) -> dict[str, Any]:
-    """Return the row with the document's `source`, `topic` and `aesthetic`, by which stages select data."""
-    return row | {name: document.metadata.get(name) for name in ("source", "topic", "aesthetic")}
+    """Return the row with the document's `source`, `topic`, `aesthetic` and any `split`."""
+    names = ["source", "topic", "aesthetic", *([SPLIT] if SPLIT in row or SPLIT in document.metadata else [])]
+    return row | {name: document.metadata.get(name) for name in names}
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,7 @@ from nextscale.jobs.extract.prepare import Refusal
 from nextscale.jobs.extract.reuse import KEYS, content_key
 from nextscale.jobs.extract.used_documents import UNUSED
 from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, with_metadata
+from nextscale.jobs.formats.schemas import choose_tokens_schema, with_metadata
 from nextscale.jobs.models.load import load_text, load_tokenizer
 from nextscale.jobs.runtime.attempts import DEATHS_OF_ONE, WORKER_DIED, Attempts, Parts, Span, check_deaths
 from nextscale.jobs.runtime.batch_runner import Runner
@@ -134,7 +134,7 @@ def _refuse_after_crashes(tar: Tar, span: Span) -> Piece:
 def _publish(plan: Plan, unit: Unit[Tar], piece: Piece, keys: list[str]) -> Receipt:
     figures = unit_figures(piece.rows, plan.schedules())
     schedules = [s for s in plan.schedules() if s.name in figures["schedules"]]
-    schema = with_metadata(TOKENS_SCHEMA, schedules, plan.provenance())
+    schema = with_metadata(choose_tokens_schema(piece.rows), schedules, plan.provenance())
     table = pa.Table.from_pylist(piece.rows, schema=schema)
     entry = plan.output.publish_table(f"data/{unit.name}.parquet", table, GROUP_DOCUMENTS)
     outcomes = [("kept", None)] * len(piece.rows) + [(r.status, r.reason) for r in piece.refused]

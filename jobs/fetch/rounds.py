@@ -12,7 +12,7 @@ from pydantic import BaseModel, ConfigDict
 from nextscale.infra import storage
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import Receipt, digest
-from nextscale.jobs.sources.settings import PACE, Source, part_of
+from nextscale.jobs.sources.settings import PACE, SELECTION, Source, part_of
 from nextscale.jobs.sources.shards import Shard, contents
 
 _FORMAT = 1
@@ -46,7 +46,7 @@ def pointer_uri(cache: str, asset: str, source: Source, shard: Shard) -> str:
     # A changed block list is applied to the earlier ledger, so it needs no new download.
     ignored = dict.fromkeys((*PACE, "blocked_domains"), True)
     settings = part_of(source, shard.part).model_dump(
-        mode="json", exclude={"uri": True, "drop_shards": True, "fetch": ignored}
+        mode="json", exclude=dict.fromkeys(("uri", "drop_shards", *SELECTION), True) | {"fetch": ignored}
     )
     files = contents(source, shard)
     name = digest({"asset": asset, "settings": settings, "files": files, "start": shard.start})

@@ -26,6 +26,7 @@ from nextscale.jobs.runtime.unit_progress import advance_to
 from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.sources.fetched import Link, iter_pictures, picture_members, pictures_tar
 from nextscale.jobs.sources.read import has_changed_files, read_links, read_records
+from nextscale.jobs.sources.selection.rows import NOT_SELECTED
 from nextscale.jobs.sources.settings import Fetch, Source, fetch_of, part_of
 from nextscale.jobs.sources.shards import Shard
 
@@ -97,7 +98,7 @@ async def _fetch(
         if link.url is None:  # The record's table holds its images, or names their files.
             return Outcome("kept")
         row = before.get(link.source)
-        outcome = Outcome.of_row(row) if row else None
+        outcome = Outcome.of_row(row) if row and row["reason"] not in NOT_SELECTED else None
         return outcome if outcome and client._is_final(outcome) else None
 
     def read(one: Fetched) -> bytes:

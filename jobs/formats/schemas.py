@@ -19,6 +19,7 @@ import pyarrow.parquet as pq
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_format
+from nextscale.infra.splits import SPLIT
 from nextscale.model.scales import ScaleSchedule
 
 SCHEDULES_KEY = b"nextscale.schedules"
@@ -41,6 +42,9 @@ FORMAT_WITH_VIEWS = 5
 
 Only these files get this version, so that earlier releases can still read all other files.
 """
+
+FORMAT_WITH_SPLITS = 6
+"""The format version of token files with the column `split`, which an earlier release would ignore."""
 
 OLDEST_FORMAT = 2
 """The oldest format version that can be read, which release 0.1.0 wrote."""
@@ -228,14 +232,21 @@ def from_row(row: dict[str, Any]) -> DocumentTokens:
     return DocumentTokens(row["sample_id"], row["family"], tuple(segments), row.get("repeat", 0))
 
 
+def choose_tokens_schema(rows: Iterable[dict[str, Any]]) -> pa.Schema:
+    """Return `TOKENS_SCHEMA`, with the column `split` if any of the rows has one; see `infra.splits`."""
+    has_splits = any(row.get(SPLIT) for row in rows)
+    return TOKENS_SCHEMA.append(pa.field(SPLIT, pa.string())) if has_splits else TOKENS_SCHEMA
+
+
 def with_metadata(
     schema: pa.Schema, schedules: Iterable[ScaleSchedule], provenance: dict[str, Any]
 ) -> pa.Schema:
     """Return a token or pack schema with the format version, scale schedules and provenance as metadata."""
     grids = {s.name: {"cell": s.cell, "grids": s.grids} for s in schedules}
+    version = FORMAT_WITH_VIEWS if "views" in provenance else FORMAT
     return schema.with_metadata(
         {
-            FORMAT_KEY: str(FORMAT_WITH_VIEWS if "views" in provenance else FORMAT).encode(),
+            FORMAT_KEY: str(FORMAT_WITH_SPLITS if SPLIT in schema.names else version).encode(),
             SCHEDULES_KEY: json.dumps(grids, sort_keys=True).encode(),
             PROVENANCE_KEY: json.dumps(provenance, sort_keys=True).encode(),
         }
@@ -251,7 +262,7 @@ def check_format(schema: pa.Schema, uri: str) -> None:
         ValueError: the format version is not a number.
     """
     found = read_format(schema)
-    require_format(found, FORMAT_WITH_VIEWS, "this file of tokens or packs", uri)
+    require_format(found, FORMAT_WITH_SPLITS, "this file of tokens or packs", uri)
     if found < OLDEST_FORMAT:
         what = f"tokens and packs in format {found}, which is older than the first release"
         raise UserError(what, uri, "Run `nextscale run`: they are rebuilt from the curated documents")

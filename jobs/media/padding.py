@@ -1,4 +1,4 @@
-"""Find the bars with which an image was padded to a square, as img2dataset does by default.
+"""Find the bars that pad an image, as img2dataset adds them to make a square, or a video player to a still.
 
 img2dataset scales the longer side to the square's, centres the image, and fills the rest with white. If the
 original size is known, it gives the position of the bars, and the pixels only have to confirm that they are
@@ -72,13 +72,11 @@ def read_original_size(metadata: str | None) -> tuple[float, float] | None:
 
 def may_be_padded(image: Image.Image, original_size: tuple[float, float] | None) -> bool:
     """Return whether `find_unpadded_box` could find padding. A reduced copy of the RGB image is enough."""
-    side = image.width
-    if side != image.height:
-        return False
-    if original_size is not None:
+    width, height = image.size
+    if original_size is not None and width == height:
         return original_size[0] != original_size[1]
-    ends = (0, side - 1)
-    rows, columns = [(0, y, side, y + 1) for y in ends], [(x, 0, x + 1, side) for x in ends]
+    rows = [(0, y, width, y + 1) for y in (0, height - 1)]
+    columns = [(x, 0, x + 1, height) for x in (0, width - 1)]
     return any(
         np.concatenate([np.asarray(image.crop(line)).reshape(-1, 3) for line in lines])
         .dot([0.299, 0.587, 0.114])
@@ -91,7 +89,7 @@ def may_be_padded(image: Image.Image, original_size: tuple[float, float] | None)
 def find_unpadded_box(
     image: Image.Image, original_size: tuple[float, float] | None, is_lossy: bool
 ) -> Box | None:
-    """Return the box between the bars that pad an RGB image to a square, or None if there are no such bars.
+    """Return the box between the bars on two opposite sides of an RGB image, or None if it has none.
 
     Args:
         image: the image at its full resolution.
@@ -104,18 +102,18 @@ def find_unpadded_box(
     side, rows_nl = image.width, np.asarray(image.convert("L"), np.int16)
     span: tuple[int, int] | None = None
     is_wide = True
-    if original_size is not None:
+    if original_size is not None and image.width == image.height:
         is_wide = original_size[0] > original_size[1]
         length = max(1, round(min(original_size) * (side / max(original_size))))
         span = _confirm_white_bars(rows_nl if is_wide else rows_nl.T, length)
-    if span is None and side >= _MIN_SIDE:
+    if span is None and min(image.size) >= _MIN_SIDE:
         rows = _detect_bars(rows_nl)
         span, is_wide = rows or _detect_bars(rows_nl.T), rows is not None
     if span is None:
         return None
     margin = int(is_lossy and span[1] - span[0] > _BLOCK)
     start, end = span[0] + margin, span[1] - margin
-    return (0, start, side, end) if is_wide else (start, 0, end, side)
+    return (0, start, side, end) if is_wide else (start, 0, end, image.height)
 
 
 def _confirm_white_bars(lines_nl: Levels, length: int) -> tuple[int, int] | None:

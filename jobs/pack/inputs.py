@@ -17,6 +17,7 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import _read_manifests
+from nextscale.infra.splits import NEAR_VALIDATION, SPLIT, VALIDATION
 from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, lacking_columns, read_provenance, read_token_columns
 from nextscale.jobs.formats.token_readers import damage_named
 from nextscale.jobs.pack.plugin_scores import StoredScores, with_scores
@@ -145,6 +146,7 @@ def read_documents(file: TokenFile, choice: Choice) -> tuple[Records, pa.Schema]
         names = [*choice.mixture.columns, "origins", *choice.sizes]
         expected = [TOKENS_SCHEMA.field(name) for name in names]
         table = read_token_columns(parquet, names, file.uri)
+        splits = read_splits(parquet)
         _require_columns(table, schema, choice, file.uri)
         table = table.cast(pa.schema([f.with_nullable(f.name in _MAY_BE_NULL) for f in expected]))
     file.check_rows(len(table))
@@ -159,9 +161,15 @@ def read_documents(file: TokenFile, choice: Choice) -> tuple[Records, pa.Schema]
     portion = choice.mixture.assign(table, read_provenance(schema).get("level"), choice.seed)
     made["portion"] = portion.astype(np.uint8)
     origins = table["origins"].combine_chunks()
-    made["reason"] = _held_out_reasons(origins, choice.held_out, choice.seed, choice.held_out_origins)
+    made["reason"] = _held_out_reasons(origins, choice.held_out, choice.seed, choice.held_out_origins, splits)
     made["reason"][portion == NONE] = NOT_SELECTED
     return made, schema
+
+
+def read_splits(parquet: pq.ParquetFile) -> pa.ChunkedArray | None:
+    """Read the column `split` of a token file, or return None if no document in it has a split."""
+    has_splits = SPLIT in parquet.schema_arrow.names
+    return parquet.read(columns=[SPLIT], use_threads=False)[SPLIT] if has_splits else None
 
 
 def _require_columns(table: pa.Table, schema: pa.Schema, choice: Choice, uri: str) -> None:
@@ -180,7 +188,11 @@ def held_out_keys(origins: Keys, seed: int) -> Keys:
 
 
 def _held_out_reasons(
-    origins: pa.ListArray, share: float, seed: int, also: Sequence[int] = ()
+    origins: pa.ListArray,
+    share: float,
+    seed: int,
+    also: Sequence[int] = (),
+    splits: pa.ChunkedArray | pa.Array | None = None,
 ) -> npt.NDArray[np.uint8]:
     """Decide which documents are held out, and return a reason code for each (0: not held out).
 
@@ -188,13 +200,22 @@ def _held_out_reasons(
     held out. A document is `held_out` if its last origin, the one that the model learns to produce, is held
     out. It is `near_held_out` if only another of its origins is. The decision depends only on a hash of the
     origin, so it is the same in every stage and after data is added. The origins in `also` are held out too.
+
+    If a document has a value in `splits`, that value replaces the hash: its dataset has a validation split.
     """
     owner = pc.list_parent_indices(origins).to_numpy()
     flat = origins.flatten().to_numpy()
-    drawn = (held_out_keys(flat, seed) / 2.0**64 < share) | np.isin(flat, np.array(also, np.uint64))
+    drawn = held_out_keys(flat, seed) / 2.0**64 < share
+    if splits is not None:
+        drawn &= splits.is_null().to_numpy(zero_copy_only=False)[owner]
+    drawn |= np.isin(flat, np.array(also, np.uint64))
     teaches = np.zeros(len(origins), bool)
     teaches[owner] = drawn  # of several origins, the last one overwrites the others
     reasons = np.zeros(len(origins), np.uint8)
     reasons[owner[drawn]] = NEAR_HELD_OUT
     reasons[teaches] = HELD_OUT
+    for split, reason in (
+        ((NEAR_VALIDATION, NEAR_HELD_OUT), (VALIDATION, HELD_OUT)) if splits is not None else ()
+    ):
+        reasons[pc.equal(splits, split).fill_null(False).to_numpy(zero_copy_only=False)] = reason
     return reasons

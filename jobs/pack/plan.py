@@ -227,8 +227,10 @@ def _held_out_windows(share: float, scattered: Sequence[Receipt], windows: int) 
 
     Together, these windows hold about `HELD_OUT_DOCUMENTS` held-out documents.
     """
-    portions = (portion for receipt in scattered for portion in receipt.metadata["portions"].values())
-    in_each: float = share * sum(portion["documents"] for portion in portions) / windows
+    by_hash = (receipt for receipt in scattered if "held_out" not in receipt.metadata)
+    portions = (portion for receipt in by_hash for portion in receipt.metadata["portions"].values())
+    counted = sum(receipt.metadata.get("held_out", 0) for receipt in scattered)
+    in_each: float = (counted + share * sum(portion["documents"] for portion in portions)) / windows
     return math.ceil(HELD_OUT_DOCUMENTS / max(1, in_each))
 
 

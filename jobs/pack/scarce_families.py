@@ -20,9 +20,10 @@ import pyarrow.parquet as pq
 from nextscale.infra import storage
 from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.manifest import read_manifest
+from nextscale.infra.splits import SPLIT, VALIDATION
 from nextscale.jobs.formats.schemas import read_token_columns
 from nextscale.jobs.formats.token_readers import damage_named
-from nextscale.jobs.pack.inputs import Choice, TokenFile, _held_out_reasons, held_out_keys
+from nextscale.jobs.pack.inputs import Choice, TokenFile, _held_out_reasons, held_out_keys, read_splits
 from nextscale.jobs.pack.records import HELD_OUT
 from nextscale.jobs.pack.settings import LEFT_OUT, Packing
 
@@ -80,10 +81,10 @@ def find_scarce_families(
         if 0 < documents.get(family, 0) <= _MAX_DOCUMENTS
     }
     origins = list(earlier.origins if earlier else ())
-    for origins_of_family in () if earlier else small.values():
-        origins += _choose_origins(origins_of_family, choice, packing.min_held_out, origins)
-    for family, origins_of_family in small.items():
-        reasons = _held_out_reasons(origins_of_family, choice.held_out, choice.seed, origins)
+    for origins_of_family, splits in () if earlier else small.values():
+        origins += _choose_origins(origins_of_family, splits, choice, packing.min_held_out, origins)
+    for family, (origins_of_family, splits) in small.items():
+        reasons = _held_out_reasons(origins_of_family, choice.held_out, choice.seed, origins, splits)
         count = f"{documents[family]:,} document{'s' * (documents[family] != 1)}"
         if not len(reasons):
             left_out[family] = f"no document fits in {packing.max_tokens:,} tokens (packing.max_tokens)"
@@ -97,22 +98,34 @@ def find_scarce_families(
     return ScarceFamilies(tuple(origins), left_out)
 
 
-def _read_origins(files: Sequence[TokenFile], family: str, size: str, max_tokens: int) -> pa.ListArray:
-    """Return the origins of each of a family's documents that fits into a pack."""
-    found = []
+def _read_origins(
+    files: Sequence[TokenFile], family: str, size: str, max_tokens: int
+) -> tuple[pa.ListArray, pa.Array]:
+    """Return the origins and the split of each of a family's documents that fits into a pack."""
+    found, splits = [], []
     for file in (one for one in files if one.family == family):
         with storage.open_input(file.uri) as stream, damage_named("the token file", file.uri):
-            table = read_token_columns(pq.ParquetFile(stream), ["sample_id", "origins", size], file.uri)
-        found += table.filter(pc.less_equal(table[size], max_tokens))["origins"].to_pylist()
-    return pa.array(found, pa.list_(pa.uint64()))
+            parquet = pq.ParquetFile(stream)
+            table = read_token_columns(parquet, ["sample_id", "origins", size], file.uri)
+            own = read_splits(parquet)
+        table = table.append_column(SPLIT, pa.nulls(len(table), pa.string()) if own is None else own)
+        table = table.filter(pc.less_equal(table[size], max_tokens))
+        found += table["origins"].to_pylist()
+        splits += table[SPLIT].to_pylist()
+    return pa.array(found, pa.list_(pa.uint64())), pa.array(splits, pa.string())
 
 
-def _choose_origins(origins: pa.ListArray, choice: Choice, wanted: int, chosen: Sequence[int]) -> list[int]:
+def _choose_origins(
+    origins: pa.ListArray, splits: pa.Array, choice: Choice, wanted: int, chosen: Sequence[int]
+) -> list[int]:
     """Return further origins to hold out, until `wanted` of a family's documents are held out.
 
-    An origin is skipped if less than half of the documents would be left for training.
+    An origin is skipped if less than half of the documents would be left for training. A family with
+    documents from a validation split gets no further origins, because that split is its held-out set.
     """
-    reasons = _held_out_reasons(origins, choice.held_out, choice.seed, chosen)
+    if VALIDATION in splits.to_pylist():
+        return []
+    reasons = _held_out_reasons(origins, choice.held_out, choice.seed, chosen, splits)
     held_out, untrained = (set(np.flatnonzero(mask).tolist()) for mask in (reasons == HELD_OUT, reasons > 0))
     containing, teaching = defaultdict[int, set[int]](set), defaultdict[int, set[int]](set)
     for number, own in enumerate(origins.to_pylist()):

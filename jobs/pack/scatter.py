@@ -5,13 +5,16 @@ Each window is then assigned to packs independently of the others.
 
 from __future__ import annotations
 
+from typing import Any
+
 import numpy as np
 
 from nextscale.infra.manifest import Receipt
+from nextscale.infra.splits import SPLIT
 from nextscale.jobs.formats.schemas import SCHEDULES_KEY, read_provenance
 from nextscale.jobs.pack.exchange import publish_chunks, to_chunks
 from nextscale.jobs.pack.inputs import Choice, TokenFile, read_documents
-from nextscale.jobs.pack.records import DOCUMENT, NOT_SELECTED, Records, join
+from nextscale.jobs.pack.records import DOCUMENT, HELD_OUT, NOT_SELECTED, Records, join
 from nextscale.jobs.pack.steps import Context, receipt
 from nextscale.jobs.runtime.units import Unit
 
@@ -24,7 +27,8 @@ def scatter(unit: Unit[tuple[TokenFile, ...]], context: Context, choice: Choice)
 
     Documents that are held out or not selected are marked with a reason. The receipt holds each portion's
     numbers of tokens and pairs, the schedules that the rows use, and the image tokenizers that produced them.
-    Text documents have no image tokenizer.
+    Text documents have no image tokenizer. If a dataset's own splits apply, it also counts held-out
+    documents.
     """
     found = [read_documents(file, choice) for file in unit.payload]
     documents = join((records for records, _ in found), DOCUMENT)
@@ -33,12 +37,15 @@ def scatter(unit: Unit[tuple[TokenFile, ...]], context: Context, choice: Choice)
     schedules = {schema.metadata[SCHEDULES_KEY].decode() for _, schema in found}
     tokenizers = {read_provenance(schema).get("tokenizer") for _, schema in found} - {None}
     views = [one for _, schema in found if (one := read_provenance(schema).get("views"))]
+    optional: dict[str, Any] = {"views": views[0]} if views else {}
+    if any(SPLIT in schema.names for _, schema in found):
+        optional["held_out"] = int((documents["reason"] == HELD_OUT).sum())
     return receipt(
         unit.name,
         portions=_sums(documents, context),
         schedules=sorted(schedules),
         tokenizers=sorted(tokenizers),
-        **({"views": views[0]} if views else {}),
+        **optional,
     )
 
 

@@ -20,6 +20,7 @@ from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_table
+from nextscale.infra.splits import SPLIT
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.t2i.tar_offsets import PictureRef, documents_in
 from nextscale.jobs.evaluate.real_images import RealImage
@@ -80,10 +81,11 @@ def _read_usable_rows(folder: str, choice: CaptionChoice, held_out: Sequence[int
     """Read the catalogue rows of the kept images that are neither forgotten nor held out."""
     uri = storage.join(folder, CATALOGUE)
     with damage_named("the catalogue", uri):
-        rows = kept_rows(read_table(uri, ["sample_id", "status", "text", "unit"]))
+        rows = kept_rows(read_table(uri, ["sample_id", "status", "text", "unit", SPLIT]))
     ids = rows["sample_id"].to_numpy()
     origins = pa.ListArray.from_arrays(np.arange(len(ids) + 1), ids)
-    is_trained_on = _held_out_reasons(origins, choice.held_out, choice.seed, held_out) == 0
+    splits = rows[SPLIT] if SPLIT in rows.column_names else None
+    is_trained_on = _held_out_reasons(origins, choice.held_out, choice.seed, held_out, splits) == 0
     is_forgotten = np.isin(ids, np.array([parse_id(one) for one in choice.forgotten], np.uint64))
     rows = rows.filter(is_trained_on & ~is_forgotten)
     # In a prompt, this mark would stand for an input image.

@@ -20,6 +20,7 @@ from torch import Tensor
 
 from nextscale.infra import storage
 from nextscale.infra.manifest import read_table
+from nextscale.infra.splits import SPLIT
 from nextscale.jobs.curate.catalogue import CATALOGUE, kept_rows
 from nextscale.jobs.curate.pictures.thumbnails import read_thumbnails
 from nextscale.jobs.media.images import fit
@@ -103,13 +104,19 @@ def read_pairs(rows: pa.Table, side: int, text: TextTokenizer) -> Pairs:
 
 
 def _catalogue(drop: Drop) -> pa.Table:
-    """Read the `sample_id`, `shard`, `source` and `caption` of the images that a drop's filtering kept.
+    """Read the `sample_id`, `shard`, `source`, `split` and `caption` of a drop's kept images.
 
     The added column `folder` names the output that holds their thumbnails.
     """
     columns = ["sample_id", "shard", "source"]
-    catalogue = read_table(storage.join(drop.filtered, CATALOGUE), [*columns, drop.column, "status"])
-    kept = kept_rows(catalogue).select([*columns, drop.column]).rename_columns([*columns, "caption"])
+    catalogue = read_table(storage.join(drop.filtered, CATALOGUE), [*columns, drop.column, "status", SPLIT])
+    if SPLIT not in catalogue.column_names:
+        catalogue = catalogue.append_column(SPLIT, pa.nulls(len(catalogue), pa.string()))
+    kept = (
+        kept_rows(catalogue)
+        .select([*columns, SPLIT, drop.column])
+        .rename_columns([*columns, SPLIT, "caption"])
+    )
     return kept.append_column("folder", pa.array([drop.scored] * len(kept), pa.string()))
 
 

@@ -24,6 +24,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.splits import SPLIT
 from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.curate.catalogue import set_column
 from nextscale.jobs.curate.redaction.apply import redact
@@ -103,7 +104,7 @@ def _find_and_split(task: Task[SemanticSettings]) -> tuple[Captioned, list[int],
     if redaction := task.settings.redact:
         captions = [redact(caption, redaction) for caption in found.rows["caption"].to_pylist()]
         found = replace(found, rows=set_column(found.rows, "caption", captions, pa.string()))
-    return found, *hold_out(found.rows["sample_id"].to_pylist())
+    return found, *hold_out(found.rows["sample_id"].to_pylist(), found.rows[SPLIT].to_pylist())
 
 
 def train(world: World, task: Task[SemanticSettings]) -> Ending:

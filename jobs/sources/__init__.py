@@ -1,7 +1,14 @@
 """This package lists raw datasets and reads them as streams of records. This file defines the record types.
 
 Read `read.py` first, which chooses the *reader* module for each kind of source in `settings.py`. Then read
-`discover.py`, which lists the sources of a recipe.
+`discover.py`, which lists the sources of a recipe. The subpackages are these:
+
+- `readers`, `mapped` and `published` read general formats, tables of any schema, and single datasets.
+- `selection` chooses files and rows, and finds a dataset's splits.
+- `listings` records the listed files, and `survey` accounts for all files and suggests settings.
+- `layouts`, `tabular` and `text_files` parse folders and archives, tables, and text formats.
+
+The terms are these:
 
 - A *source* is a raw dataset. A *mix* combines several sources, which are its *parts*.
 - A *family* is a task type, such as `t2i` or `edit`, and has one source.
@@ -18,8 +25,9 @@ Importing this package loads no torch, ray or cv2, because discovery runs inside
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Literal
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal
 
 from nextscale.infra.catalogue import UNREADABLE_METADATA
 from nextscale.infra.families import SOURCE_SPECS, RecordKind
@@ -37,8 +45,18 @@ IMAGE_MARK = "<image>"
 """The placeholder for an image in the text of a dialogue's turn."""
 
 
+@dataclass(frozen=True, kw_only=True)
+class Selectable:
+    """The fields by which a source selects a record of any type; see `selection`."""
+
+    split: str | None = None
+    """The use of the record's split in its dataset, if that has an effect; see `infra.splits`."""
+    cells: Mapping[str, Any] | None = field(default=None, compare=False, repr=False)
+    """The columns of the record's row, which a reader passes on to the selection. Later stages get None."""
+
+
 @dataclass(frozen=True)
-class Record:
+class Record(Selectable):
     """A raw image with its caption, or the reason why the image cannot be read.
 
     `source` is the record's unique name (see `places`). Reader modules put the record's location there
@@ -61,7 +79,7 @@ class Record:
 
 
 @dataclass(frozen=True)
-class EditRecord:
+class EditRecord(Selectable):
     """A raw image editing sample: the input images, the output image and the instruction.
 
     See `Record` for `source`, `reason` and `detail`.
@@ -94,7 +112,7 @@ class Turn:
 
 
 @dataclass(frozen=True)
-class DialogueRecord:
+class DialogueRecord(Selectable):
     """A raw dialogue, with or without images. See `Record` for `source`, `reason` and `detail`."""
 
     source: str
@@ -106,7 +124,7 @@ class DialogueRecord:
 
 
 @dataclass(frozen=True)
-class VideoRecord:
+class VideoRecord(Selectable):
     """A raw video, or the clip of a video from `start` to `end`. See `Record` for the shared fields."""
 
     source: str
@@ -150,7 +168,7 @@ class SpannedVideo(VideoRecord):
 
 
 @dataclass(frozen=True)
-class TextRecord:
+class TextRecord(Selectable):
     """A raw text-only sample. See `Record` for `source`, `reason` and `detail`."""
 
     source: str

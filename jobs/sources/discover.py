@@ -14,6 +14,9 @@ added or removed, all later shards therefore change, and the results of their re
 A corrected reader may list an unchanged folder differently. The folder then keeps its stored listings while
 their outputs are in use. `raw/<family>/current/<source>.corrected` marks a source that the current readers
 have listed.
+
+`raw/<family>/uses-splits` marks a family that has always been listed with its splits and without masks (see
+`selection`). A family with listings but without this file keeps all its data, so that nothing trains again.
 """
 
 from __future__ import annotations
@@ -113,6 +116,10 @@ def discover(
                 listed[owner] = _list_unless_empty(recipe, home, owner)
             result = listed[owner]
         drops = _drops(recipe, home, family, result.shards)
+        if not _was_listed(home, family) and not _keeps_all_files(home, owner):
+            # This comes before the first listing, so that an interrupted discovery is not taken for an old
+            # one.
+            storage.publish_if_changed(_splits_marker_uri(home, family), b"")
         corrected = _read_fingerprints(home, family, source) if earlier else {}
         stored = {file.uri for file in storage.list_files(storage.join(home, raw_asset(family)))}
         current = {
@@ -321,7 +328,7 @@ def _list(
     found = _ListedSource()
     for part, one in _parts(source).items():
         if isinstance(one, Listed):
-            setting = setting_type(family, one, part)
+            setting = setting_type(family, one, part, home is not None and _keeps_all_files(home, family))
             others = [other for other in settings if other.source is not one]
             stamps = _stamps_uri(home, family, source, part) if home else None
             try:
@@ -424,6 +431,19 @@ def _read_current(uri: str) -> bytes:
 def _read_fingerprints(home: str, family: Family, source: Source) -> dict[str, str]:
     """Return the fingerprint of each drop's listing as of the last discovery, keyed by drop name."""
     return dict(json.loads(_read_current(_current_uri(home, family, source))))
+
+
+def _was_listed(home: str, family: str) -> bool:
+    return bool(set(storage.list_folders(storage.join(home, raw_asset(family)))) - {"stamps"})
+
+
+def _keeps_all_files(home: str, family: str) -> bool:
+    """Return whether a release that knew no splits has listed a family in a home."""
+    return not storage.exists(_splits_marker_uri(home, family)) and _was_listed(home, family)
+
+
+def _splits_marker_uri(home: str, family: str) -> str:
+    return storage.join(home, raw_asset(family), "uses-splits")
 
 
 def _marker_uri(home: str, family: str, source: Source) -> str:

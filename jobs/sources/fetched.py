@@ -14,13 +14,13 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from nextscale.infra import storage
-from nextscale.jobs.sources import Record
+from nextscale.jobs.sources import Record, Selectable
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.tabular.values import canonical
 
 
 @dataclass(frozen=True)
-class Link:
+class Link(Selectable):
     """An image URL from a source's list, with its caption and metadata; see `Record` for the fields.
 
     An unusable link has a `reason` and no URL.
@@ -84,4 +84,5 @@ def iter_pictures(shard: Shard, max_bytes: int, wanted: frozenset[str] | None) -
                         reason="too_many_bytes" if too_large else None,
                         detail=f"{member.size} bytes, the limit is {max_bytes}" if too_large else None,
                         metadata=canonical(entry.get("metadata", {})),
+                        split=entry.get("split"),
                     )

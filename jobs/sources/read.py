@@ -8,8 +8,9 @@ which describes the files that it looks for. Reader modules identify records by 
 from __future__ import annotations
 
 import importlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import islice
 from typing import Any, Protocol, TypeVar, cast
 
 from nextscale.infra import storage
@@ -26,8 +27,10 @@ from nextscale.jobs.sources import (
 from nextscale.jobs.sources import settings as kinds
 from nextscale.jobs.sources.fetched import Link
 from nextscale.jobs.sources.listings.changed_files import has_changed, tolerate_changes
+from nextscale.jobs.sources.mapped.rows import iter_table
 from nextscale.jobs.sources.places import Root, root_of_part
-from nextscale.jobs.sources.settings import OneSource, Source, UrlSource, part_of
+from nextscale.jobs.sources.selection.rows import RowSelector, cells_of, reject_left_out
+from nextscale.jobs.sources.settings import Listed, OneSource, Source, UrlSource, part_of
 from nextscale.jobs.sources.shards import Shard
 
 _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
@@ -57,6 +60,9 @@ _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
 
 A module is imported only when a source needs it.
 """
+
+_SAMPLE_ROWS = 256
+_ANY_SIZE = 1 << 30
 
 R = TypeVar("R", bound=AnyRecord)
 N = TypeVar("N", bound=AnyRecord | Link)
@@ -143,10 +149,37 @@ def read_links(source: Source, shard: Shard) -> Iterator[Link]:
     assert root is not None, f"{one.kind} lists no URLs"
     located = _with_locations(shard, root)
 
-    def read() -> Iterator[Link]:
-        yield from cast(Any, reader_of(one)).links(one, located)
+    found = tolerate_changes(read_located_links(one, located), Link, located, root, is_whole=True)
+    return (_with_names(link, root) for link in found)
 
-    return (_with_names(link, root) for link in tolerate_changes(read(), Link, located, root, is_whole=True))
+
+def read_located(
+    source: OneSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
+) -> Iterator[AnyRecord]:
+    """Yield the records of a shard whose files are identified by location, with their splits.
+
+    A record that the source does not select has a reason. `wanted` holds locations too.
+    """
+    yield from _select(source, shard, reader_of(source).read(source, shard, max_bytes, wanted))
+
+
+def read_located_links(source: OneSource, shard: Shard) -> Iterator[Link]:
+    """Yield the links of a URL list's shard whose file is identified by location; see `read_located`."""
+    yield from _select(source, shard, cast(Any, reader_of(source)).links(source, shard))
+
+
+def sample_cells(source: Listed, shard: Shard) -> Iterator[Mapping[str, Any]]:
+    """Yield the columns of a shard's first rows, as the conditions of the source's `where` see them."""
+    if isinstance(source, kinds.TableSource):
+        rows = iter_table(shard.files[0], shard.start, with_bytes=False)
+        return (row.cells for row in islice(rows, _SAMPLE_ROWS))
+    reader = cast(Any, reader_of(cast(OneSource, source)))
+    records = (
+        reader.links(source, shard)
+        if isinstance(source, UrlSource)
+        else reader.read(source, shard, _ANY_SIZE, None)
+    )
+    return map(cells_of, islice(records, _SAMPLE_ROWS))
 
 
 def has_changed_files(source: Source, shard: Shard) -> bool:
@@ -161,20 +194,25 @@ def _read(
     one, root = part_of(source, shard.part), root_of_part(source, shard.part)
     # Generated records have no location, and downloaded records got their names when their links were read.
     if root is None or isinstance(one, UrlSource):
-        records = reader_of(one).read(one, shard, max_bytes, wanted)
+        records: Iterator[AnyRecord] = map(
+            reject_left_out, reader_of(one).read(one, shard, max_bytes, wanted)
+        )
     else:
         places = None if wanted is None else frozenset(map(root.place, wanted))
         located = _with_locations(shard, root)
-
-        # This is a generator because some readers open their file as soon as they are called.
-        def read() -> Iterator[AnyRecord]:
-            yield from reader_of(one).read(one, located, max_bytes, places)
-
-        found = tolerate_changes(read(), kind, located, root, is_whole=wanted is None)
+        found = read_located(one, located, max_bytes, places)
+        found = tolerate_changes(found, kind, located, root, is_whole=wanted is None)
         records = (_with_names(record, root) for record in found)
     for record in records:
         assert isinstance(record, kind), f"{one.kind} gives {type(record).__name__}"
         yield record
+
+
+def _select(source: OneSource, shard: Shard, records: Iterator[N]) -> Iterator[N]:
+    # The reader of `kind: table` selects its rows itself.
+    if isinstance(source, Listed) and not isinstance(source, kinds.TableSource):
+        records = map(RowSelector(source, shard).select, records)
+    return map(reject_left_out, records)
 
 
 def _with_locations(shard: Shard, root: Root) -> Shard:

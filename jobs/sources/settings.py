@@ -8,7 +8,14 @@ from __future__ import annotations
 from operator import not_
 from typing import Annotated, Any, ClassVar, Generic, Literal, Self, TypeVar
 
-from pydantic import AfterValidator, ConfigDict, Field, PositiveFloat, model_validator
+from pydantic import (
+    AfterValidator,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    PositiveFloat,
+    model_validator,
+)
 
 from nextscale.infra.document import Family
 from nextscale.infra.families import FAMILY_SPECS, SOURCE_SPECS
@@ -31,6 +38,62 @@ EditTask = Literal[
 ]
 
 
+Names = str | Annotated[tuple[str, ...], Field(min_length=1)]
+"""One name or several, such as those of columns."""
+
+SplitNames = str | tuple[str, ...]
+
+
+def as_names(names: Names | None) -> tuple[str, ...]:
+    """Return the names in a setting that takes one or several as a tuple, which is empty for None."""
+    return (names,) if isinstance(names, str) else names or ()
+
+
+def _as_text(value: Any) -> Any:
+    """Convert the numbers and booleans in a condition from Python to text, as a YAML file gives them."""
+    if isinstance(value, list | tuple):
+        return tuple(map(_as_text, value))
+    return str(value) if isinstance(value, str | int | float) else value
+
+
+_Values = Annotated[Names, BeforeValidator(_as_text)]
+
+
+class Condition(Section):
+    """A condition on a column of a table. A row must meet every part that is set."""
+
+    min: float | None = Field(default=None, exclude_if=is_none)
+    """The smallest number that the column may hold."""
+    max: float | None = Field(default=None, exclude_if=is_none)
+    """The largest number that the column may hold."""
+    one_of: _Values | None = Field(default=None, exclude_if=is_none)
+    """The values that the column may hold."""
+    none_of: _Values | None = Field(default=None, exclude_if=is_none)
+    """The values that the column must not hold."""
+
+    @model_validator(mode="after")
+    def _has_a_part(self) -> Self:
+        if all(value is None for _, value in self):
+            raise ValueError("a condition needs min, max, one_of or none_of")
+        return self
+
+
+Where = dict[str, Condition | _Values]
+
+
+class Splits(Section):
+    """The uses of a dataset's own splits: docs/sources.md#splits. A split without a use is left out."""
+
+    train: Names | None = None
+    """The splits to train on. Null: those whose names say so."""
+    held_out: SplitNames | None = None
+    """The splits that form the held-out set. Null: the validation split. With `[]`, or if there is none, the
+    stages hold out a fraction of the training data instead.
+    """
+    column: str | None = None
+    """The column that holds each row's split. Null: the splits are detected."""
+
+
 class Listed(Section):
     """A source that is read from files. It is split into shards (units of work) and drops (partitions)."""
 
@@ -38,6 +101,29 @@ class Listed(Section):
     """The source's local folder or URI, such as `s3://bucket/prefix`: docs/sources.md#storage."""
     drop_shards: int = Field(default=64, ge=1)
     """The number of shards per drop (data partition)."""
+    include: Names | None = Field(default=None, exclude_if=is_none)
+    """The patterns of the files to read, such as `cats/**` or `*.png`:
+    docs/sources.md#choosing-files-and-rows.
+    Null: all files.
+    """
+    exclude: Names | None = Field(default=None, exclude_if=is_none)
+    """The patterns of the files to leave out, even if they match `include`."""
+    where: Where = Field(default={}, exclude_if=not_)
+    """The conditions that a row must meet, by column: a value, a list of values, or a section such as
+    `{min: 5}`. Other rows are rejected as `fails_condition`.
+    """
+    config: str | None = Field(default=None, coerce_numbers_to_str=True, exclude_if=is_none)
+    """The configuration (subset) to read, if the dataset's `README.md` has several. Null: its default
+    configuration, or else all.
+    """
+    splits: Literal["all"] | Splits | None = Field(default=None, exclude_if=is_none)
+    """The uses of the dataset's own splits, or `all` to train on all of them. Null: as with `{}`, except in a
+    home that was begun before splits were recognised, where it means `all`.
+    """
+
+    def __hash__(self) -> int:
+        """Hash the source by its `uri`. Readers cache results by source, and `where` is not hashable."""
+        return hash(self.uri)
 
 
 # Any schema ----------------------------------------------------------------------------------
@@ -330,6 +416,9 @@ class Fetch(Section):
         return self
 
 
+SELECTION = frozenset({"include", "exclude", "where", "config", "splits"})
+"""The fields of a source that only decide which of its records are used."""
+
 PACE = frozenset({"connections", "per_host", "timeout", "attempts", "contact", "max_errored", "round"})
 """The fields of `Fetch` that do not affect images that were already downloaded or refused."""
 
@@ -474,14 +563,6 @@ class MegaMathSource(Listed):
 
 # Tables whose columns the recipe maps to roles -----------------------------------------------
 
-Names = str | Annotated[tuple[str, ...], Field(min_length=1)]
-"""The name of a column, or the names of several."""
-
-
-def as_names(names: Names | None) -> tuple[str, ...]:
-    """Return the column names that are mapped to a role as a tuple, which is empty for an unused role."""
-    return (names,) if isinstance(names, str) else names or ()
-
 
 class Columns(Section):
     """A mapping from the roles in a family's records to the columns of a table.
@@ -554,6 +635,10 @@ class DialogueColumns(Columns):
     """The column with a system prompt."""
     subset: str | None = None
     """The column with the name of the subset."""
+    choices: Names | None = Field(default=None, exclude_if=is_none)
+    """The column with a question's list of choices, or a column for each choice. They are appended to the
+    question, and an answer that is a letter or a number from 0 is replaced by its choice.
+    """
 
 
 class VideoColumns(Columns):

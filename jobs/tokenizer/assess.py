@@ -30,7 +30,7 @@ from nextscale.jobs.charts.style import encode_png
 from nextscale.jobs.media.tensors import to_images
 from nextscale.jobs.models.load import load_tokenizer
 from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.tokenizer.dataset import Pictures, find_pictures, hold_out, list_curated_folders
+from nextscale.jobs.tokenizer.dataset import Pictures, find_pictures, hold_out_images, list_curated_folders
 from nextscale.jobs.tokenizer.garbling import is_garbled
 from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges, reconstruct
 from nextscale.jobs.tokenizer.perceptual import Lpips
@@ -101,7 +101,7 @@ class _Assessment:
         # Sort the levels by resolution, regardless of their order in the recipe.
         self._levels = dict(sorted(levels.items(), key=lambda named: named[1][0].tokens))
         self._pictures = Pictures(find_pictures(list_curated_folders(spec.inputs)), self._device)
-        _, held_out = hold_out([ref.sample_id for ref in self._pictures.refs])
+        _, held_out = hold_out_images(self._pictures.refs)
         self.stages = [stage for stage in STAGES if f"tokenizer/{stage}" in spec.inputs]
         # A pretrained tokenizer has not been trained on any of the images, so all of them can be used.
         if not held_out and "pixel" not in self.stages:

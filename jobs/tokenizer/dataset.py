@@ -22,6 +22,7 @@ from torch import Tensor
 from nextscale.infra import storage
 from nextscale.infra.document import Document
 from nextscale.infra.errors import UserError
+from nextscale.infra.splits import TRAIN, VALIDATION
 from nextscale.jobs.curate.t2i.tar_offsets import PictureRef as PictureRef
 from nextscale.jobs.curate.t2i.tar_offsets import documents_in, images_in
 from nextscale.jobs.media.images import DecodeError, decode, fit_to
@@ -137,16 +138,28 @@ def _decode(ref: PictureRef, schedule: ScaleSchedule) -> npt.NDArray[np.uint8]:
     return np.asarray(fit_to(picture, schedule))
 
 
-def hold_out(sample_ids: Sequence[int]) -> tuple[list[int], list[int]]:
+def hold_out(sample_ids: Sequence[int], splits: Sequence[str | None] = ()) -> tuple[list[int], list[int]]:
     """Split the indices of `sample_ids` into a training list and a held-out list.
 
     The images with the smallest ids are held out. Ids are hashes, so this is a random sample that new data
     hardly changes. At least half of a small dataset is used for training.
+
+    If `splits` has validation images, up to `HELD_OUT_MOST` of those are held out instead, and the others are
+    in neither list.
     """
+    validation = [number for number, split in enumerate(splits) if split == VALIDATION]
+    training = [number for number, split in enumerate(splits) if split in (None, TRAIN)]
+    if validation and training:
+        return training, sorted(sorted(validation, key=lambda number: sample_ids[number])[:HELD_OUT_MOST])
     wanted = round(HELD_OUT_SHARE * len(sample_ids))
     count = min(max(wanted, HELD_OUT_LEAST), HELD_OUT_MOST, len(sample_ids) // 2)
     by_id = sorted(range(len(sample_ids)), key=lambda number: sample_ids[number])
     return sorted(by_id[count:]), sorted(by_id[:count])
+
+
+def hold_out_images(refs: Sequence[PictureRef]) -> tuple[list[int], list[int]]:
+    """Split the indices of curated images into a training list and a held-out list; see `hold_out`."""
+    return hold_out([ref.sample_id for ref in refs], [ref.split for ref in refs])
 
 
 @dataclass(frozen=True, eq=False)

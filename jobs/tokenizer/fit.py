@@ -22,7 +22,13 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.tokenizer.dataset import Batch, Pictures, find_pictures, hold_out, list_curated_folders
+from nextscale.jobs.tokenizer.dataset import (
+    Batch,
+    Pictures,
+    find_pictures,
+    hold_out_images,
+    list_curated_folders,
+)
 from nextscale.jobs.tokenizer.latents import cache_latents
 from nextscale.jobs.tokenizer.settings import CodebookSettings
 from nextscale.model.scales import ScaleSchedule, nearest
@@ -49,7 +55,7 @@ def run(spec: JobSpec[CodebookSettings], report: Reporter) -> Manifest:
     schedule = nearest(settings.level.schedules(), 1, 1)
     pictures = Pictures(find_pictures(list_curated_folders(spec.inputs)), runner.device)
     require_images(len(pictures.refs), config, schedule)
-    training, _ = hold_out([ref.sample_id for ref in pictures.refs])
+    training, _ = hold_out_images(pictures.refs)
     # Sample ids are hashes, so the first images are a random sample.
     sample = training[: sample_size(config, schedule)]
     with blame_autoencoder(), runner.loading():

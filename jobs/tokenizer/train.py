@@ -31,7 +31,7 @@ from nextscale.jobs.tokenizer.dataset import (
     Pictures,
     decoding_workers,
     find_pictures,
-    hold_out,
+    hold_out_images,
     to_buckets,
 )
 from nextscale.jobs.tokenizer.faces import faces_by_member
@@ -160,7 +160,7 @@ class _Trainer:
         self._world, self._task = world, task
         self._settings, self._stage = task.settings.tokenizer, task.settings.stage
         self._pictures = Pictures(find_pictures(task.inputs["t2i/captioned"]), world.device)
-        numbers, self._held_out = hold_out([ref.sample_id for ref in self._pictures.refs])
+        numbers, self._held_out = hold_out_images(self._pictures.refs)
         self._trained = len(numbers)
         self._order = BatchOrder(self._buckets(numbers), task.seed)
         losses = build(task, world.device)

@@ -16,7 +16,7 @@ from typing import Annotated
 
 import typer
 
-from nextscale.pipelines.cli.options import HomeOption, JsonOption
+from nextscale.pipelines.cli.options import HomeOption
 
 GIB = 1 << 30
 REQUIRED = (
@@ -42,7 +42,9 @@ class Finding:
 def doctor(
     home: HomeOption = None,
     port: Annotated[int, typer.Option(help="Port that `nextscale up` will use.")] = 3000,
-    as_json: JsonOption = False,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print a JSON array, with an object for each finding.")
+    ] = False,
 ) -> None:
     """Check the installation and this machine, and show how to fix what is missing.
 

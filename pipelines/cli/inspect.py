@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, get_args
@@ -13,6 +13,7 @@ import typer
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS
+from nextscale.infra.splits import TRAIN, VALIDATION
 from nextscale.infra.terminal_text import printable
 from nextscale.pipelines.cli.inspect_collection import (
     UNIFIED_FAMILIES,
@@ -41,7 +42,10 @@ The recipe `folder` needs them before it curates that family.
 
 def inspect(
     uri: Annotated[
-        str, typer.Argument(help="A folder or a file, on disk or at `s3://`, `gs://`, `az://` or `hf://`.")
+        str,
+        typer.Argument(
+            help="A folder or file, on disk or at `s3://`, `gs://`, `az://` or `hf://`, or a Hub dataset."
+        ),
     ],
     family: Annotated[
         str | None,
@@ -70,7 +74,8 @@ def inspect(
     The command lists the files, reads a few records, and prints counts, five examples and the files that
     would be ignored. It needs no home, writes nothing, and does not download the URLs in a URL list. If the
     files can be read in several ways, it shows each. If it recognises no data, it says why and exits with 1.
-    For a table, it then prints the columns and a mapping to fill in.
+    For a table, it then prints the columns and a mapping to fill in. It also says what it has only guessed,
+    such as the direction of an edit, and which unused columns may matter.
 
     If the subfolders are datasets of several families, such as photos, edits and videos, the command lists
     each of them, and prints one command that trains on all. With `--family`, `--kind` or `--set`, it always
@@ -79,7 +84,7 @@ def inspect(
     Examples:
 
     - `nextscale inspect ./holiday`
-    - `nextscale inspect hf://datasets/OWNER/NAME@REVISION --json`
+    - `nextscale inspect OWNER/NAME --set config=NAME --json`: a dataset on the Hugging Face Hub, pinned
     - `nextscale inspect ./holiday --family video`: look at the videos, even if most files are images
     - `nextscale inspect s3://data/tables --kind parquet --set image_column=jpg --set caption_column=alt`
     - `nextscale inspect ./edits --family edit --set 'columns={before: a, after: b, instruction: c}'`
@@ -92,15 +97,22 @@ def inspect(
         raise UserError(f"there is no family {family!r}", "--family", f"Use {', '.join(SOURCE_SPECS)}")
     overrides = settings or []
     is_mapped = any(re.match(r"(sources\.\w+\.)?columns[.=]", override) for override in overrides)
+    configs = [
+        found[1] for one in overrides if (found := re.fullmatch(r"(?:sources\.\w+\.)?config=(.*)", one))
+    ]
     may_be_collection = not (family or kind or overrides)
     try:
-        proposal = propose(uri, family, kind or ("table" if is_mapped else None))
+        proposal = propose(uri, family, kind or ("table" if is_mapped else None), (configs or [None])[-1])
     except UserError:
         if not (may_be_collection and (collection := find_readable_collection(uri, UNIFIED_FAMILIES))):
             raise
         _print_collection(collection, None, as_json)
         return
-    if may_be_collection and (collection := find_collection(proposal, UNIFIED_FAMILIES)):
+    if (
+        may_be_collection
+        and "config" not in proposal.settings
+        and (collection := find_collection(proposal, UNIFIED_FAMILIES))
+    ):
         _print_collection(collection, proposal, as_json)
         return
     if proposal.settings["kind"] == "table" and "columns" not in proposal.settings and not is_mapped:
@@ -129,6 +141,7 @@ def _print_collection(collection: Collection, whole: Proposal | None, as_json: b
 
 def _report_dataset(proposal: Proposal, overrides: list[str]) -> tuple[list[str], dict[str, Any]]:
     """Read a sample of a single dataset, and return the report on it as lines of text and as JSON fields."""
+    from nextscale.jobs.sources.survey.doubts import list_guesses, list_unused_columns
     from nextscale.jobs.sources.survey.preview import preview
     from nextscale.jobs.sources.survey.scan import scan, tree_of
 
@@ -144,8 +157,12 @@ def _report_dataset(proposal: Proposal, overrides: list[str]) -> tuple[list[str]
         ) from error
     seen = preview(setting, listed.shards)
     source = {"kind": setting.kind} | setting.source.model_dump(mode="json", exclude_defaults=True)
+    if setting.root.folder.startswith("hf://") and listed.splits and "splits" not in source:
+        source["splits"] = _state_splits(listed.splits)
+    guesses, unused = list(list_guesses(proposal, setting)), list_unused_columns(setting, listed.shards)
     recipe, command, training = _suggest_usage(setting, source, seen)
     lines = list(_lines(proposal, setting, listed.summary, seen))
+    lines += _format_doubts(guesses, unused)
     if alternatives:
         lines += ["\nthe same files can also be read:", *(f"  {_as_line(one)}" for one in alternatives)]
     lines.append(f"\nin a recipe:\n\n{recipe}\n\nor to curate it now:\n\n{command}")
@@ -159,11 +176,31 @@ def _report_dataset(proposal: Proposal, overrides: list[str]) -> tuple[list[str]
         "found": str(proposal.found) if proposal.found else None,
         "also_found": [str(find) for find in proposal.others],
         "alternatives": alternatives,
+        "guesses": guesses,
+        "unused_columns": unused,
+        "splits": dict(listed.splits),
         "files": listed.summary.model_dump(exclude={"part"}),
         "ignored": {entry.name: entry.reason for entry in listed.entries if entry.reason},
     }
     commands = {"command": command, "training_command": training}
     return lines, result | asdict(seen) | {"recipe": recipe} | commands
+
+
+def _state_splits(uses: Mapping[str, str]) -> dict[str, list[str]]:
+    """Return the setting `splits` that spells out the detected use of each split."""
+    named = {"train": TRAIN, "held_out": VALIDATION}
+    found = {key: [name for name, use in uses.items() if use == wanted] for key, wanted in named.items()}
+    # Records outside all splits have no name, so only the detection can choose them.
+    return {key: names for key, names in found.items() if names and all(names)}
+
+
+def _format_doubts(guesses: list[str], unused: list[str]) -> Iterator[str]:
+    if guesses:
+        yield "\nguessed:"
+        yield from (f"  {printable(guess)}" for guess in guesses)
+    if unused:
+        yield f"\nunused columns that can change what a record means: {printable(', '.join(unused)[:400])}"
+        yield "  to choose rows by one: --set 'where={COLUMN: {min: 5}}' or --set 'where={COLUMN: [VALUE]}'"
 
 
 def _suggest_usage(setting: Setting, source: dict[str, Any], seen: Preview) -> tuple[str, str, str | None]:

@@ -16,6 +16,7 @@ from nextscale.infra.document import Document, ImageSegment, TextSegment, format
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_manifest, read_table
 from nextscale.infra.reporter import Reporter, SilentReporter
+from nextscale.infra.splits import NEAR_VALIDATION, SPLIT, TRAIN, VALIDATION
 from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import Unlicensed, join_licences, values_of
@@ -100,9 +101,21 @@ class Records:
     The source is a family's name, followed by the name of the part if the source is a mix.
     """
     converted: int = 0
+    _done: int = 0
+    _has_seen_validation: bool = False
 
-    def read(self, one_format: bool = False) -> Iterator[ExportedImage]:
-        """Yield each curated image of the family `t2i` once, unless it is forgotten or was deleted.
+    def iter_splits(self) -> Iterator[str]:
+        """Yield `train`, and then `validation` if reading the training split has passed such a document."""
+        yield TRAIN
+        if self._has_seen_validation:
+            yield VALIDATION
+
+    def has_validation_images(self) -> bool:
+        """Return whether any curated image is in its dataset's validation split, without reading the tars."""
+        return any(VALIDATION in _column(folder, SPLIT).values() for folder in self.folders[_IMAGES])
+
+    def read(self, one_format: bool = False, split: str = TRAIN) -> Iterator[ExportedImage]:
+        """Yield each curated `t2i` image of a split once, unless it is forgotten or was deleted.
 
         With `one_format`, all images get the same format: PNG if all of them are PNG, else JPEG.
 
@@ -110,7 +123,7 @@ class Records:
             UserError: a tar is damaged.
         """
         wanted = self._common_format() if one_format else None
-        for document, media, credit in self._read_documents():
+        for document, media, credit in self._read_documents(split):
             (caption,) = (one for one in document.segments if isinstance(one, TextSegment))
             (image,) = (one for one in document.segments if isinstance(one, ImageSegment))
             columns: Row = {"text": caption.text, "source": document.metadata.get("source", "")}
@@ -118,14 +131,14 @@ class Records:
             suffix, data = self._convert(image, media, wanted)
             yield ExportedImage(format_id(document.sample_id), suffix, data, columns | credit)
 
-    def read_rows(self) -> Iterator[tuple[Row, int]]:
-        """Yield each document as a row of the family's Parquet schema, with its approximate size in bytes."""
+    def read_rows(self, split: str = TRAIN) -> Iterator[tuple[Row, int]]:
+        """Yield each document of a split as a row of the Parquet schema, with its rough size in bytes."""
         if self.family == "t2i":
-            for one in self.read():
+            for one in self.read(split=split):
                 image = {"bytes": one.data, "path": f"{one.key}.{one.suffix}"}
                 yield {"image": image} | one.columns, len(one.data)
             return
-        for document, media, credit in self._read_documents():
+        for document, media, credit in self._read_documents(split):
             key = format_id(document.sample_id)
             files = [self._convert(one, media) for one in document.segments if isinstance(one, ImageSegment)]
             images = [
@@ -136,16 +149,20 @@ class Records:
             size = texts + sum(len(data) for _, data in files)
             yield ROW_BUILDERS[self.family](document, images) | credit, size
 
-    def _read_documents(self) -> Iterator[tuple[Document, Media, Row]]:
-        """Yield each document that is exported, with its images and its credit columns."""
-        forgotten, seen, done = set(self.recipe.forgotten), set[int](), 0
+    def _read_documents(self, split: str) -> Iterator[tuple[Document, Media, Row]]:
+        """Yield each document of a split that is exported, with its images and its credit columns."""
+        forgotten, seen = set(self.recipe.forgotten), set[int]()
         folders = [folder for key in self.assets for folder in self.folders[key]]
         total = sum(read_manifest(one).counts.kept for one in folders)
         unit = "images" if self.family == "t2i" else f"{NOUNS[self.family]}s"
-        self.report.progress(done, total, unit)
+        self.report.progress(self._done, total, unit)
         for folder in folders:
             own = self._read_raw_images(folder) if self.family == "t2i" else {}
             for document, media in _documents(folder):
+                is_validation = document.metadata.get(SPLIT) == VALIDATION
+                self._has_seen_validation |= is_validation
+                if is_validation != (split == VALIDATION):
+                    continue
                 key, parents = format_id(document.sample_id), document.metadata.get("parents") or []
                 raw = [self._raw_images.get(one, _RawRecord("t2i", "")) for one in parents] or [
                     own.get(key) or _RawRecord(self.family, document.metadata.get("source", ""))
@@ -154,12 +171,15 @@ class Records:
                     self.left_out["forgotten"] += 1
                 elif any(map(self._is_removed, raw)):
                     self.left_out["deleted from the source"] += 1
+                elif document.metadata.get(SPLIT) == NEAR_VALIDATION:
+                    self.left_out["made from images of both splits"] += 1
                 elif document.sample_id in seen:  # Without `across_drops`, an image can be in two drops.
                     self.left_out["repeated"] += 1
                 else:
                     seen.add(document.sample_id)
                     yield document, media, self._credit(raw)
-                self.report.progress(done := done + 1, total, unit)
+                self._done += 1
+                self.report.progress(self._done, total, unit)
 
     def _read_raw_images(self, folder: str) -> dict[str, _RawRecord]:
         """Return the raw record of each image that a folder of `t2i/captioned` kept, by sample id."""

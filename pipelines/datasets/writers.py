@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator
-from itertools import count, groupby
+from itertools import groupby
 from pathlib import Path
 from typing import TypeVar
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from nextscale.pipelines.datasets.records import Records
+from nextscale.pipelines.datasets.records import ExportedImage, Records
 from nextscale.pipelines.datasets.rows import build_schema
 
 IMAGES, METADATA, DATA = "images", "metadata.jsonl", "data"
@@ -25,13 +25,20 @@ _Item = TypeVar("_Item")
 
 
 def write_imagefolder(folder: Path, records: Records) -> None:
-    """Write each image to its own file in `images/`, and its columns to one line of `metadata.jsonl`."""
-    (folder / IMAGES).mkdir()
-    with (folder / METADATA).open("w", encoding="utf-8") as metadata:
-        for one in records.read():
-            path = f"{IMAGES}/{one.key}.{one.suffix}"
-            (folder / path).write_bytes(one.data)
-            print(json.dumps({"file_name": path} | one.columns), file=metadata)
+    """Write each image to its own file in `images/`, and its columns to one line of `metadata.jsonl`.
+
+    A dataset with a validation split gets a folder for each split in `images/`, with its own
+    `metadata.jsonl`.
+    """
+    has_splits = records.has_validation_images()
+    for split in records.iter_splits():
+        top, prefix = (folder / IMAGES / split, "") if has_splits else (folder, f"{IMAGES}/")
+        (top / prefix).mkdir(parents=True)
+        with (top / METADATA).open("w", encoding="utf-8") as metadata:
+            for one in records.read(split=split):
+                path = f"{prefix}{one.key}.{one.suffix}"
+                (top / path).write_bytes(one.data)
+                print(json.dumps({"file_name": path} | one.columns), file=metadata)
 
 
 def write_webdataset(folder: Path, records: Records) -> None:
@@ -41,8 +48,10 @@ def write_webdataset(folder: Path, records: Records) -> None:
     """
     import webdataset  # This import loads torch.
 
-    images = ((one, len(one.data)) for one in records.read(one_format=True))
-    for path, shard in _shards(folder, "tar", images):
+    def read_images(split: str) -> Iterator[tuple[ExportedImage, int]]:
+        return ((one, len(one.data)) for one in records.read(one_format=True, split=split))
+
+    for path, shard in _shards(folder, "tar", records, read_images):
         with path.open("wb") as file, webdataset.TarWriter(file, mtime=0) as tar:
             for one, _ in shard:
                 columns = dict(one.columns)
@@ -54,7 +63,7 @@ def write_webdataset(folder: Path, records: Records) -> None:
 def write_parquet(folder: Path, records: Records) -> None:
     """Write the records as Parquet files with embedded images, in the layout of Hugging Face `datasets`."""
     schema = build_schema(records.family)
-    for path, shard in _shards(folder, "parquet", records.read_rows()):
+    for path, shard in _shards(folder, "parquet", records, records.read_rows):
         with pq.ParquetWriter(path, schema) as writer:
             for group in _parts(shard, _GROUP_BYTES):
                 writer.write_table(pa.Table.from_pylist([row for row, _ in group], schema))
@@ -68,11 +77,13 @@ WRITERS: dict[str, Callable[[Path, Records], None]] = {
 
 
 def _shards(
-    folder: Path, suffix: str, records: Iterable[tuple[_Item, int]]
+    folder: Path, suffix: str, records: Records, read: Callable[[str], Iterable[tuple[_Item, int]]]
 ) -> Iterator[tuple[Path, Iterator[tuple[_Item, int]]]]:
+    """Yield the path and the items of each file to write. `read` returns the items of a split."""
     (folder / DATA).mkdir()
-    paths = (folder / DATA / f"train-{number:05d}.{suffix}" for number in count())
-    return zip(paths, _parts(records, _SHARD_BYTES), strict=False)
+    for split in records.iter_splits():
+        for number, part in enumerate(_parts(read(split), _SHARD_BYTES)):
+            yield folder / DATA / f"{split}-{number:05d}.{suffix}", part
 
 
 def _parts(records: Iterable[tuple[_Item, int]], size: int) -> Iterator[Iterator[tuple[_Item, int]]]:

@@ -37,6 +37,7 @@ from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.dagster_link import add_link_back
 from nextscale.pipelines.pages.home_models import read_ahead
 from nextscale.pipelines.pages.site import DAGSTER
+from nextscale.pipelines.workspace.home import take_turn_to_open
 
 _MODULE = "nextscale.pipelines.code_location"
 _GRACE_SECONDS = 5
@@ -48,8 +49,10 @@ def main(port: int) -> None:
     token = os.environ.pop(TOKEN_VARIABLE, "")
     workspace: Future[Any] = Future()
     dagster: Future[ASGIApp] = Future()
+    with take_turn_to_open(os.environ["DAGSTER_HOME"]):
+        opened = dg.DagsterInstance.get()
     with (
-        dg.DagsterInstance.get() as instance,
+        opened as instance,
         open_site(
             resolve_home(),
             instance,

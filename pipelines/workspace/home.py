@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import shlex
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -149,8 +149,7 @@ class Workspace:
         share_history_files()
         self.require_writable()
         folder = prepare_dagster_home(self.home)
-        # Two processes that create the database tables at the same time would conflict.
-        with in_turn(Path(folder, "opening")):
+        with take_turn_to_open(folder):
             return self._with_drops(DagsterInstance.from_config(folder))
 
     @contextmanager
@@ -264,6 +263,14 @@ class Workspace:
     def recipe_path(self) -> str:
         """The path of a local file with the home's stored recipe, for the processes that Dagster starts."""
         return _local_recipe(self.home)
+
+
+def take_turn_to_open(folder: str) -> AbstractContextManager[int]:
+    """Return the lock to hold while opening the Dagster instance in a folder.
+
+    Two processes that create its database tables at the same time would conflict.
+    """
+    return in_turn(Path(folder, "opening"))
 
 
 def was_begun(home: str | None) -> bool:

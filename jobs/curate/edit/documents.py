@@ -7,6 +7,7 @@ import json
 from collections.abc import Iterator
 
 from nextscale.infra.document import Document
+from nextscale.infra.splits import split_metadata
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.edit.score import FAMILY
 from nextscale.jobs.curate.originals import Row, ShardRows, match
@@ -47,5 +48,6 @@ def documents(rows: ShardRows, source: Source) -> Iterator[tuple[Document, Media
         metadata = {name: row[name] for name in ("source", "subset", "task")}
         metadata["truth"] = json.loads(row["truth"]) if row["truth"] else None
         metadata |= {"group": record.group} if record.group else {}
+        metadata |= split_metadata(record.split)
         images = (*record.inputs, record.output)
         yield drawing_document(row["sample_id"], FAMILY, pictures, images, row["instruction"], metadata)

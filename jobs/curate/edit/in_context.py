@@ -27,6 +27,7 @@ from nextscale.infra.document import Document, ImageSegment, Segment, TextSegmen
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.splits import SPLIT, split_metadata
 from nextscale.jobs.charts.sheets import SampleRow, sample_grid
 from nextscale.jobs.curate.catalogue import read_parts
 from nextscale.jobs.curate.documents import caption_of
@@ -213,6 +214,7 @@ def _compose(row: Row, edits: Sequence[Pair], settings: InContext) -> Pair:
         "truth": query.metadata.get("truth"),
         # List the edits' own origins, so that a query is held out exactly if its edit is.
         "parents": [format_id(origin) for edit, _ in edits for origin in edit.origins],
+        **split_metadata(*(edit.metadata.get(SPLIT) for edit, _ in edits)),
     }
     return Document(
         sample_id=row["sample_id"], family=FAMILY, segments=tuple(segments), metadata=metadata

@@ -22,6 +22,7 @@ from nextscale.infra.document import Document, format_id
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.splits import split_metadata
 from nextscale.jobs.curate.catalogue import CATALOGUE, kept_rows, read_parts
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.edit.operations.cutouts import make_cutout_edit
@@ -157,6 +158,8 @@ def make_edit(
     ]
     metadata = {name: row[name] for name in ("source", "subset", "task", "maker", "parents")}
     metadata["truth"] = json.loads(made.truth) if made.truth else None
+    splits = {one.sample_id: one.split for one in (planned.material, *company)}
+    metadata |= split_metadata(*(splits[parent] for parent in made.parents))
     document = drawing_document(row["sample_id"], FAMILY, pictures, images, made.instruction, metadata)
     return row | {"status": "kept"}, document
 

@@ -177,8 +177,8 @@ def score_row(
 ) -> dict[str, Any]:
     """Decode and measure a record's image, and return its row in `SCORES_SCHEMA`.
 
-    The row of an unusable record has a reason and no measures. An image that was padded to a square is
-    measured without its padding, and its row also has the column `UNPADDED_BOX`.
+    The row of an unusable record has a reason and no measures. An image with bars on two sides is
+    measured without its bars, and its row also has the column `UNPADDED_BOX`.
     """
     caption = (record.caption or "").encode()
     content = [caption, record.image] if record.image else [caption, b"", record.source.encode()]
@@ -221,7 +221,7 @@ def _measure_file(data: bytes, original_size: tuple[float, float] | None, max_pi
     picture, width, height = decode_reduced(data, SCORE_SIDE, max_pixels)
     suffix = picture_format(data)
     box: Box | None = None
-    if width == height and may_be_padded(picture, original_size):
+    if may_be_padded(picture, original_size):
         whole = picture if picture.width == width else decode(data, max_pixels)
         if box := find_unpadded_box(whole, original_size, is_lossy=suffix not in _LOSSLESS):
             picture = whole.crop(box)

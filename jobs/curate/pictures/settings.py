@@ -125,7 +125,8 @@ class Topics(Section):
 
     taxonomy: dict[str, list[str] | dict[str, list[str]]] = Field(default_factory=dict)
     """The keywords of each topic, or its subtopics with their keywords (paper, Figure 14): `{food: [apple,
-    bread], animals: {pets: [cat, dog], birds: [owl]}}`. Quotas and stages select by topic.
+    bread], animals: {pets: [cat, dog], birds: [owl]}}`. Quotas and stages select by topic. If it is empty,
+    an image's topic is its class.
     """
     other: str = "other"
     """The name of the topic for images that match no topic of the taxonomy."""
@@ -179,7 +180,7 @@ class Captions(Section):
     """Maximum caption length in characters."""
     fallback: str | None = Field(default=None, min_length=1, exclude_if=is_none)
     """The caption for images that get none from the source or from a model, such as `a photo of Rex`.
-    `{folder}` stands for the name of the image's subfolder. Null: such images are rejected.
+    `{folder}` stands for the image's class: docs/sources.md#classes. Null: such images are rejected.
     """
     template: str | None = Field(default=None, min_length=1, exclude_if=is_none)
     """A template that rewrites every caption. `sks, {caption}` adds a trigger word, and a text without

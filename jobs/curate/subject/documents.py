@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any, Final, Literal
 
 from nextscale.infra.document import Document, format_id
+from nextscale.infra.splits import SPLIT, split_metadata
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.formats.curated_tars import Media
@@ -57,6 +58,7 @@ def pair_document(
     shown = [pictures[source] for source in sources]
     metadata = {name: pair[name] for name in ("source", "subject", "subject_type", "group")}
     metadata["parents"] = [format_id(picture["sample_id"]) for picture in shown]
+    metadata |= split_metadata(*(picture.get(SPLIT) for picture in shown))
     originals = [images[source] for source in sources]
     return drawing_document(pair["sample_id"], FAMILY, shown, originals, pair["instruction"], metadata)
 

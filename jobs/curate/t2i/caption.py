@@ -1,8 +1,8 @@
 """The stage t2i/captioned: clean or generate the captions, and write the text-to-image documents.
 
-Captions come from the source, a plug-in or a vision-language model (VLM). The VLM receives the original image
-and the source's caption, which may name things that cannot be seen. Its answer is validated like any caption.
-With `vlm.fill_captions`, it gets only the images without a usable caption.
+Captions come from the source, a plug-in or a vision-language model (VLM). The VLM receives the image, after
+any crop, and the source's caption, which may name things that cannot be seen. Its answer is validated like
+any caption. With `vlm.fill_captions`, it gets only the images without a usable caption.
 
 Each unit re-reads the original bytes of its kept images from the source and publishes one tar. An image with
 a crop from `t2i/typical` is cropped at that point, while its row still describes the original. The catalogue
@@ -39,6 +39,7 @@ from nextscale.jobs.curate.catalogue import (
     set_column,
     unanswered,
 )
+from nextscale.jobs.curate.classes import read_classes
 from nextscale.jobs.curate.originals import Row, ShardRows, cut, list_unread, plan_units, read_originals
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.redaction.apply import redact
@@ -117,9 +118,10 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
             for row in read_parts(spec.output, asked, _ANSWERS).to_pylist()
         }
         verdicts = [answers.get(row["source"], own) for row, own in zip(rows, verdicts, strict=True)]
+    classes = read_classes(folder)
     verdicts = [
         apply_template(
-            fallback_caption(row["source"], settings.captions) if own[1] == "no_caption" else own,
+            fallback_caption(classes[row["source"]], settings.captions) if own[1] == "no_caption" else own,
             settings.captions,
         )
         for row, own in zip(rows, verdicts, strict=True)
@@ -198,7 +200,8 @@ class Describer:
         return Receipt(unit=unit.name, files=files, counts=counts, metadata=transcript.usage)
 
     def _questions(self, part: ShardRows) -> Iterator[Question[Caption]]:
-        for row, image in read_originals(part, self._settings.source, skip_changed=True):
+        for original in read_originals(part, self._settings.source, skip_changed=True):
+            row, image = crop_original(*original)  # A caption must not name what the crop removes.
             text, _, _ = judge_caption(row["caption"], row["caption_problem"], self._settings.captions)
             yield Question(
                 key=format_id(row["sample_id"]),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import not_
 from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
@@ -80,13 +81,15 @@ class MainSubject(Section):
     min_side: int = Field(default=112, ge=1)
     """The minimum side of a crop, in pixels of the original photo. Keep it near your training resolution."""
     max_images: int | None = Field(default=None, ge=1)
-    """The number of photos to keep per drop, split evenly among the drop's folders. The least typical photos
-    are rejected, and a folder with too few keeps them all. Null: all photos are kept.
+    """The number of photos to keep per drop, split evenly among the drop's classes. The least typical photos
+    are rejected, and a class with too few keeps them all. Null: all photos are kept.
     """
     shortlist: float | None = Field(default=None, ge=1, exclude_if=is_none)
     """The size of a shortlist, as a multiple of `max_images`. All photos are first ranked at 84x84 pixels,
     and only the shortlist is measured in full. Null: all photos are measured in full.
     """
+    crop_captioned: bool = Field(default=False, exclude_if=not_)
+    """Whether to crop photos that have their own caption too, although a crop can remove what it names."""
 
 
 class T2ICuration(Section):
@@ -198,6 +201,7 @@ class TypicalSettings(Section):
 
     crop: bool
     max_images: int | None
+    crop_captioned: bool = Field(default=False, exclude_if=not_)
 
 
 class TopicSettings(Section):

@@ -22,6 +22,7 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id
 from nextscale.infra.manifest import read_manifest
+from nextscale.infra.splits import SPLIT, split_metadata
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.faces.blur import FACES
 from nextscale.jobs.curate.originals import UNPADDED_BOX
@@ -46,6 +47,8 @@ class PictureRef:
     width: int
     height: int
     """The image's height. Curation accepted this size, so it replaces the default pixel limit in decoding."""
+    split: str | None = None
+    """The `split` of the image's document; see `infra.splits`."""
 
 
 def document_of(row: Row) -> Document:
@@ -59,6 +62,7 @@ def document_of(row: Row) -> Document:
             "topic": row["topic"],
             "aesthetic": row.get("aesthetic"),
             "truth": json.loads(row["truth"]) if row["truth"] else None,
+            **split_metadata(row.get(SPLIT)),
         },
     )
 
@@ -124,9 +128,8 @@ def _read_kept_rows(folder: str, documents: bool) -> pa.Table | None:
         if _has_edited_images(names) or not {*_IMAGE, *_DOCUMENT} <= {*names, "offset"}:
             return None
         is_stored = "offset" in names
-        rows = file.read(
-            _IMAGE if is_stored and not documents else _document_columns(names), use_threads=False
-        )
+        few = [name for name in (*_IMAGE, SPLIT) if name in names]
+        rows = file.read(few if is_stored and not documents else _document_columns(names), use_threads=False)
     rows = rows.filter(rows["unit"].is_valid())
     if is_stored:
         return rows
@@ -150,7 +153,9 @@ def _match_tars(folder: str, rows: pa.Table) -> bool:
 
 def _refs(folder: str, rows: pa.Table) -> list[PictureRef]:
     tars = {unit: _tar(folder, unit) for unit in rows["unit"].unique().to_pylist()}
-    columns = zip(*(rows[name].to_pylist() for name in _IMAGE), strict=True)
+    columns = zip(
+        *(rows[name].to_pylist() for name in (*_IMAGE, SPLIT) if name in rows.column_names), strict=True
+    )
     return [
         PictureRef(id_, f"{format_id(id_)}.0.{kind}", tars[unit], *rest) for id_, kind, unit, *rest in columns
     ]
@@ -177,16 +182,16 @@ def _walk(uri: str) -> list[tuple[PictureRef, Document]]:
                     document = Document.model_validate_json(content.read())
                     for image in (one for one in document.segments if isinstance(one, ImageSegment)):
                         place, size = places[image.member], (image.width, image.height)
-                        found.append(
-                            (PictureRef(document.sample_id, image.member, uri, *place, *size), document)
-                        )
+                        split = document.metadata.get(SPLIT)
+                        ref = PictureRef(document.sample_id, image.member, uri, *place, *size, split)
+                        found.append((ref, document))
         except tarfile.TarError as error:
             raise ValueError(error) from error
     return found
 
 
 def _document_columns(names: Collection[str]) -> list[str]:
-    return [name for name in (*_IMAGE, *_DOCUMENT, "aesthetic") if name in names]
+    return [name for name in (*_IMAGE, *_DOCUMENT, "aesthetic", SPLIT) if name in names]
 
 
 def _tar(folder: str, unit: str) -> str:

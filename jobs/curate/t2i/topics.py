@@ -1,14 +1,17 @@
 """The stage t2i/topics: assign a topic to every image, from its caption or from its content.
 
 With `by: caption`, a topic matches if one of its keywords or phrases occurs in the caption as whole words,
-ignoring case. The first matching topic of the recipe wins. Without a match or a caption, the topic is
-`other`. With `by: picture`, the keywords are embedded and compared with the images' stored embeddings (see
+ignoring case. The first matching topic of the recipe wins. Without a match, the topic is `other`. An
+image's class stands in for a missing caption, and is the topic itself if there is no taxonomy.
+
+With `by: picture`, the keywords are embedded and compared with the images' stored embeddings (see
 `jobs.curate.t2i.zero_shot`), and no image is opened. A taxonomy with two levels adds the column `subtopic`.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 from typing import Any
 
 import pyarrow as pa
@@ -19,11 +22,13 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import bar_chart
 from nextscale.jobs.charts.fractions_chart import ring_chart
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, set_column
+from nextscale.jobs.curate.classes import read_classes
 from nextscale.jobs.curate.pictures.settings import Topics
 from nextscale.jobs.curate.show import ranked, show
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.media.words import fold, whole_words
+from nextscale.jobs.sources.classes import describe_class
 
 
 def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:
@@ -42,8 +47,7 @@ def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:
         probabilities = [verdict.probability for verdict in verdicts]
         catalogue = set_column(catalogue, "topic_probability", probabilities, pa.float64())
     else:
-        classify = TopicClassifier(spec.settings.topics)
-        found = [classify.leaf(caption) for caption in catalogue["caption"].to_pylist()]
+        found = _classify_by_text(catalogue, read_classes(folder), spec.settings.topics)
         subtopics = [subtopic for _, subtopic in found]
         catalogue = set_column(catalogue, "topic", [topic for topic, _ in found], pa.string())
     if spec.settings.topics._has_subtopics:
@@ -54,6 +58,19 @@ def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:
     figures = {"topics": topics} | _show_subtopics(Output(spec.output), report, catalogue, "Topics")
     noun = "images" if by_picture else "captions"
     return publish_decided(spec, report, catalogue, folder, figures, noun)
+
+
+def _classify_by_text(
+    catalogue: pa.Table, classes: Mapping[str, str], topics: Topics
+) -> list[tuple[str, str | None]]:
+    """Return each image's topic and subtopic, from its caption or else from its class."""
+    names = [describe_class(classes[source]) for source in catalogue["source"].to_pylist()]
+    if not topics.taxonomy:
+        return [(name or topics.other, None) for name in names]
+    classify = TopicClassifier(topics)
+    return [
+        classify.leaf(one or name) for one, name in zip(catalogue["caption"].to_pylist(), names, strict=True)
+    ]
 
 
 def _show_subtopics(output: Output, report: Reporter, rows: pa.Table, title: str) -> dict[str, Any]:

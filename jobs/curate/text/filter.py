@@ -68,12 +68,16 @@ def decide(
     def same_words(rows: list[int]) -> list[int | None]:
         return _near_duplicates([signatures[row] for row in rows], duplicates.min_similarity)
 
-    duplicate_of: list[int | None] = [None] * len(ids)
+    firsts: dict[int, int] = {}
     for reason, find in (("exact_duplicate", same_text), ("near_duplicate", same_words)):
         rows = [row for row, known in enumerate(reasons) if known is None]
         for row, first in zip(rows, find(rows), strict=True):
             if first is not None:
-                reasons[row], duplicate_of[row] = reason, ids[rows[first]]
+                reasons[row], firsts[row] = reason, rows[first]
+    # The first of several exact copies may itself be a near duplicate.
+    duplicate_of = [
+        ids[firsts.get(firsts[row], firsts[row])] if row in firsts else None for row in range(len(ids))
+    ]
     return set_column(reject(scores, reasons, details), "duplicate_of", duplicate_of, pa.uint64())
 
 

@@ -20,6 +20,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.splits import split_metadata
 from nextscale.jobs.charts.bars import bar_chart
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
@@ -201,6 +202,6 @@ def _documents(part: ShardRows, settings: TextMixSettings) -> Iterator[tuple[Doc
             sample_id=row["sample_id"],
             family=FAMILY,
             segments=tuple(TextSegment(text=turn.text, loss=turn.role == "assistant") for turn in turns),
-            metadata={"source": row["source"], "subset": row["subset"]},
+            metadata={"source": row["source"], "subset": row["subset"]} | split_metadata(record.split),
         )
         yield document, len(record.text.encode())

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from nextscale.infra.document import Document, sample_id
+from nextscale.infra.splits import SPLIT, split_metadata
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.thinking import FAMILY
 from nextscale.jobs.formats.curated_tars import Media
@@ -30,7 +31,7 @@ def triplet_document(
     The row needs `source`, `instruction`, `reasoning` and the fields that `picture_segment` reads. Without
     `id_`, the document's id is computed from the row.
     """
-    metadata = {"source": row["source"]} | metadata
+    metadata = {"source": row["source"]} | metadata | split_metadata(row.get(SPLIT))
     return drawing_document(
         id_ or triplet_id(row), FAMILY, [row], [image], row["instruction"], metadata, row["reasoning"]
     )

@@ -16,6 +16,7 @@ from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.splits import SPLIT, split_metadata
 from nextscale.jobs.curate.asked import Asker, Plan, Row, ask_about_pictures
 from nextscale.jobs.curate.catalogue import with_stage
 from nextscale.jobs.curate.documents import caption_of
@@ -96,5 +97,6 @@ class Writer(Asker):
             "topic": parent.metadata.get("topic"),
             "aesthetic": parent.metadata.get("aesthetic"),
             "parents": [format_id(parent.sample_id)],
+            **split_metadata(parent.metadata.get(SPLIT)),
         }
         return triplet_document(row | picture, media[image.member], metadata)

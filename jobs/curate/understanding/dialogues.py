@@ -15,6 +15,7 @@ from nextscale.infra.document import Document, ImageSegment, Segment, TextSegmen
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.splits import split_metadata
 from nextscale.jobs.curate.catalogue import (
     kept_rows,
     list_changed,
@@ -76,7 +77,8 @@ def _documents(part: ShardRows, settings: DialoguesSettings) -> Iterator[tuple[D
             sample_id=id_,
             family=FAMILY,
             segments=tuple(_segments(record, pictures)),
-            metadata={"source": record.source, "subset": row["subset"], "task": "dialogue"},
+            metadata={"source": record.source, "subset": row["subset"], "task": "dialogue"}
+            | split_metadata(record.split),
         )
         yield document, dict(zip((one.member for one in pictures), record.images, strict=True))
 

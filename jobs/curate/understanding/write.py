@@ -17,6 +17,7 @@ from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.splits import SPLIT, split_metadata
 from nextscale.jobs.curate.asked import Asker, Plan, Row, ask_about_pictures
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.understanding import FAMILY
@@ -99,6 +100,7 @@ class Writer(Asker):
             "topic": parent.metadata.get("topic"),
             "aesthetic": parent.metadata.get("aesthetic"),
             "parents": [format_id(parent.sample_id)],
+            **split_metadata(parent.metadata.get(SPLIT)),
         }
         document = Document(
             sample_id=id_,

@@ -16,6 +16,7 @@ import regex
 from PIL import Image
 
 from nextscale.infra.document import Document, Segment, TextSegment, format_id
+from nextscale.infra.splits import SPLIT, split_metadata
 from nextscale.jobs.curate.captions import judge_caption
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.oracle import oracle
@@ -123,6 +124,7 @@ def interleave(
         media[picture.member] = still.image
     metadata = {"source": clip["source"], "seconds": [still.time for still in stills]}
     metadata |= {"group": group} if group else {}
+    metadata |= split_metadata(clip.get(SPLIT))
     return Document(
         sample_id=clip["sample_id"], family=FAMILY, segments=tuple(segments), metadata=metadata
     ), media

@@ -17,6 +17,7 @@ from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.splits import SPLIT
 from nextscale.jobs.curate.asked_limit import limit_asked, report_not_asked
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
@@ -68,7 +69,8 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     """
     output, folder = Output(spec.output), only_input(spec, "video/selected")
     clips = kept_rows(read_catalogue(folder))
-    rows, limit = [_with_frame_bytes(row) for row in rows_of(clips, _CLIP)], spec.settings.max_asked
+    splits = [SPLIT] if SPLIT in clips.column_names else []
+    rows, limit = [_with_frame_bytes(row) for row in rows_of(clips, _CLIP + splits)], spec.settings.max_asked
     described, left_out = limit_asked(rows, limit)
     units = plan_units(rows, read_shards(folder))
     chosen = frozenset(row["sample_id"] for row in described) if left_out else None

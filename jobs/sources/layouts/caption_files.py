@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable
 
 from nextscale.infra.git_lfs import POINTER
 from nextscale.infra.text import decode_file
 from nextscale.jobs.sources import MAX_CAPTION_BYTES
 from nextscale.jobs.sources.names import CAPTIONS, PICTURES, VIDEOS, split
+
+_NUMBER = re.compile(r"[-+]?(\d+(\.\d*)?|\.\d+)([eE][-+]?\d+)?")
+_BOX_HEADER = re.compile(r"(imagesource|gsd):.*")
 
 
 def named_after(caption: str) -> str:
@@ -35,6 +39,17 @@ def caption_for(path: str, captions: Iterable[str], endings: Collection[str]) ->
 
     fitting = [one for one in captions if len(endings) == 1 or named_after(one) in (own, "")]
     return min(fitting, key=rank) if len(fitting) > 1 else next(iter(fitting), None)
+
+
+def holds_boxes(text: str) -> bool:
+    """Return whether a text is a detector's labels, in which each line has a class and at least four numbers.
+
+    This covers YOLO, whose class is a number, and KITTI, DOTA and Open Images, whose class is a word.
+    """
+    lines = [re.split(r"[\s,;]+", line.strip()) for line in text.splitlines() if line.strip()]
+    rows = [line for line in lines if not _BOX_HEADER.fullmatch(line[0])]
+    numbers = [sum(map(bool, map(_NUMBER.fullmatch, row))) for row in rows]
+    return bool(rows) and all(4 <= count >= len(row) - 1 for row, count in zip(rows, numbers, strict=True))
 
 
 def decode_caption(data: bytes) -> tuple[str | None, str | None]:

@@ -8,10 +8,24 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass, replace
-from typing import Any, TypedDict, Unpack, cast
+from functools import lru_cache
+from typing import Any, NotRequired, TypedDict, Unpack, cast
 
 from nextscale.infra.manifest import digest
 from nextscale.infra.storage import FileInfo
+
+
+class SplitRule(TypedDict):
+    """The rule that gives each row of a table the use of its split. A use is a value of `Facts.split`."""
+
+    column: str
+    """The column with the split's name, or with a path. Empty: the path is the record's name in its tar."""
+    values: NotRequired[dict[str, str]]
+    """The use for each name of a split."""
+    folders: NotRequired[dict[str, str]]
+    """The use for each name of a folder in the path."""
+    others: str
+    """The use of all other rows."""
 
 
 class Facts(TypedDict, total=False):
@@ -36,6 +50,9 @@ class Facts(TypedDict, total=False):
     """The paths by which the rows of a table refer to the file, as they are written there."""
     spans: list[dict[str, Any]]
     """The fields of a `Span` for each span of a video that a list gives its own caption."""
+    split: str
+    """The use of the split of the file's records; see `infra.splits`. It is empty for plain training data."""
+    split_by: SplitRule
     zip: list[Any]
     """The name, offset, compressed size, method and CRC of a zip member; see `layouts.zips`."""
 
@@ -58,6 +75,27 @@ def with_facts(file: FileInfo, **more: Unpack[Facts]) -> FileWithFacts:
     """
     facts = json.dumps(facts_of(file) | more, ensure_ascii=False, sort_keys=True, separators=(",", ":"))
     return FileWithFacts(file.uri, file.bytes, digest([file.version, facts])[:32], facts)
+
+
+def add_facts(file: FileInfo, facts: str) -> FileWithFacts:
+    """Return a copy of a listed file with further facts, given as JSON.
+
+    The old version stays a prefix of the new version, so the file's modification time can still be checked.
+    """
+    version = f"{file.version}+{_hash_facts(facts)}"
+    if isinstance(file, FileWithFacts):
+        facts = with_facts(file, **json.loads(facts)).facts
+    return FileWithFacts(file.uri, file.bytes, version, facts)
+
+
+@lru_cache(maxsize=1 << 6)
+def _hash_facts(facts: str) -> str:
+    return digest(facts)[:16]
+
+
+def is_lost_row(file: FileInfo) -> bool:
+    """Return whether a listed file only stands for a row of a list that leads to no file."""
+    return not file.bytes and "reason" in (facts := facts_of(file)) and "zip" not in facts
 
 
 def with_columns(file: FileInfo, columns: str) -> FileWithFacts:

@@ -17,6 +17,8 @@ class Listing(list[Shard]):
             refers to.
         ignored: the unused files, each with its reason. A reason is a short phrase that is the same for all
             similar files. Unused files that are not in here get a general reason.
+        unselected: the ignored files that the source's settings leave out, which cause no warning.
+        splits: the use of each of the dataset's splits, by name, if the listing stores them.
         warning: a likely mistake that the reader has noticed, or None.
     """
 
@@ -31,4 +33,10 @@ class Listing(list[Shard]):
         self.notes = list(notes)
         self.companions = set(companions)
         self.ignored = dict(ignored or {})
+        self.unselected: set[str] = set()
+        self.splits: Mapping[str, str] = {}
         self.warning: str | None = None
+
+    def add_warning(self, text: str) -> None:
+        """Append a sentence to the listing's warning."""
+        self.warning = f"{self.warning}. {text}" if self.warning else text

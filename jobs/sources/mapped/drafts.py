@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import cycle
+from string import ascii_uppercase
 from typing import Any, cast
 
 from nextscale.jobs.sources import (
@@ -30,7 +33,7 @@ from nextscale.jobs.sources.mapped.cells import (
     top_column,
 )
 from nextscale.jobs.sources.mapped.rows import TableRow
-from nextscale.jobs.sources.mapped.turns import join_columns, parse_dialogue
+from nextscale.jobs.sources.mapped.turns import find_objection, join_columns, parse_dialogue, resolve_choice
 from nextscale.jobs.sources.readers.edit_files import MAX_PICTURES
 from nextscale.jobs.sources.settings import (
     Columns,
@@ -120,12 +123,13 @@ def draft_dialogue(row: TableRow, columns: DialogueColumns, *, null_is_text: boo
     said = [cell(cells, name) for name in as_names(columns.turns)]
     system = as_caption(cell(cells, columns.system))[0]
     try:
+        said = _with_choices(said, _choices_in(cells, columns)) if said[1:] else said
         value = said[0] if len(said) == 1 else join_columns(said)
         turns, inline = parse_dialogue(value, len(listed), system)
     except ValueError as error:
         return draft.reject("no_dialogue", str(error))
-    if cells.get("video") or cells.get("videos"):
-        return draft.reject("no_dialogue", "the dialogue is about a video")
+    if objection := find_objection({name: one for name, one in cells.items() if name not in columns.names()}):
+        return draft.reject("no_dialogue", objection)
     if not listed and not inline:
         if other := next((name for name, value in cells.items() if holds_image(value)), None):
             return draft.reject(
@@ -137,6 +141,37 @@ def draft_dialogue(row: TableRow, columns: DialogueColumns, *, null_is_text: boo
     return _with_media(draft, listed or inline, "no_image", "one of its images is null")
 
 
+def _choices_in(cells: Mapping[str, Any], columns: DialogueColumns) -> list[str]:
+    values = (parse_nested(cell(cells, name)) for name in as_names(columns.choices))
+    found = (one for value in values for one in (value if isinstance(value, list) else [value]))
+    return [str(one).strip() for one in found if one not in (None, "")]
+
+
+def _with_choices(said: list[Any], choices: Sequence[str]) -> list[Any]:
+    """Append the choices to a question, and replace its answer, the last cell, by the text of that choice.
+
+    Raises:
+        ValueError: the answer is none of the choices.
+    """
+    if not choices:
+        return said
+    listed = "\n".join(f"{letter}. {text}" for letter, text in zip(cycle(ascii_uppercase), choices))
+    return [*said[:-1], listed, resolve_choice(said[-1], choices)]
+
+
+def _choose_inputs(cells: Mapping[str, Any], names: Sequence[str]) -> list[str]:
+    """Return the columns of an edit's inputs. Some rows may use `control`, and others `control_0`."""
+    empty = {name for name in names if _is_null(cell(cells, name))}
+    for plain in names:
+        numbered = {name for name in names if re.fullmatch(rf"{re.escape(plain)}[-_ ]?\d+", name)}
+        if numbered and numbered <= empty:
+            return [name for name in names if name not in numbered]
+        # Beside `image` and `image_2`, an empty `image` is a missing input and not another spelling.
+        if plain in empty and any(name.endswith(("0", "1")) for name in numbered):
+            return [name for name in names if name != plain]
+    return list(names)
+
+
 def _draft_edit(row: TableRow, columns: EditColumns) -> Draft:
     cells = row.cells
     instruction, problem = as_caption(cell(cells, columns.instruction))
@@ -144,7 +179,7 @@ def _draft_edit(row: TableRow, columns: EditColumns) -> Draft:
         as_label(cell(cells, one)) for one in (columns.subset, columns.task, columns.group)
     )
     draft = Draft(EditRecord(row.place, instruction=instruction, subset=subset or "", task=task, group=group))
-    names = list(as_names(columns.before))
+    names = _choose_inputs(cells, as_names(columns.before))
     # Tables with a column for each input leave the last columns empty in rows that have fewer inputs.
     while len(names) > 1 and _is_null(cell(cells, names[-1])):
         names.pop()

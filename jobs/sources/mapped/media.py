@@ -65,9 +65,8 @@ class Loader:
             return record
         try:
             if isinstance(record, TextRecord):
-                return replace(
-                    checked(record.source, record.text or "", self._max_bytes), subset=record.subset
-                )
+                found = checked(record.source, record.text or "", self._max_bytes)
+                return replace(found, subset=record.subset, split=record.split)
             if isinstance(record, VideoRecord):
                 return replace(record, video=self._locate_video(draft.media[0]))
             media = [downloads.get(one, one) if isinstance(one, str) else one for one in draft.media]

@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from functools import partial
-from itertools import chain, groupby
+from dataclasses import replace
+from itertools import groupby
 from operator import attrgetter
-from typing import cast
+from typing import Any, cast
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.git_lfs import refuse_pointers
+from nextscale.infra.splits import TEST
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import AnyRecord, describe_text
 from nextscale.jobs.sources.fetched import Link, iter_pictures
@@ -30,6 +31,7 @@ from nextscale.jobs.sources.mapped.media import Loader, find_files
 from nextscale.jobs.sources.mapped.rows import TableRow, first_rows, is_any_table, iter_table
 from nextscale.jobs.sources.names import PICTURES, VIDEOS
 from nextscale.jobs.sources.places import Root
+from nextscale.jobs.sources.selection.rows import RowSelector, reject_left_out
 from nextscale.jobs.sources.settings import (
     AnyTableSource,
     DialogueTableSource,
@@ -181,8 +183,14 @@ def _drafts(source: AnyTableSource, shard: Shard) -> Iterator[Draft]:
     if parquet_files([table]):
         count = min(count, count_rows(table) - shard.start)
     views = source.side_by_side if isinstance(source, ImageTableSource) else 1
-    draft = partial(draft_records, columns=source.columns, root=_folder(source), views=views)
-    return chain.from_iterable(map(draft, iter_table(table, shard.start, count, source.columns.names())))
+    selector = RowSelector(source, shard)
+    for row in iter_table(table, shard.start, count, source.columns.names()):
+        for draft in draft_records(row, source.columns, _folder(source), views):
+            # Rows are selected before their images are loaded or downloaded.
+            record = selector.select(replace(cast(Any, draft.record), cells=row.cells))
+            if record.split != TEST or _urls(draft):
+                record = reject_left_out(record)
+            yield Draft(record) if record.reason else replace(draft, record=record)
 
 
 def _load_with_downloads(

@@ -12,7 +12,7 @@ Cauldron. All four give the same turns, in which `<image>` marks the position of
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import pairwise
 from typing import Any
@@ -32,7 +32,10 @@ _ROLES: dict[str, Role] = {
     "model": "assistant",
 }
 _IMAGE_TYPES = ("image", "image_url", "input_image")
-_IMAGE_KEYS = ("image", "image_url", "url", "path")
+_IMAGE_KEYS = ("image", "image_url", "url", "path", "value")
+_OTHER_MEDIA = {"video": "video", "videos": "video", "audio": "sound", "audios": "sound"}
+_VERDICTS = ("label", "kto_tag")
+_LETTER = re.compile(r"\(?([A-Za-z])[).]?")
 _OTHER_MARK = re.compile(r"^<(?:video|audio)>|<(?:video|audio)>\Z")
 """The pattern for the mark of a video or a sound. Within a text, the same characters are an HTML tag."""
 
@@ -138,7 +141,7 @@ def parse_message(message: Any) -> tuple[Turn, list[Media | None]]:
     if message.get("tool_calls") or message.get("function_call"):
         raise ValueError("a message calls a tool")
     role = _ROLES[name.lower()]
-    if role == "assistant" and message.get("weight") == 0:
+    if role == "assistant" and 0 in (message.get("weight"), message.get("loss_weight")):
         raise ValueError("an answer has weight 0, but all answers would be trained on")
     content = message.get("content") or message.get("value") or ""
     text, images = "", list[Media | None]()
@@ -146,11 +149,38 @@ def parse_message(message: Any) -> tuple[Turn, list[Media | None]]:
         if isinstance(part, dict) and (part.get("type") in _IMAGE_TYPES or part.get("image")):
             images += as_media(next(filter(None, map(part.get, _IMAGE_KEYS)), None))
             text += f"{IMAGE_MARK}\n"
-        elif isinstance(piece := part.get("text") if isinstance(part, dict) else part, str):
+        elif isinstance(piece := _text_of(part), str):
             text += piece
         else:
             raise ValueError("a message with content other than text")
     return Turn(role, text), images
+
+
+def find_objection(cells: Mapping[str, Any]) -> str | None:
+    """Return why a dialogue must not be trained on, judging by the other columns of its row, or None."""
+    for name, noun in _OTHER_MEDIA.items():
+        if parse_nested(cells.get(name)):
+            return f"the dialogue is about a {noun}"
+    # Preference data marks a bad answer in this way, whereas a label of 0 may be a class.
+    if bad := next((name for name in _VERDICTS if str(cells.get(name)).lower() == "false"), None):
+        return f"its answer is marked as bad in {bad!r}"
+    return None
+
+
+def resolve_choice(answer: Any, choices: Sequence[str]) -> str:
+    """Return the text of a multiple-choice answer, which is a number from 0, a letter, or the text itself.
+
+    Raises:
+        ValueError: the answer is none of the choices.
+    """
+    said = (as_label(answer) or "").strip()
+    if said in choices and type(answer) is not int:
+        return said
+    letter = _LETTER.fullmatch(said)
+    number = int(said) if said.isdecimal() else ord(letter[1].upper()) - ord("A") if letter else len(choices)
+    if number >= len(choices):
+        raise ValueError(f"the answer {said!a:.40} is none of the {len(choices)} choices")
+    return choices[number]
 
 
 def is_message(entry: Any) -> bool:
@@ -161,6 +191,13 @@ def is_message(entry: Any) -> bool:
 def is_exchange(entry: Any) -> bool:
     """Return whether an entry of a dialogue holds both a question and its answer, as in The Cauldron."""
     return isinstance(entry, dict) and {"user", "assistant"} <= entry.keys()
+
+
+def _text_of(part: Any) -> Any:
+    """Return the text in a part of a message. LLaMA-Factory keeps it under `value`."""
+    if not isinstance(part, dict):
+        return part
+    return part.get("value") if part.get("type") == "text" and part.get("text") is None else part.get("text")
 
 
 def _is_pair(entry: Any) -> bool:

@@ -130,7 +130,7 @@ def _entry(element: Element, place: str, folder: str, subset: str) -> Entry:
 
 def _record(entry: Entry, images: Sequence[bytes], reason: str | None, detail: str | None) -> DialogueRecord:
     turns = entry.turns if isinstance(entry, DialogueEntry) and reason is None else ()
-    return DialogueRecord(entry.place, tuple(images), turns, entry.subset, reason, detail)
+    return DialogueRecord(entry.place, tuple(images), turns, entry.subset, reason, detail, cells=entry.cells)
 
 
 def _from_tars(

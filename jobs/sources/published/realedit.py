@@ -120,7 +120,7 @@ def _entries(source: RealEditSource, index: FileInfo, start: int) -> Iterator[En
     table, columns = _open(index)
     for row in table.rows():
         if row.number >= start:
-            entry = Entry(row.number, f"{index.uri}#{row.number:09d}", subset=subset)
+            entry = Entry(row.number, f"{index.uri}#{row.number:09d}", subset=subset, cells=row.cells)
             if row.problem:
                 yield replace(entry, reason="not_csv", detail=f"line {row.line}: {row.problem}")
             else:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from pathlib import PurePosixPath
 from typing import Any
@@ -50,6 +50,8 @@ class Entry:
     task: str | None = None
     reason: str | None = None
     detail: str | None = None
+    cells: Mapping[str, Any] | None = field(default=None, kw_only=True, compare=False)
+    """The columns of the edit's row, for the conditions of the source's `where`."""
 
 
 def by_path(uri: str, files: Iterable[FileInfo]) -> dict[str, FileInfo]:
@@ -179,6 +181,7 @@ def read_entries(
             task=entry.task,
             reason=reason,
             detail=detail,
+            cells=entry.cells,
         )
 
 
@@ -220,7 +223,8 @@ def json_entries(json: FileInfo, start: int, make: Callable[[Element, str], Entr
         try:
             for element in iter_elements(stream, start):
                 offset = element.offset
-                yield make(element, f"{json.uri}#{offset:012d}")
+                cells = element.value if isinstance(element.value, dict) else None
+                yield replace(make(element, f"{json.uri}#{offset:012d}"), cells=cells)
         except DamagedError as error:
             detail = f"{error.problem} at byte {error.offset}"
             yield Entry(offset, f"{json.uri}#{offset:012d} damaged", reason="not_json", detail=detail)

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.git_lfs import POINTER, pointer_error
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, UNREADABLE, Record, json_caption
-from nextscale.jobs.sources.layouts.caption_files import decode_caption
+from nextscale.jobs.sources.layouts.caption_files import decode_caption, holds_boxes
 from nextscale.jobs.sources.layouts.folder_listing import recognise
 from nextscale.jobs.sources.layouts.groups import Group, folder_of, groups_of
 from nextscale.jobs.sources.layouts.kohya import captions_in, is_kohya
@@ -54,18 +54,25 @@ def list_shards(
         UserError: a list is ambiguous, or does not match the settings.
     """
     listing = Listing()
+    listing.extend(cut_into_shards(source, recognise(source, files, kind, listing), full))
+    return listing
+
+
+def cut_into_shards(source: FolderSource, groups: Iterable[Group], full: float = math.inf) -> list[Shard]:
+    """Put groups of files into shards of about `shard_records` images, or of `full` bytes of them."""
+    shards: list[Shard] = []
     members: list[FileInfo] = []
     records = size = 0
-    for group in recognise(source, files, kind, listing):
+    for group in groups:
         if records and (records + len(group.media) > source.shard_records or size >= full):
-            listing.append(Shard(f"{len(listing):06d}", tuple(members), records))
+            shards.append(Shard(f"{len(shards):06d}", tuple(members), records))
             members, records, size = [], 0, 0
         members += sorted(group.media + group.captions + group.sidecars, key=lambda file: file.uri)
         records += len(group.media)
         size += sum(file.bytes for file in group.media)
     if members:
-        listing.append(Shard(f"{len(listing):06d}", tuple(members), records))
-    return listing
+        shards.append(Shard(f"{len(shards):06d}", tuple(members), records))
+    return shards
 
 
 def read(
@@ -174,6 +181,8 @@ def _with_caption(record: Record, file: FileInfo) -> Record:
     text, problem = decode_caption(data)
     if text is None:
         return replace(record, caption_problem=problem)
+    if holds_boxes(text):
+        return record
     first, *others = captions_in(text, is_kohya(folder_of(file)))
     if others:
         record = replace(

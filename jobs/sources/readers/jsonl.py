@@ -165,7 +165,9 @@ def _record(source: JsonlSource, place: str, line: bytes | None, max_bytes: int)
     caption, problem = (None, "caption_invalid") if replaced else json_caption(said.get(source.caption_key))
     root = storage.absolute(source.uri).rstrip("/")
     image, reason, detail = read_named(root, _folder(place.rpartition("#")[0]), path, max_bytes)
-    return Record(place, image, caption, problem, reason=reason, detail=detail, metadata=canonical(row))
+    return Record(
+        place, image, caption, problem, reason=reason, detail=detail, metadata=canonical(row), cells=said
+    )
 
 
 def _folder(uri: str) -> str:

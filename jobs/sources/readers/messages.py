@@ -11,6 +11,7 @@ from it.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
@@ -22,11 +23,13 @@ from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import ChatRecord, TextRecord, Turn
 from nextscale.jobs.sources.files import is_jsonl, why_damaged
 from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.mapped.turns import parse_message
+from nextscale.jobs.sources.mapped.cells import parse_nested
+from nextscale.jobs.sources.mapped.rows import parquet_row
+from nextscale.jobs.sources.mapped.turns import find_objection, parse_message
 from nextscale.jobs.sources.readers.texts import _SAMPLE_BYTES, _SAMPLE_LINES, _json_records, checked
 from nextscale.jobs.sources.settings import MessagesSource
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.tables import Column, Lost, iter_rows, parquet_files, read_schema
+from nextscale.jobs.sources.tabular.tables import Column, iter_rows, parquet_files, read_schema
 from nextscale.jobs.sources.text_files.json_lines import is_json, iter_lines
 from nextscale.jobs.sources.text_files.lines import packed_copies
 
@@ -34,6 +37,8 @@ WANTED = ".jsonl or .parquet files"
 
 MESSAGE_KEYS = ("messages", "conversations", "conversation")
 _SYSTEM_KEYS = ("system", "system_prompt")
+_IMAGE_KEYS = ("image", "images", "image_path", "image_paths", "image_url", "image_urls")
+_MEDIA_MARK = re.compile(r"^<(?:image|video|audio)>|<(?:image|video|audio)>\Z")
 
 
 def list_shards(source: MessagesSource, files: Sequence[FileInfo]) -> Listing:
@@ -63,17 +68,11 @@ def read(
         return
     names = schema.names if (schema := read_schema(file)) else []
     key = next((one for one in keys if one in names), keys[0])
-    columns = [Column(key), *(Column(name) for name in _SYSTEM_KEYS if name in names)]
-    for place, row in iter_rows(file.uri, columns, others=False, batch_rows=64):
-        if wanted is not None and place not in wanted:
-            continue
-        if isinstance(row, Lost):
-            yield TextRecord(place, reason="not_parquet", detail=row.problem)
-            continue
-        try:
-            yield record(place, {name: scalar.as_py() for name, scalar in row.items()})
-        except UnicodeDecodeError as error:
-            yield TextRecord(place, reason="not_utf8", detail=str(error)[:200])
+    for number, (place, scalars) in enumerate(iter_rows(file.uri, [Column(key)], batch_rows=64)):
+        if wanted is None or place in wanted:
+            row = parquet_row(number, place, scalars)
+            found = TextRecord(place, reason=row.reason, detail=row.detail)
+            yield found if row.reason else replace(record(place, row.cells), cells=row.cells)
 
 
 def _keys(source: MessagesSource) -> tuple[str, ...]:
@@ -103,6 +102,7 @@ def _parsed(text: str | bytes) -> Any:
 def _record(place: str, fields: Mapping[str, Any], keys: Sequence[str], max_bytes: int) -> TextRecord:
     try:
         turns = _turns(fields, keys)
+        _require_only_text(fields, turns)
     except ValueError as error:
         return TextRecord(place, reason="no_dialogue", detail=str(error))
     found = checked(place, "\n\n".join(turn.text for turn in turns), max_bytes)
@@ -140,6 +140,16 @@ def _turns(fields: Mapping[str, Any], keys: Sequence[str]) -> tuple[Turn, ...]:
     if "user" not in roles[: roles.index("assistant")]:
         raise ValueError("the assistant speaks before the user")
     return turns
+
+
+def _require_only_text(fields: Mapping[str, Any], turns: Sequence[Turn]) -> None:
+    """Raise a `ValueError` if the turns would lose an image, a video or a sound, or are marked as bad."""
+    if objection := find_objection(fields):
+        raise ValueError(objection)
+    if named := next((name for name in _IMAGE_KEYS if parse_nested(fields.get(name))), None):
+        raise ValueError(f"it has an image in {named!r}; the family understanding reads such dialogues")
+    if any(_MEDIA_MARK.search(turn.text.strip()) for turn in turns if turn.role == "user"):
+        raise ValueError("a question starts or ends with the mark of an image, a video or a sound")
 
 
 def _turn(message: Any) -> Turn:

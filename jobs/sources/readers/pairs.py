@@ -27,10 +27,11 @@ from nextscale.jobs.sources.layouts.lists import Lists
 from nextscale.jobs.sources.layouts.paths import Tree
 from nextscale.jobs.sources.layouts.sidecars import parse_sidecar
 from nextscale.jobs.sources.listings.changed_files import CHANGED_DETAIL, is_missing_file
-from nextscale.jobs.sources.listings.entries import facts_of
+from nextscale.jobs.sources.listings.entries import facts_of, is_lost_row
 from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.names import CAPTIONS, PICTURES, split
-from nextscale.jobs.sources.readers.edit_files import Entry, Files, by_path, leaves, read_entries
+from nextscale.jobs.sources.readers.edit_files import Entry, Files, by_path, leaves, read_entries, relative
+from nextscale.jobs.sources.selection.split_names import is_split
 from nextscale.jobs.sources.settings import FolderSource, PairsSource, as_names
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.survey.file_types import FileType, file_type
@@ -54,7 +55,7 @@ def list_shards(source: PairsSource, files: Sequence[FileInfo]) -> Listing:
     Raises:
         UserError: one of the two folders has no image, or a list is unusable; see `Lists.read`.
     """
-    known, listing = by_path(source.uri, files), Listing()
+    known, listing = _index_files(source, files), Listing()
     named = list(_by_name(source, known).values())
     for key, folder in (*(("inputs", one) for one in as_names(source.inputs)), ("outputs", source.outputs)):
         if not any(_images(paths, folder) for paths in named):
@@ -66,21 +67,63 @@ def list_shards(source: PairsSource, files: Sequence[FileInfo]) -> Listing:
     if _reads_metadata(source):
         lists = _read_lists(source, named, known, listing)
         groups = [list(map(lists.described, group)) for group in groups] + [[row] for row in lists.lost]
-    for start in range(0, len(groups), source.shard_records):
-        part = groups[start : start + source.shard_records]
-        listing.append(Shard(f"{len(listing):06d}", tuple(file for own in part for file in own), len(part)))
+    listing.extend(cut_into_shards(source, groups))
     return listing
+
+
+def cut_into_shards(source: PairsSource, edits: Sequence[Sequence[FileInfo]]) -> list[Shard]:
+    """Put the files of each edit into shards of `shard_records` edits."""
+    parts = (edits[n : n + source.shard_records] for n in range(0, len(edits), source.shard_records))
+    return [
+        Shard(f"{number:06d}", tuple(file for own in part for file in own), len(part))
+        for number, part in enumerate(parts)
+    ]
+
+
+def group_files(source: PairsSource, shard: Shard) -> list[list[FileInfo]]:
+    """Return the files of each edit of a shard. This is the inverse of `cut_into_shards`."""
+    known = _index_files(source, [file for file in shard.files if not is_lost_row(file)])
+    edits = [[known[path] for path in paths] for paths in _by_name(source, known).values()]
+    return edits + [[file] for file in shard.files if is_lost_row(file)]
+
+
+def find_output(source: PairsSource, edit: Sequence[FileInfo]) -> FileInfo:
+    """Return the file after which an edit is named: its output, or its first image if it has no output."""
+    images = [file for file in edit if _is_image(file.uri)] or edit
+    root = storage.absolute(source.uri).rstrip("/")
+    return next((file for file in images if f"/{source.outputs}/" in file.uri[len(root) :]), images[0])
 
 
 def read(
     source: PairsSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[EditRecord]:
     """Yield the edit records of a shard, each with its images and its instruction."""
-    known = by_path(source.uri, (file for file in shard.files if "reason" not in facts_of(file)))
-    entries = [_entry(source, paths, known) for paths in _by_name(source, known).values()]
+    known = _index_files(source, [file for file in shard.files if "reason" not in facts_of(file)])
+    entries = [
+        replace(entry, pictures=tuple(str(relative(source.uri, known[path])) for path in entry.pictures))
+        for entry in (_entry(source, paths, known) for paths in _by_name(source, known).values())
+    ]
     lost = ((file.uri, facts_of(file)) for file in shard.files if "reason" in facts_of(file))
     entries += (Entry(0, uri, reason=facts["reason"], detail=facts["detail"]) for uri, facts in lost)
     yield from read_entries(source.uri, shard, entries, max_bytes, wanted)
+
+
+def _index_files(source: PairsSource, files: Sequence[FileInfo]) -> Files:
+    """Return files by their path below the source. `train/target/1.png` gets the path `target/train/1.png`.
+
+    A dataset with both folders in each split is then read like one with the splits in both folders.
+    """
+    folders, known = (source.outputs, *as_names(source.inputs)), by_path(source.uri, files)
+    starts = tuple(f"{folder}/" for folder in folders)
+    if any(path.startswith(starts) for path in known):
+        return known
+
+    def move_split(path: str) -> str:
+        first, _, rest = path.partition("/")
+        start = next((one for one in starts if rest.startswith(one)), None) if is_split(first) else None
+        return f"{start}{first}/{rest.removeprefix(start)}" if start else path
+
+    return {move_split(path): file for path, file in known.items()}
 
 
 def _by_name(source: PairsSource, known: Files) -> dict[str, list[str]]:
@@ -165,7 +208,9 @@ def _entry(source: PairsSource, paths: Sequence[str], known: Files) -> Entry:
     number = partial(_input_number, outputs=after)
     inputs = {folder: sorted(_images(paths, folder), key=number) for folder in as_names(source.inputs)}
     before = [path for own in inputs.values() for path in own]
-    entry = Entry(0, known[(after or before)[0]].uri, (*before, *after), source.instruction)
+    rows = (json.loads(facts_of(known[path]).get("metadata") or "{}") for path in (*after, *before))
+    place, cells = known[(after or before)[0]].uri, next(filter(None, rows), None)
+    entry = Entry(0, place, (*before, *after), source.instruction, cells=cells)
     if not after:
         return replace(entry, reason="no_output", detail=f"{source.outputs}/ has no image of this name")
     for folder, own in inputs.items():
@@ -221,4 +266,5 @@ def _read_instruction(source: PairsSource, path: str, file: FileInfo) -> dict[st
         return {"reason": "not_json", "detail": f"{path} is not a JSON object"}
     keys = [source.caption_key] if source.caption_key else _SIDECAR_KEYS
     texts = (json_caption(values.get(key))[0] for key in keys)
-    return {"instruction": next(filter(None, texts), None), "task": json_caption(values.get("task"))[0]}
+    task = json_caption(values.get("task"))[0]
+    return {"instruction": next(filter(None, texts), None), "task": task, "cells": values}

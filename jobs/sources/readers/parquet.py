@@ -29,20 +29,22 @@ import pyarrow as pa
 from nextscale.infra import storage
 from nextscale.infra.manifest import digest
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import AnyRecord, DialogueRecord, Record, TextRecord
+from nextscale.jobs.sources import AnyRecord, Record
 from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.mapped.drafts import draft_dialogue
+from nextscale.jobs.sources.mapped.drafts import draft_dialogue, draft_records
 from nextscale.jobs.sources.mapped.media import Loader
-from nextscale.jobs.sources.mapped.rows import parquet_row
+from nextscale.jobs.sources.mapped.rows import TableRow, parquet_row
 from nextscale.jobs.sources.names import PICTURES, split
 from nextscale.jobs.sources.published import llava_json
 from nextscale.jobs.sources.readers.jsonl import read_named
-from nextscale.jobs.sources.readers.texts import checked
+from nextscale.jobs.sources.selection.rows import RowSelector
 from nextscale.jobs.sources.settings import (
+    Columns,
     CommonCatalogSource,
     LlavaOneVisionSource,
     MegaMathSource,
     ParquetSource,
+    TextColumns,
     TripletParquetSource,
 )
 from nextscale.jobs.sources.shards import NAMES_FILES, Shard
@@ -66,12 +68,16 @@ from nextscale.jobs.sources.tabular.values import (
     metadata_json,
     picture_bytes,
     text,
-    text_bytes,
 )
 
 WANTED = ".parquet files"
 
 _IMAGE_NAMES = ("image", "img", "jpg", "jpeg", "png", "webp", "imagebytes", "bytes")
+
+_MAPPINGS: dict[type, Columns] = {
+    LlavaOneVisionSource: llava_json.COLUMNS,
+    MegaMathSource: TextColumns(text="text"),
+}
 
 AnyTable = ParquetSource | CommonCatalogSource | LlavaOneVisionSource | MegaMathSource
 
@@ -117,16 +123,16 @@ def read(
         shard.files[0].uri,
         columns,
         count=shard.records if counted else None,
-        others=not isinstance(source, MegaMathSource),
+        others=not isinstance(source, MegaMathSource)
+        or RowSelector(source, shard).needs_cells
+        or bool(source.splits),
         batch_rows=64 if isinstance(source, MegaMathSource) else 16,
     )
     for place, row in rows:
         if wanted is not None and place not in wanted:
             continue
-        if isinstance(source, MegaMathSource):
-            yield _text(place, row, max_bytes)
-        elif isinstance(source, LlavaOneVisionSource):
-            yield _dialogue(source.uri, place, row, max_bytes)
+        if isinstance(source, MegaMathSource | LlavaOneVisionSource):
+            yield _map_row(source, parquet_row(0, place, row), max_bytes)
         else:
             yield _picture(source.uri, place, row, max_bytes, columns, keep_caption=counted)
 
@@ -270,20 +276,10 @@ def _with_images(
             )
 
 
-def _dialogue(uri: str, place: str, scalars: Row | Lost, max_bytes: int) -> AnyRecord:
-    row = parquet_row(0, place, scalars)
-    if row.reason:
-        return DialogueRecord(place, reason=row.reason, detail=row.detail)
-    return Loader(uri, (), max_bytes).load(draft_dialogue(row, llava_json.COLUMNS, null_is_text=True))
-
-
-def _text(place: str, row: Row | Lost, max_bytes: int) -> TextRecord:
-    if isinstance(row, Lost):
-        return TextRecord(place, reason="not_parquet", detail=row.problem)
-    data = text_bytes(row["text"])
-    if data is None:
-        return TextRecord(place, reason="no_text", detail="the row has no text")
-    try:
-        return checked(place, data.decode(), max_bytes)
-    except UnicodeDecodeError as error:
-        return TextRecord(place, reason="not_utf8", detail=str(error)[:200])
+def _map_row(source: LlavaOneVisionSource | MegaMathSource, row: TableRow, max_bytes: int) -> AnyRecord:
+    """Build the record of a row as `kind: table` would with the dataset's mapping of columns."""
+    if isinstance(source, MegaMathSource) or row.reason:
+        (draft,) = draft_records(row, _MAPPINGS[type(source)], "")
+    else:
+        draft = draft_dialogue(row, llava_json.COLUMNS, null_is_text=True)
+    return replace(Loader(source.uri, (), max_bytes).load(draft), cells=row.cells)

@@ -42,7 +42,9 @@ def list_shards(source: PluginSource, _files: Sequence[FileInfo]) -> list[Shard]
 
 def as_table(family: str, records: Sequence[AnyRecord]) -> pa.Table:
     """Convert records to the Arrow table in which they are stored, with one column per field."""
-    columns = [(one.name, _TYPES.get(one.name, pa.string())) for one in fields(RECORD_TYPES[family])]
+    unused = {"cells"} if any(record.split for record in records) else {"cells", "split"}
+    names = [one.name for one in fields(RECORD_TYPES[family]) if one.name not in unused]
+    columns = [(name, _TYPES.get(name, pa.string())) for name in names]
     return pa.Table.from_pylist(list(map(asdict, records)), pa.schema(columns, {_FAMILY: family}))
 
 

@@ -14,11 +14,13 @@ from typing import Any
 
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.plugins.return_values import BadValueError, describe_value, text
+from nextscale.infra.splits import SPLIT, TRAIN
 from nextscale.jobs.sources import (
     RECORD_TYPES,
     AnyRecord,
     Turn,
 )
+from nextscale.jobs.sources.selection.split_names import find_keyword
 
 _FIELDS = {"name": "source", "before": "inputs", "after": "output"}
 
@@ -33,9 +35,9 @@ def as_record(family: str, value: Any) -> AnyRecord:
     if not isinstance(value, Mapping):
         raise BadValueError(f"{describe_value(value)}, not a dictionary with {needed[0]!r}")
     given = {key: one for key, one in value.items() if one is not None}
-    if unknown := [key for key in given if key not in ("name", *needed, *optional)]:
+    if unknown := [key for key in given if key not in ("name", *needed, *optional, SPLIT)]:
         raise BadValueError(
-            f"the key {describe_value(unknown[0])}; keys are {', '.join([*needed, 'name', *optional])}"
+            f"the key {describe_value(unknown[0])}; keys are {', '.join([*needed, 'name', *optional, SPLIT])}"
         )
     if missing := [key for key in needed if key not in given]:
         raise BadValueError(f"a dictionary without {missing[0]!r}")
@@ -96,6 +98,13 @@ def _turns(values: Any) -> tuple[Turn, ...]:
     return tuple(Turn("assistant" if n % 2 else "user", text(one)) for n, one in enumerate(values))
 
 
+def _split(value: Any) -> str | None:
+    """Return a record's `split`. Training data gets none, as the plug-in may yield no validation data."""
+    if (split := find_keyword(text(value))) is None:
+        raise BadValueError(f"the split {describe_value(value)}, not train, validation or test")
+    return None if split == TRAIN else split
+
+
 def _label(value: Any) -> str:
     return str(value) if isinstance(value, int | os.PathLike) else text(value)
 
@@ -107,4 +116,5 @@ _CONVERT: dict[str, Callable[[Any], Any]] = {
     **dict.fromkeys(("name", "group", "subset"), _label),
     **dict.fromkeys(("caption", "instruction", "task", "text"), text),
     "turns": _turns,
+    SPLIT: _split,
 }

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import lru_cache, partial
 from itertools import islice
 from typing import Any
@@ -101,7 +102,8 @@ def _of_line(place: str, line: bytes | None, record: _OfFields, max_bytes: int) 
         value: Any = json.loads(line)
     except (ValueError, RecursionError) as error:
         return TextRecord(place, reason="not_json", detail=one_line(error))
-    return record(place, value if isinstance(value, dict) else {})
+    fields = value if isinstance(value, dict) else {}
+    return replace(record(place, fields), cells=fields)
 
 
 def _record(place: str, fields: Mapping[str, Any], key: str, max_bytes: int) -> TextRecord:

@@ -29,7 +29,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record, json_caption
-from nextscale.jobs.sources.layouts.caption_files import decode_caption, named_after
+from nextscale.jobs.sources.layouts.caption_files import decode_caption, holds_boxes, named_after
 from nextscale.jobs.sources.layouts.sidecars import parse_sidecar
 from nextscale.jobs.sources.layouts.tar_links import MAX_HELD_BYTES, Links
 from nextscale.jobs.sources.layouts.tars import is_tar, iter_headers, open_tar
@@ -233,7 +233,7 @@ def _caption(member: _Member | None, caption_key: str) -> tuple[str | None, str 
         return None, "caption_invalid"
     text, problem = decode_caption(member.data)
     if text is None or member.ending != "json":
-        return text, problem
+        return None if text and holds_boxes(text) else text, problem
     try:
         return json_caption(json.loads(text).get(caption_key))
     except (ValueError, AttributeError, RecursionError):

@@ -11,8 +11,9 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources.selection.split_names import is_split
 from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
-from nextscale.jobs.sources.survey.folder_roles import is_credits, is_split, names_medium
+from nextscale.jobs.sources.survey.folder_roles import is_credits, names_medium
 from nextscale.jobs.sources.survey.members import (
     Member,
     Subfolders,

@@ -24,7 +24,7 @@ from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES
 from nextscale.jobs.sources.files import why_damaged
 from nextscale.jobs.sources.layouts.tars import iter_headers, open_tar
-from nextscale.jobs.sources.mapped.cells import IMAGE_START, as_media
+from nextscale.jobs.sources.mapped.cells import IMAGE_START, as_media, has_column
 from nextscale.jobs.sources.readers.messages import MESSAGE_KEYS
 from nextscale.jobs.sources.settings import as_names
 from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
@@ -61,6 +61,8 @@ class Contents:
     fix: str = ""
     others: tuple[Contents, ...] = field(default=(), compare=False)
     """The other plausible ways to read the same files."""
+    is_certain: bool = field(default=True, compare=False)
+    """Whether the roles of the columns or folders are known, rather than guessed from their names."""
 
 
 UNKNOWN = Contents("")
@@ -269,9 +271,13 @@ def _of_readings(readings: Sequence[Reading], rows: Rows) -> Contents:
     """Describe a table that a source of `kind: table` reads in each of the given ways, the best first."""
     first = with_fetch(readings[0], rows)
     settings = (("columns", dict(first.columns)), *first.settings.items())
+    if first.where and all(any(has_column(row, name) for row in rows) for name in first.where):
+        settings += (("where", dict(first.where)),)
     others = tuple(_of_readings([one], rows) for one in readings[1:])
     names_files = first.family != "text" and "fetch" not in first.settings
-    return Contents(first.holds, first.family, "table", settings, names_files, others=others)
+    return Contents(
+        first.holds, first.family, "table", settings, names_files, others=others, is_certain=first.is_certain
+    )
 
 
 def _is_llava(rows: Rows, readings: Sequence[Reading]) -> bool:
@@ -301,7 +307,7 @@ def _of_other_rows(type_: FileType, rows: Rows) -> Contents:
 def _are_chats(rows: Rows) -> bool:
     """Return whether rows are text-only chats: they have lists of messages, and none refers to an image."""
     chats = [row[key] for row in rows for key in MESSAGE_KEYS if isinstance(row.get(key), list)]
-    has_media = any(name in ("image", "images", "video") for name in columns_of(rows))
+    has_media = any(name in ("image", "images", "video", "videos", "audios") for name in columns_of(rows))
     return bool(chats) and not has_media and "image>" not in str(chats)
 
 

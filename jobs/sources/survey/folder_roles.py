@@ -25,7 +25,6 @@ _MIN_NUMBERED = 20
 _SUBJECTS = re.compile(r"subjects?|dreambooth|booth|identit(y|ies)|individuals?")
 _PHOTOS = re.compile(r"photo(graph)?s?|images?|imgs?|pictures?|pics|t2i|class(es)?|categories")
 _VIDEOS = re.compile(r"videos?|vids|clips?|movies?|films?|footage")
-_SPLIT = re.compile(r"train(ing)?|test(ing)?|val(id|idation)?|dev|eval")
 _CREDITS = re.compile(r"credits?|attributions?|authors|licen[cs]es?|copyrights?|sources")
 _COMPANIONS = re.compile(
     r"annotations?|labels?|captions?|meta(data)?|subtitles?|transcripts?|masks?|thumb(nail)?s?|previews?|"
@@ -62,12 +61,6 @@ def guess_image_role(folder: str, images: Sequence[FileInfo]) -> ImageRole:
         is_even = all(2 <= one <= _MAX_SUBJECT_PHOTOS and "/" not in album for album, one in albums.items())
         return ImageRole("subject", reason, is_clear=is_even)
     return ImageRole("t2i", reason, is_clear=size >= _MIN_CLASS_PHOTOS)
-
-
-def is_split(name: str) -> bool:
-    """Return whether a folder's name, such as `train` or `val2017`, only denotes a split of a dataset."""
-    words = [word for word in _split_words(name) if word not in ("set", "split", "data")]
-    return len(words) == 1 and _SPLIT.fullmatch(words[0]) is not None
 
 
 def names_medium(name: str) -> bool:

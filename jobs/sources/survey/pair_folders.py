@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from nextscale.jobs.sources.readers.pairs import NUMBERED
+from nextscale.jobs.sources.selection.split_names import is_split
 from nextscale.jobs.sources.survey.roles import AFTER, AUXILIARY, BEFORE
 
 _DEPTH = 3
@@ -35,7 +36,15 @@ def find_pair_folders(paths: Iterable[str]) -> PairFolders | None:
             parent = "".join(f"{part}/" for part in parts[:depth])
             names[parent][parts[depth]].add("/".join(parts[depth + 1 :]))
     found = [one for parent, folders in names.items() for one in _pair_siblings(parent, folders)]
-    return max(found, key=lambda one: (one[0].is_clear, one[1]))[0] if found else None
+    if not found:
+        return None
+    best = max(found, key=lambda one: (one[0].is_clear, one[1]))[0]
+    # `kind: pairs` finds both folders in every split.
+    split = best.outputs.partition("/")[0] + "/"
+    if not is_split(split[:-1]) or not best.outputs.startswith(split):
+        return best
+    inputs = tuple(one.removeprefix(split) for one in best.inputs)
+    return PairFolders(inputs, best.outputs.removeprefix(split), best.is_clear)
 
 
 def _pair_siblings(parent: str, folders: dict[str, set[str]]) -> Iterator[tuple[PairFolders, int]]:

@@ -28,6 +28,10 @@ class Reading:
     """The other settings that the source needs."""
     marks: tuple[str, ...] = ()
     """The columns that identify a dataset, besides those that have a role."""
+    where: Mapping[str, Any] = field(default_factory=dict, hash=False)
+    """The publisher's own rule for the rows to use. It is proposed if the table has its columns."""
+    is_certain: bool = True
+    """Whether the columns identify a dataset whose roles are documented. Otherwise the roles are a guess."""
 
     @property
     def names(self) -> list[str]:
@@ -61,6 +65,22 @@ PRESETS = (
         "edit",
         {"before": "src_img", "after": "edited_img", "instruction": "edited_prompt_list", "subset": "task"},
     ),
+    # Other datasets may well use these plain names with the opposite meaning.
+    *(
+        Reading(
+            "edits of DiffSynth",
+            "edit",
+            {"before": before, "after": "image", "instruction": "prompt"},
+            is_certain=False,
+        )
+        for before in ("edit_image", "kontext_images")
+    ),
+    Reading(
+        "spans of Panda-70M",
+        "video",
+        {"video": "videoID", "caption": "caption", "start": "timestamp"},
+        marks=("matching_score",),
+    ),
     Reading(
         "subjects of Subjects200K",
         "subject",
@@ -70,6 +90,10 @@ PRESETS = (
             "subject": "description.item",
         },
         {"side_by_side": 2, "margin": 8},
+        where={
+            f"quality_assessment.{rating}": {"min": 5}
+            for rating in ("compositeStructure", "objectConsistency", "imageQuality")
+        },
     ),
     Reading(
         "dialogues of The Cauldron",

@@ -9,9 +9,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, groupby, islice, zip_longest
 from operator import attrgetter
-from typing import Any, cast
+from typing import cast
 
 from nextscale.infra import storage
+from nextscale.infra.splits import OTHER, TEST
 from nextscale.jobs.media.images import DecodeError, decode_reduced
 from nextscale.jobs.sources import (
     UNREADABLE,
@@ -24,10 +25,12 @@ from nextscale.jobs.sources import (
     describe_text,
 )
 from nextscale.jobs.sources.fetched import Link
+from nextscale.jobs.sources.listings.entries import facts_of
 from nextscale.jobs.sources.mapped.turns import validate_turns
 from nextscale.jobs.sources.names import CAPTIONS, split
 from nextscale.jobs.sources.places import Root
-from nextscale.jobs.sources.settings import ImageTableSource, UrlSource, fetch_of
+from nextscale.jobs.sources.read import read_located, read_located_links
+from nextscale.jobs.sources.settings import ImageTableSource, OneSource, UrlSource, fetch_of
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.survey.file_types import format_count
 from nextscale.jobs.sources.survey.setting import Setting
@@ -84,13 +87,16 @@ def preview(setting: Setting, shards: Sequence[Shard]) -> Preview:
         UserError: the reader refuses a file, or the storage fails.
     """
     is_remote = storage.is_remote(setting.root.folder)
+    total = shards
+    # Examples should come from the data that is used.
+    shards = [one for one in shards if facts_of(one.files[0]).get("split") not in (TEST, OTHER)] or shards
     chosen = shards[:1] if is_remote else shards[:: math.ceil(len(shards) / EXAMPLES)]
     each = (_REMOTE_SAMPLE if is_remote else _SAMPLE) // len(chosen)
     samples = [_sample(setting, shard, each) for shard in chosen]
     seen = [one for one in chain.from_iterable(zip_longest(*samples)) if one is not None]
-    is_all = len(chosen) == len(shards) and all(len(sample) < each for sample in samples)
+    is_all = len(chosen) == len(total) and all(len(sample) < each for sample in samples)
     return Preview(
-        records=len(seen) if is_all else _count(setting, shards),
+        records=len(seen) if is_all else _count(setting, total),
         sampled=len(seen),
         captioned=sum(bool(one.example.caption) for one in seen),
         problems=dict(Counter(one.reason for one in seen if one.reason).most_common()),
@@ -112,12 +118,12 @@ def _count(setting: Setting, shards: Sequence[Shard]) -> int | None:
 
 
 def _sample(setting: Setting, shard: Shard, most: int) -> list[_SampledRecord]:
-    source, reader = setting.source, setting.reader
+    source = cast(OneSource, setting.source)
     records: Iterator[AnyRecord | Link] = (
         # A record with several URLs is shown with its first.
-        (next(own) for _, own in groupby(cast(Any, reader).links(source, shard), attrgetter("source")))
+        (next(own) for _, own in groupby(read_located_links(source, shard), attrgetter("source")))
         if fetch_of(source)
-        else reader.read(source, shard, _MAX_BYTES, None)
+        else read_located(source, shard, _MAX_BYTES, None)
     )
     # Only the records that may become examples are decoded.
     return [

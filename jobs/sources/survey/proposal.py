@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import glob
 import os
 import posixpath
+import re
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from statistics import median
 from typing import Any
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources.selection.cards import CARD, choose_configs, read_configs
 from nextscale.jobs.sources.settings import Listed
 from nextscale.jobs.sources.survey.contents import IMAGES, PATHS, UNKNOWN_COLUMNS, Contents
 from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
@@ -25,6 +30,9 @@ _INDIVIDUALS = Contents(
     "folder",
     (("one_subject_per_folder", True),),
 )
+
+_HUB_NAME = re.compile(r"\w[\w.-]*/\w[\w.-]*(@[\w./%-]+)?", re.ASCII)
+_MAX_PATTERNS = 20
 
 _MAX_PHOTOS = 100
 """The largest median number of images per folder that suggests individuals rather than categories."""
@@ -49,38 +57,45 @@ class Proposal:
     """The other plausible ways to read the files of `found`."""
 
 
-def propose(uri: str, family: str | None = None, kind: str | None = None) -> Proposal:
+def propose(
+    uri: str, family: str | None = None, kind: str | None = None, config: str | None = None
+) -> Proposal:
     """Propose a source for the most important data at a URI, optionally restricted to a family and kind.
 
     Args:
-        uri: a folder, one of its files, or a brace pattern of tars.
+        uri: a folder, one of its files, a brace pattern of tars, or the name of a dataset on the Hub.
         family: the required family, such as `t2i`.
         kind: the required kind of source, such as `folder`. It is proposed even if no data of that kind is
             recognised.
+        config: the configuration of the dataset card to read. Default: the card's default, or else its first.
 
     Raises:
         UserError: the URI holds nothing that a source can read, or cannot be reached.
     """
+    uri = _pin(uri)
     place = storage.absolute(uri).rstrip("/") or "/"
     folder = _folder_of(place)
     tree = list_tree(folder)
     if folder == place and (snapshot := hub_snapshot(folder, tree)):
-        return propose(snapshot, family, kind)
-    return _propose(uri, folder, tree, family, kind)
+        return propose(snapshot, family, kind, config)
+    return _propose(uri, folder, tree, family, kind, config)
 
 
 def propose_for_tree(folder: str, tree: Tree) -> Proposal:
     """Propose a source like `propose`, for an absolute folder whose files have been listed already."""
     snapshot = hub_snapshot(folder, tree)
-    return propose(snapshot) if snapshot else _propose(folder, folder, tree, None, None)
+    return propose(snapshot) if snapshot else _propose(folder, folder, tree, None, None, None)
 
 
-def _propose(uri: str, folder: str, tree: Tree, family: str | None, kind: str | None) -> Proposal:
+def _propose(
+    uri: str, folder: str, tree: Tree, family: str | None, kind: str | None, config: str | None
+) -> Proposal:
     place = storage.absolute(uri).rstrip("/") or "/"
     named = [file for file in tree.files if file.uri == place]
     if folder != place and not named:  # The URI is a brace pattern of tars.
         named = [file for file in tree.files if file_type(file.uri) is FileType.TAR]
-    finds = recognise(folder, named or tree.files)
+    config, files = (None, named) if named else _choose_config(folder, tree, config)
+    finds = recognise(folder, files, every_table=True)
     if named and finds and (finds[0].contents == PATHS or finds[0].type in MEDIA):
         # Path lists, images and videos are read together with the files beside them.
         finds = recognise(folder, tree.files)
@@ -97,6 +112,10 @@ def _propose(uri: str, folder: str, tree: Tree, family: str | None, kind: str | 
     if settings["kind"] == "webdataset" and folder != place:
         settings |= {"uri": folder, "tars": place.removeprefix(folder).lstrip("/")}
     others = [find for find in finds if not found or find.files is not found.files]
+    if config is not None:
+        settings |= {"uri": folder, "config": config}
+    if found and not named:
+        settings |= _leave_out_others(found, others, settings["uri"])
     alternatives = [one for one in readings if one is not found]
     # Only the user knows whether a folder shows one individual, so this reading is never the proposal.
     if found and found.contents == IMAGES and (family == "subject" or _has_albums(found)):
@@ -104,6 +123,41 @@ def _propose(uri: str, folder: str, tree: Tree, family: str | None, kind: str | 
     chosen = family or (found and found.contents.family) or _family_of(str(kind))
     is_file = folder != place and "tars" not in settings
     return Proposal(chosen, settings, found, others, folder, tree, is_file, alternatives)
+
+
+def _pin(uri: str) -> str:
+    """Return the pinned URI of a dataset on the Hub, given its URI or its name. Other URIs are unchanged."""
+    if not _HUB_NAME.fullmatch(uri) or os.path.lexists(uri.partition("/")[0]):
+        return storage.pin(uri)
+    try:
+        return storage.pin(f"hf://datasets/{uri}")
+    except UserError as error:
+        raise UserError(
+            f"no such folder, and on the Hugging Face Hub: {error.what}", uri, error.fix
+        ) from error
+
+
+def _choose_config(folder: str, tree: Tree, name: str | None) -> tuple[str | None, list[FileInfo]]:
+    """Return the configuration of the dataset card to propose, and the files that are in no other."""
+    configs = next((read_configs(file) for file in tree.files if file.uri == f"{folder}/{CARD}"), ())
+    if name is None and len(configs) < (1 if folder.startswith("hf://") else 2):
+        return None, tree.files
+    chosen = choose_configs(configs, name, "config")[0]
+
+    def is_kept(path: str) -> bool:
+        return chosen.has(path) or not any(one.has(path) for one in configs)
+
+    return chosen.name, [file for file in tree.files if is_kept(file.uri[len(folder) + 1 :])]
+
+
+def _leave_out_others(found: Find, others: Sequence[Find], folder: str) -> dict[str, Any]:
+    """Return the setting that keeps a source from reading tables of its file type that hold other data."""
+    alike = (find for find in others if find.type is found.type and find.contents.family)
+    theirs = [file for find in alike for file in find.files if file.uri.startswith(f"{folder}/")]
+    key, files = ("include", found.files) if len(found.files) <= len(theirs) else ("exclude", theirs)
+    if not 0 < len(files) <= _MAX_PATTERNS or found.contents.kind in ("folder", "pairs", "uniworld"):
+        return {}
+    return {key: [glob.escape(file.uri[len(folder) + 1 :]) for file in files]}
 
 
 def _choose(finds: list[Find], family: str | None, kind: str | None) -> tuple[Find | None, list[Find]]:

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources.names import split
@@ -29,6 +30,10 @@ _OPENED = 8
 
 Every other file is assumed to be like the last opened file before it.
 """
+
+_MAX_TABLES = 5000
+"""The number of tables of one type above which even `inspect` opens only that many."""
+_TABLES = (FileType.PARQUET, FileType.JSON, FileType.CSV)
 
 FEW = 3
 """The largest number of images, or of text files, that is too small to be taken for a dataset.
@@ -76,13 +81,13 @@ class Find:
         return {"kind": self.contents.kind, "uri": self.folder, **dict(self.contents.columns)}
 
 
-def recognise(root: str, files: Iterable[FileInfo]) -> list[Find]:
+def recognise(root: str, files: Iterable[FileInfo], *, every_table: bool = False) -> list[Find]:
     """Group the files below a folder by type and content, and return these finds, most important first.
 
-    Files that are not data are left out.
+    Files that are not data are left out. With `every_table`, each table is opened, not only a sample.
     """
     by_type = _by_type(files)
-    finds = [find for type_, same in by_type.items() for find in _finds(root, type_, same)]
+    finds = [find for type_, same in by_type.items() for find in _finds(root, type_, same, every_table)]
     if any(find.type in MEDIA or find.type is FileType.ZIP for find in finds):
         # A `folder` source reads path lists together with the images.
         listed = [other for find in finds if find.contents == PATHS for other in find.contents.others]
@@ -107,7 +112,13 @@ def _with_layouts(root: str, find: Find, listed: Sequence[Contents]) -> Find:
     paths = (file.uri.removeprefix(f"{root}/") for file in find.files)
     if find.type is FileType.IMAGE and (pair := find_pair_folders(paths)):
         folders = (("inputs", pair.inputs if pair.inputs[1:] else pair.inputs[0]), ("outputs", pair.outputs))
-        edits = Contents(f"edits in {'/, '.join(pair.inputs)}/ and {pair.outputs}/", "edit", "pairs", folders)
+        edits = Contents(
+            f"edits in {'/, '.join(pair.inputs)}/ and {pair.outputs}/",
+            "edit",
+            "pairs",
+            folders,
+            is_certain=False,
+        )
         if pair.is_clear:
             return replace(find, contents=replace(edits, others=(find.contents, *others)))
         others += (edits,)
@@ -141,15 +152,16 @@ def _by_type(files: Iterable[FileInfo]) -> dict[FileType, list[FileInfo]]:
     return by_type
 
 
-def _finds(root: str, type_: FileType, files: list[FileInfo]) -> Iterator[Find]:
+def _finds(root: str, type_: FileType, files: list[FileInfo], every_table: bool) -> Iterator[Find]:
     """Group files of one type by the kind of data that they hold, and yield each group as a `Find`.
 
-    Only a sample of the files is opened.
+    Unless `every_table` applies, only a sample of the files is opened.
     """
-    step = math.ceil(len(files) / _OPENED)
+    step = math.ceil(len(files) / (_MAX_TABLES if every_table and type_ in _TABLES else _OPENED))
+    found = storage._concurrently(_contents, files[::step], root)
     groups: dict[Contents, list[FileInfo]] = defaultdict(list)
-    for start in range(0, len(files), step):
-        groups[_contents(files[start])] += files[start : start + step]
+    for start, contents in zip(range(0, len(files), step), found, strict=True):
+        groups[contents] += files[start : start + step]
     if groups.pop(UNKNOWN, None) and not groups and type_ is FileType.TEXT and len(files) > FEW:
         groups[LONE_TEXTS] = files
     # Damaged files join the largest group: they say nothing about the format, and that group's reader will

@@ -50,6 +50,7 @@ OTHER_BYTES = re.compile(
 _SPANS = re.compile(r"clips|spans|segments|timestamp", re.IGNORECASE)
 _MEDIA_ROLES = ("image", "images", "before", "after", "turns")
 _QUESTIONS, _ANSWERS = ("question", "query"), ("answer", "answers", "response")
+_CHOSEN = ("correct_choice_idx", "answer_idx", "answer_index", "correct_answer", "label")
 _PROMPT_AND_COMPLETION = ("prompt", "completion")
 
 
@@ -82,6 +83,8 @@ def _guess_dialogue(rows: Rows, images: list[str]) -> Reading | None:
     history = _called(rows, ["history"])
     listed = [name for name in columns_of(rows) if name not in history and _mostly(_is_dialogue, rows, name)]
     questions, answers = _called(rows, _QUESTIONS), _called(rows, _ANSWERS)
+    choices = _find_choice_columns(rows)
+    answers += _called(rows, _CHOSEN) if choices else []
     if listed:
         said = [row.get(listed[0]) for row in rows]
         if not (images or IMAGE_MARK in str(said) or any(IMAGE_MARK in str(_parse(one)[0]) for one in said)):
@@ -97,8 +100,21 @@ def _guess_dialogue(rows: Rows, images: list[str]) -> Reading | None:
         return None
     columns: dict[str, Names] = {"turns": _as_setting(turns)}
     columns |= {"images": _as_setting(images)} if images else {}
+    columns |= {"choices": _as_setting(choices)} if choices and not listed else {}
     optional = {"system": ("system", "system_prompt"), "subset": ("subset", "data_source")}
-    return Reading("dialogues", "understanding", columns | _optional_roles(rows, optional))
+    return Reading("dialogues", "understanding", columns | _optional_roles(rows, optional), is_certain=False)
+
+
+def _find_choice_columns(rows: Rows) -> list[str]:
+    """Return the column with a question's list of choices, or the columns `A`, `B` and so on, or none."""
+    names = _called(rows, ("choices", "options", "candidates", "answer_choices"))
+    lists = [
+        name for name in names if _mostly(lambda value: isinstance(parse_nested(value), list), rows, name)
+    ]
+    letters = sorted(
+        name for name in columns_of(rows) if re.fullmatch(r"(?i)((option|choice)[-_ ]?)?[A-H]", name)
+    )
+    return lists[:1] or (letters if letters[1:] else [])
 
 
 def _find_exchange_columns(rows: Rows, images: Sequence[str]) -> list[str]:
@@ -122,7 +138,10 @@ def _guess_edits(rows: Rows, images: list[str]) -> tuple[list[Reading], list[Rea
     optional = _optional_roles(rows, {role: (role,) for role in ("task", "subset", "group")})
     readings = [
         Reading(
-            "edits", "edit", {"before": _as_setting(before), "after": after, "instruction": text} | optional
+            "edits",
+            "edit",
+            {"before": _as_setting(before), "after": after, "instruction": text} | optional,
+            is_certain=False,
         )
         for text in named[:1] or likeliest_captions(rows, images)
     ]

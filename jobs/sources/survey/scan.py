@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from nextscale.infra import storage
@@ -11,8 +11,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.git_lfs import is_pointer
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import is_text
-from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.names import CAPTIONS, split
+from nextscale.jobs.sources.selection.listed import list_selected
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.survey.advice import explain_refusal, not_a_folder, require_records, warning
 from nextscale.jobs.sources.survey.inventory import InventoryEntry, Summary, summarise
@@ -31,6 +31,8 @@ class Scan:
     shards: list[Shard]
     entries: list[InventoryEntry]
     summary: Summary
+    splits: Mapping[str, str]
+    """The use of each of the dataset's splits, by name; see `infra.splits`."""
 
 
 def tree_of(setting: Setting, home: str | None = None) -> Tree:
@@ -64,11 +66,10 @@ def scan(setting: Setting, tree: Tree, others: Sequence[Setting] = ()) -> Scan:
         problem = f"names of {len(unreadable)} files are not UTF-8, such as {unreadable[0]!a}"
         raise UserError(problem, source.uri, "Rename them, for example with convmv")
     try:
-        shards = setting.reader.list_shards(source, tree.files)
+        listing = list_selected(setting, tree.files)
     except UserError as error:
         explain_refusal(setting, tree, error)
         raise
-    listing = shards if isinstance(shards, Listing) else Listing(shards)
     uses = Uses(setting, tree, listing)
     _require_content(uses.read, source.uri)
     require_records(setting, tree, listing)
@@ -81,7 +82,9 @@ def scan(setting: Setting, tree: Tree, others: Sequence[Setting] = ()) -> Scan:
     )
     notes = map(root.names_in, listing.notes)
     warnings = ". ".join(filter(None, [listing.warning, warning(setting, tree, uses, others)]))
-    return Scan(list(listing), entries, summarise(root.part, entries, notes, warnings or None))
+    return Scan(
+        list(listing), entries, summarise(root.part, entries, notes, warnings or None), listing.splits
+    )
 
 
 def _require_content(read: list[FileInfo], uri: str) -> None:

@@ -43,6 +43,7 @@ SOURCES = {
 }
 """The source classes that each family accepts, keyed by family."""
 
+_KEY = re.compile(r"[\w.-]+")
 _PLAIN = re.compile(r"[a-zA-Z/][\w/.:@+-]*\w")
 
 
@@ -53,6 +54,8 @@ class Setting:
     family: str
     source: Listed
     part: str = ""
+    keeps_all_files: bool = False
+    """Whether the home listed this family before splits and masks were recognised, and keeps them."""
 
     @property
     def key(self) -> str:
@@ -80,6 +83,11 @@ class Setting:
         return FileType.VIDEO if isinstance(self.source, VideoFolderSource) else FileType.IMAGE
 
     @property
+    def has_file_records(self) -> bool:
+        """Whether each record is an image or video file, and not a table's row or a tar's member."""
+        return self.kind in ("folder", "pairs")
+
+    @property
     def has_lists(self) -> bool:
         """Whether the source reads only the images or videos that its list files refer to."""
         is_list = isinstance(self.source, JsonlSource | TableSource | VideoListSource)
@@ -103,8 +111,8 @@ class Setting:
         return self.is_kind_for(find) or (self.has_lists and find.type in MEDIA)
 
 
-def set_option(key: str, settings: Mapping[str, Any]) -> str:
-    """Format the shell-quoted `--set` option that assigns the settings to a recipe key."""
+def set_option(key: str, settings: Any) -> str:
+    """Format the shell-quoted `--set` option that assigns a value or a section to a recipe key."""
     return f"--set {shlex.quote(f'{key}={flow_yaml(settings)}')}"
 
 
@@ -116,7 +124,14 @@ def set_uri_option(family: str, uri: str) -> str:
 def flow_yaml(value: Any) -> str:
     """Format settings as one line of YAML that is safe to print, using double quotes to suit a shell."""
     if isinstance(value, Mapping):
-        return "{" + ", ".join(f"{key}: {flow_yaml(one)}" for key, one in value.items()) + "}"
+        return (
+            "{"
+            + ", ".join(
+                f"{key if _KEY.fullmatch(key) else flow_yaml(key)}: {flow_yaml(one)}"
+                for key, one in value.items()
+            )
+            + "}"
+        )
     if isinstance(value, list | tuple):
         return "[" + ", ".join(map(flow_yaml, value)) + "]"
     if not isinstance(value, str):

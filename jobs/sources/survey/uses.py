@@ -59,7 +59,10 @@ class Uses:
         are the tables that img2dataset and video2dataset name after each folder, or the few images that
         illustrate the card of a dataset in tables.
         """
-        alone = [file for file in self._ignored if split(file.uri)[0] not in self._shared]
+        unselected = self._listing.unselected
+        alone = [f for f in self._ignored if f.uri not in unselected and split(f.uri)[0] not in self._shared]
+        if unselected and self._setting.has_lists:  # The tables that are left out may name these images.
+            alone = [file for file in alone if file_type(file.uri) not in MEDIA]
         records = self.read if self._setting.kind == "folder" else []
         folders = {file.uri.rpartition("/")[0] for file in records}
         described = {f"{folder}.parquet" for folder in folders}

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import chain, islice, repeat
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -127,6 +128,21 @@ def iter_rows(
             read = _read_groups(table, rows, names, batch_rows)
         for number, row in zip(rows, chain(read, repeat(Lost(problem))), strict=False):
             yield f"{uri}#{number:09d}", row
+
+
+def count_values(file: FileInfo, column: str) -> list[tuple[Any, int]] | None:
+    """Return each value of a Parquet column with its number of rows, reading no other column.
+
+    The result is None if the file has no such column of plain values, or is damaged.
+    """
+    try:
+        with storage.open_input(file.uri) as stream:
+            table = pq.ParquetFile(stream).read(columns=[column], use_threads=False)
+        counts = table[column].value_counts().to_pylist() if column in table.column_names else None
+    except (*UNREADABLE, UnicodeDecodeError) as error:
+        why_damaged(error, "")
+        return None
+    return None if counts is None else [(one["values"], one["counts"]) for one in counts]
 
 
 def has_only_bytes(file: FileInfo, column: str) -> bool:

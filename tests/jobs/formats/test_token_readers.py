@@ -20,7 +20,7 @@ from nextscale.infra.manifest import Output
 from nextscale.jobs.formats.schemas import (
     FORMAT,
     FORMAT_KEY,
-    FORMAT_WITH_VIEWS,
+    FORMAT_WITH_SPLITS,
     PACKS_SCHEMA,
     TOKENS_SCHEMA,
     DocumentTokens,
@@ -129,7 +129,7 @@ def test_there_is_nothing_before_the_first_and_behind_the_last(tokens: str, numb
         DocumentReader([tokens])[number]
 
 
-@pytest.mark.parametrize("version", [None, "1", str(FORMAT_WITH_VIEWS + 1)])
+@pytest.mark.parametrize("version", [None, "1", str(FORMAT_WITH_SPLITS + 1)])
 def test_files_of_another_format_say_how_to_have_this_one(tmp_path: Path, version: str | None) -> None:
     schema = with_metadata(TOKENS_SCHEMA, [SCHEDULE], {})
     metadata = {k: v for k, v in schema.metadata.items() if k != FORMAT_KEY}

@@ -126,7 +126,7 @@ def test_each_split_has_its_own_metadata_and_nothing_vanishes(tmp_path):
     ]
     write(tmp_path, {"x.jpg": "outside"})
     write(root := tmp_path / "set", {"train/metadata.csv": train, "test/metadata.csv": CSV}, *images)
-    assert captions(root) == {
+    assert captions(root, splits="all") == {
         "b.jpg": None,
         "test/a.jpg": KITE,
         "test/b.jpg": BOATS,

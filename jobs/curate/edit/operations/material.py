@@ -12,6 +12,7 @@ from typing import Any, Literal
 from PIL import Image
 
 from nextscale.infra.document import Document, ImageSegment, TextSegment
+from nextscale.infra.splits import SPLIT
 from nextscale.jobs.curate.edit.operations.names import Name, name_of
 from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.formats.curated_tars import iter_unit
@@ -43,6 +44,8 @@ class Material:
 
     Curation does not inspect it, and only passes it to the oracle that edits such images exactly.
     """
+    split: str | None = None
+    """The `split` of the image's document; see `infra.splits`."""
 
     def picture(self, max_pixels: int) -> Image.Image:
         """Decode the image as RGB, with white behind any transparency. Raises DecodeError."""
@@ -79,6 +82,7 @@ def _material(document: Document, media: dict[str, bytes], max_pixels: int) -> M
         side=segment.width,
         is_whole=share == 1,
         scene=scene,
+        split=document.metadata.get(SPLIT),
     )
 
 

@@ -30,6 +30,7 @@ from nextscale.jobs.curate.catalogue import (
     reject,
     set_column,
 )
+from nextscale.jobs.curate.classes import read_classes
 from nextscale.jobs.curate.originals import Row
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
 from nextscale.jobs.curate.show import sample, show
@@ -78,22 +79,15 @@ def run(spec: JobSpec[TypicalSettings], report: Reporter) -> Manifest:
     marked = mark_changed(catalogue, set(catalogue["source"].to_pylist()) - measured.keys())
     catalogue, changed = kept_rows(marked), marked.filter(pc.not_equal(marked["status"], "kept"))
     rows = [measured[source] for source in catalogue["source"].to_pylist()]
-    catalogue = _apply_quotas(_add_crops(catalogue, rows, spec.settings.crop), rows, spec.settings.max_images)
-    _report_empty_classes(report, catalogue)
+    classes, catalogue = read_classes(folder), _add_crops(catalogue, rows, spec.settings)
+    catalogue = _apply_quotas(catalogue, rows, classes, spec.settings.max_images)
+    _report_empty_classes(report, catalogue, classes)
     output, scored = Output(spec.output), only_input(spec, "t2i/scored")
     show_decided(output, report, catalogue, scored, lambda row: f"{row[TYPICALITY]:.2f}")
     cropped = kept_rows(catalogue).filter(pc.field(CROP[-1]).is_valid())
     _show_crops(output, report, cropped, scored)
     catalogue = merge([catalogue, changed]) if len(changed) else catalogue
     return publish_decided(spec, report, catalogue, folder, {"cropped": len(cropped)}, "images")
-
-
-def name_class(source: str) -> str:
-    """Return the path of a photo's folder, which serves as its class. The folder may be inside an archive.
-
-    Photos outside any folder all get the class "".
-    """
-    return source.rpartition("/")[0]
 
 
 def split_quota(sizes: Mapping[str, int], total: int) -> dict[str, int]:
@@ -131,17 +125,24 @@ def measure_typicality(
     return np.concatenate(means).round(4)
 
 
-def _add_crops(catalogue: pa.Table, rows: Sequence[Row], crops: bool) -> pa.Table:
+def _add_crops(catalogue: pa.Table, rows: Sequence[Row], settings: TypicalSettings) -> pa.Table:
+    has_caption = [bool((text or "").strip()) for text in catalogue["caption"].to_pylist()]
+    is_cropped = [
+        settings.crop and row[PROMINENCE] >= MIN_PROMINENCE and (settings.crop_captioned or not captioned)
+        for row, captioned in zip(rows, has_caption, strict=True)
+    ]
     for name in CROP:
-        values = [row[name] if crops and row[PROMINENCE] >= MIN_PROMINENCE else None for row in rows]
+        values = [row[name] if cropped else None for row, cropped in zip(rows, is_cropped, strict=True)]
         catalogue = set_column(catalogue, name, values, pa.int32())
     return set_column(catalogue, PROMINENCE, [row[PROMINENCE] for row in rows], pa.float64())
 
 
-def _apply_quotas(catalogue: pa.Table, rows: Sequence[Row], max_images: int | None) -> pa.Table:
+def _apply_quotas(
+    catalogue: pa.Table, rows: Sequence[Row], classes: Mapping[str, str], max_images: int | None
+) -> pa.Table:
     members = defaultdict(list)
     for number, row in enumerate(rows):
-        members[name_class(row["source"])].append(number)
+        members[classes[row["source"]]].append(number)
     quotas = split_quota({name: len(numbers) for name, numbers in members.items()}, max_images or len(rows))
     typicality, details = np.zeros(len(rows)), list[str | None]([None] * len(rows))
     for name, numbers in members.items():
@@ -155,10 +156,10 @@ def _apply_quotas(catalogue: pa.Table, rows: Sequence[Row], max_images: int | No
     return reject(catalogue, [detail and ATYPICAL for detail in details], details)
 
 
-def _report_empty_classes(report: Reporter, catalogue: pa.Table) -> None:
+def _report_empty_classes(report: Reporter, catalogue: pa.Table, by_name: Mapping[str, str]) -> None:
     """Log a warning if there are more classes than photos to keep, so that some classes keep no photo."""
-    classes = set(map(name_class, catalogue["source"].to_pylist()))
-    if empty := classes - set(map(name_class, kept_rows(catalogue)["source"].to_pylist())):
+    classes = {by_name[name] for name in catalogue["source"].to_pylist()}
+    if empty := classes - {by_name[name] for name in kept_rows(catalogue)["source"].to_pylist()}:
         report.log(
             f"No photo is kept from {len(empty):,} of {len(classes):,} folders. "
             f"Raise curation.t2i.main_subject.max_images to at least {len(classes)}, or merge folders."

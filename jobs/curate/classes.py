@@ -1,0 +1,18 @@
+"""Find the classes of the photos that a curation stage has passed on; see `jobs.sources.classes`."""
+
+from __future__ import annotations
+
+from nextscale.infra import storage
+from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.jobs.curate.catalogue import CATALOGUE, EARLIER
+from nextscale.jobs.sources.classes import find_classes
+
+
+def read_classes(folder: str) -> dict[str, str]:
+    """Return the class of each record of a drop, by name, given the output folder of any curation stage.
+
+    Rejected records are included, so that every stage finds the same classes.
+    """
+    paths = {CATALOGUE, EARLIER}.intersection(read_manifest(folder).paths(".parquet"))
+    tables = (read_table(storage.join(folder, path), ["source"]) for path in paths)
+    return find_classes(name for table in tables for name in table["source"].to_pylist())

@@ -1,0 +1,62 @@
+"""Find the class of a photo, which is the innermost folder in its path that says what the photo shows.
+
+Fallback captions, the quotas of `t2i/typical` and the default topics all use this class.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+
+from nextscale.jobs.sources.selection.patterns import as_path
+from nextscale.jobs.sources.selection.split_names import find_split_folders, is_split, remove_keyword
+
+_ORGANISING = re.compile(
+    r"(?i)(?:(?:raw|all|my|orig(?:inal)?|full|jpe?g|png)[-_ ]?)?"
+    r"(?:im(?:age|g)s?|photos?|pictures?|pics|data(?:set)?s?|files|jpe?gs?|pngs?|webp|raw|originals?|"
+    r"archive|download|downloads|dcim|shards?|parts?|batch|chunk)[-_ (]*\d*\)?"
+    r"|0\d{4,}|.*\.(?:tar|tgz|tar\.\w+)"
+)
+"""The pattern of folders that only organise files, such as `images`, `part-3` and img2dataset's `00012`."""
+
+_ROW = re.compile(r"(?is)(\.(?:parquet|parq|pq|jsonl?|ndjson|csv|tsv|txt)(?:\.\w+)?)#\d+.*")
+_GENERATED = re.compile(r"(?:^|/)scenes:-?\d+[/#]")
+"""The pattern of the name of a synthetic image, whose slashes separate settings and not folders."""
+
+
+def find_classes(names: Iterable[str]) -> dict[str, str]:
+    """Return the class of each record, as the path of its descriptive folders. It is "" if there is none.
+
+    `train/pets/cats/images/1.jpg` and `pets.zip#cats/2.jpg` both have the class `pets/cats`.
+
+    Args:
+        names: the names of all records of a drop. They are needed together, because `train/` is a split
+            beside `test/`, and a class beside `car/` and `boat/`.
+    """
+    paths = ((name, "" if _GENERATED.search(name) else as_path(_ROW.sub(r"\1", name))) for name in names)
+    folders = {name: path.rpartition("/")[0] for name, path in paths}
+    distinct = set(folders.values())
+    splits = set(find_split_folders(distinct))
+    # An archive of a split often unpacks to `train/train/`. Beside other folders, the inner one is a class.
+    for outer in list(splits):
+        inner = f"{outer}/{outer.rpartition('/')[2]}/"
+        if all(f"{one}/".startswith(inner) for one in distinct if f"{one}/".startswith(f"{outer}/")):
+            splits.add(inner[:-1])
+    classes = {folder: _keep_descriptive(folder, splits) for folder in distinct}
+    return {name: classes[folder] for name, folder in folders.items()}
+
+
+def describe_class(path: str) -> str:
+    """Return the words for a class that `find_classes` found: `pets/maine_coon` gives `maine coon`."""
+    return path.rpartition("/")[2].replace("_", " ")
+
+
+def _keep_descriptive(folder: str, splits: Collection[str]) -> str:
+    names, kept = folder.split("/"), list[str]()
+    for depth, name in enumerate(names):
+        name = re.sub(r"(?i)\.zip\Z", "", name)
+        if "/".join(names[: depth + 1]) in splits:
+            name = "" if is_split(name) else remove_keyword(name)
+        if name not in ("", ".", *kept[-1:]) and not _ORGANISING.fullmatch(name):
+            kept.append(name)
+    return "/".join(kept)

@@ -1,0 +1,268 @@
+"""List the files that a source selects, and store the use of each file's split in the listing."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import chain, islice
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.splits import TRAIN
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources.listings.entries import Facts, SplitRule, add_facts
+from nextscale.jobs.sources.listings.listing import Listing
+from nextscale.jobs.sources.mapped.cells import has_column, list_columns
+from nextscale.jobs.sources.read import sample_cells
+from nextscale.jobs.sources.selection import find_splits
+from nextscale.jobs.sources.selection.cards import CARD, Config, choose_configs, read_configs
+from nextscale.jobs.sources.selection.find_splits import FoundSplits
+from nextscale.jobs.sources.selection.masks import find_masks
+from nextscale.jobs.sources.selection.patterns import as_path, matches_any
+from nextscale.jobs.sources.selection.record_files import keep_records, list_record_files
+from nextscale.jobs.sources.selection.split_names import find_keyword
+from nextscale.jobs.sources.selection.split_uses import NO_SPLIT, SplitUses, choose_uses
+from nextscale.jobs.sources.settings import AnyTableSource, JsonlSource, Splits, WebDatasetSource, as_names
+from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type, format_count
+from nextscale.jobs.sources.survey.setting import Setting
+from nextscale.jobs.sources.tabular.columns import format_columns
+
+_MASK = "a mask of another image; `include` can select it"
+_TABLES = (FileType.PARQUET, FileType.JSON, FileType.CSV)
+_EXAMPLES = 5
+_SAMPLED_SHARDS = 8
+
+
+def list_selected(setting: Setting, files: Sequence[FileInfo]) -> Listing:
+    """Split the files that a source selects into shards, with the use of each file's split in its facts.
+
+    Raises:
+        UserError: the reader refuses the files. Or a pattern, a configuration, a split or a column that the
+            source names does not exist; the message then lists what exists.
+    """
+    choice = _FileChoice(setting, files)
+    shards = setting.reader.list_shards(setting.source, choice.choose_tables())
+    listing = shards if isinstance(shards, Listing) else Listing(shards)
+    records = choice.choose_records(listing)
+    if records:
+        _require_columns(setting, listing)
+        _apply_splits(setting, files, listing, records, choice.configs)
+    return listing
+
+
+@dataclass
+class _FileChoice:
+    """The choice of a source's files by `include`, `exclude`, the dataset card and the detection of masks."""
+
+    setting: Setting
+    files: Sequence[FileInfo]
+    configs: Sequence[Config] = ()
+    """The configurations of the dataset card that are read."""
+    _other_configs: Sequence[Config] = ()
+    _reasons: dict[str, str] = field(default_factory=dict)
+    _unread: dict[str, FileInfo] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        source, card = self.setting.source, f"{self.setting.root.folder}/{CARD}"
+        is_excluded = matches_any(CARD, as_names(source.exclude))
+        found = next((read_configs(one) for one in self.files if one.uri == card and not is_excluded), ())
+        self.configs = choose_configs(found, source.config, f"{self.setting.key}.config")
+        if source.config is None and (source.include or self.setting.keeps_all_files):
+            self.configs = found
+        self._other_configs = [one for one in found if one not in self.configs]
+
+    def choose_tables(self) -> Sequence[FileInfo]:
+        """Return the files without the tables that are not chosen, which a reader might refuse.
+
+        Images, videos and their captions stay for now, because a chosen table may refer to them.
+        """
+        source, kind = self.setting.source, self.setting.kind
+        if not (source.include or source.exclude or self._other_configs) or kind == "uniworld":
+            return self.files
+        for file in self.files:
+            path, type_ = self._path_of(file), file_type(file.uri)
+            if self.setting.has_file_records:
+                is_unread = type_ not in MEDIA and matches_any(path, as_names(source.exclude))
+            else:
+                is_unread = type_ in _TABLES and self._find_reason(path) is not None
+            if is_unread:
+                self._unread[path], self._reasons[file.uri] = file, str(self._find_reason(path))
+        return [file for file in self.files if file.uri not in self._reasons]
+
+    def choose_records(self, listing: Listing) -> dict[str, FileInfo]:
+        """Remove the files of records that are not chosen from a listing, and return the others by path."""
+        source = self.setting.source
+        records = {self._path_of(file): file for file in list_record_files(self.setting, listing)}
+        self._require_matches([*records, *self._unread])
+        if source.include or source.exclude or self._other_configs:
+            reasons = ((file.uri, self._find_reason(path)) for path, file in records.items())
+            self._reasons |= {uri: reason for uri, reason in reasons if reason}
+        if self.setting.kind == "folder" and self.setting.medium is FileType.IMAGE:
+            self._leave_out_masks(records, listing)
+        if self._other_configs:
+            others = format_columns(one.name for one in self._other_configs)
+            listing.notes.append(f"configuration {self.configs[0].name!r}; `config` can choose from {others}")
+        if self._reasons:
+            keep_records(self.setting, listing, self._reasons)
+            listing.unselected |= self._reasons.keys()
+            listing.ignored |= self._reasons
+            records = {path: file for path, file in records.items() if file.uri not in self._reasons}
+        return records
+
+    def _path_of(self, file: FileInfo) -> str:
+        return as_path(file.uri[len(self.setting.root.folder) + 1 :])
+
+    def _find_reason(self, path: str) -> str | None:
+        """Return the reason why a file is not chosen, or None if it is."""
+        source = self.setting.source
+        if matches_any(path, as_names(source.exclude)):
+            return "matches `exclude`"
+        if source.include and not matches_any(path, as_names(source.include)):
+            return "does not match `include`"
+        if not any(one.has(path) for one in self.configs) and any(
+            one.has(path) for one in self._other_configs
+        ):
+            return "in another configuration of the dataset card"
+        return None
+
+    def _require_matches(self, paths: Sequence[str]) -> None:
+        """Raise a `UserError` if a pattern matches no file, since it is then probably mistyped."""
+        for key in ("include", "exclude"):
+            for pattern in as_names(getattr(self.setting.source, key)):
+                candidates = chain(paths, map(self._path_of, self.files) if key == "exclude" else ())
+                if not any(matches_any(path, [pattern]) for path in candidates):
+                    found = sorted(paths)[:: 1 + len(paths) // _EXAMPLES]
+                    count = format_count(len(paths), "file")
+                    fix = f"Correct it; {count} found, such as {format_columns(found)}"
+                    raise UserError(f"{pattern!r} matches no file", f"{self.setting.key}.{key}", fix)
+
+    def _leave_out_masks(self, records: Mapping[str, FileInfo], listing: Listing) -> None:
+        masks = {path for path in find_masks(records) if records[path].uri not in self._reasons}
+        # A pattern that selects masks without their photos asks for them.
+        if self.setting.source.include:
+            masks &= find_masks([path for path, file in records.items() if file.uri not in self._reasons])
+        if masks and self.setting.keeps_all_files:
+            listing.add_warning(
+                f"{format_count(len(masks), 'image')} seem to be masks, such as {min(masks)}. This home has "
+                f"always read them as photos; to leave them out, set {self.setting.key}.exclude"
+            )
+        elif masks:
+            self._reasons |= {records[path].uri: _MASK for path in masks}
+
+
+def _require_columns(setting: Setting, listing: Listing) -> None:
+    """Raise a `UserError` if no sampled row has a column that `where` or `splits.column` names."""
+    source = setting.source
+    missing = dict.fromkeys(source.where, "where")
+    if isinstance(source.splits, Splits) and source.splits.column and not setting.has_file_records:
+        missing[source.splits.column] = "splits.column"
+    found: dict[str, None] = {}
+    shards = [*listing[: -1 : 1 + len(listing) // _SAMPLED_SHARDS], listing[-1]] if missing else []
+    for cells in chain.from_iterable(sample_cells(source, shard) for shard in shards):
+        missing = {column: key for column, key in missing.items() if not has_column(cells, column)}
+        found |= dict.fromkeys(list_columns(cells))
+        if not missing:
+            return
+    for column, key in islice(missing.items(), 1):
+        fix = f"Correct it; columns found: {format_columns(found)}"
+        raise UserError(f"no column {column!r}", f"{setting.key}.{key}", fix)
+
+
+def _apply_splits(
+    setting: Setting,
+    files: Sequence[FileInfo],
+    listing: Listing,
+    records: Mapping[str, FileInfo],
+    configs: Sequence[Config],
+) -> None:
+    """Find a source's splits, store their uses with the listed files, and say so in the listing's notes."""
+    wanted, key = setting.source.splits, f"{setting.key}.splits"
+    if wanted == "all":
+        return
+    given = wanted or Splits()
+    found = _find_splits(setting, files, listing, records, configs, given.column)
+    uses = choose_uses(found.sizes if found else {NO_SPLIT: len(records)}, given, setting.key)
+    if found is None:
+        return
+    described = uses.describe(found.sizes if found.files else {})
+    kinds = {name: find_keyword(name) for name, use in uses.uses.items() if use == TRAIN}
+    if wanted is None and setting.keeps_all_files:
+        if any(find_keyword(name) not in (TRAIN, None) for name in found.sizes) and found.are_several:
+            listing.add_warning(
+                f"this home trains on all splits of the dataset, as it always has. With --set '{key}={{}}', "
+                f"{described}; that trains again. To keep all of them without this warning: --set {key}=all"
+            )
+        return
+    if given.train is None and (named := [name for name, kind in kinds.items() if kind not in (TRAIN, None)]):
+        listing.add_warning(f"there is no training split, so {named[0]} is trained on; report no score on it")
+    listing.splits = uses.uses
+    if set(uses.uses.values()) == {TRAIN}:
+        return
+    listing.notes.insert(0, f"splits, from {found.evidence}: {described}. To change that, set {key}")
+    _store_uses(listing, records, found, uses)
+
+
+def _find_splits(
+    setting: Setting,
+    files: Sequence[FileInfo],
+    listing: Listing,
+    records: Mapping[str, FileInfo],
+    configs: Sequence[Config],
+    column: str | None,
+) -> FoundSplits | None:
+    """Return the first evidence that gives several splits, or else the evidence of the paths, if any."""
+    source, root = setting.source, setting.root.folder
+    by_paths = None if column else find_splits.find_by_paths(list(records), configs, setting.has_file_records)
+    if by_paths and by_paths.are_several:
+        return by_paths
+    held = {file.uri for shard in listing for file in shard.files}
+    if setting.has_file_records:
+        others = (file for file in files if file.uri not in held and file.uri not in listing.unselected)
+        found = find_splits.find_by_lists(root, records, others, column)
+    elif isinstance(source, WebDatasetSource):
+        found = None if column else find_splits.find_inside_tars(list(records.values()))
+    else:
+        found = find_splits.find_by_column(list(records.values()), column)
+    if column:
+        return found or _assume_sidecars(setting, listing, column)
+    if not (found and found.are_several) and isinstance(source, AnyTableSource | JsonlSource):
+        columns = source.columns.media_names() if isinstance(source, AnyTableSource) else [source.image_key]
+        named = (held | listing.companions) - {file.uri for file in records.values()}
+        paths = (as_path(uri[len(root) + 1 :]) for uri in named)
+        found = (find_splits.find_by_named_paths(paths, columns[-1]) if columns else None) or found
+    return found if found and (found.are_several or not by_paths) else by_paths
+
+
+def _assume_sidecars(setting: Setting, listing: Listing, column: str) -> FoundSplits:
+    """Return the usual splits for a key that is in no table, after checking that the sidecars have it."""
+    cells = list(sample_cells(setting.source, listing[0]))
+    if not any(has_column(one, column) for one in cells):
+        found = format_columns(dict.fromkeys(name for one in cells for name in list_columns(one)))
+        key = f"{setting.key}.splits.column"
+        raise UserError(f"no column {column!r}", key, f"Correct it; columns found: {found}")
+    return find_splits.assume_usual_splits(column)
+
+
+def _store_uses(
+    listing: Listing, records: Mapping[str, FileInfo], found: FoundSplits, uses: SplitUses
+) -> None:
+    """Add the use of its split, or the rule that gives each row's use, to each file of records."""
+    if found.files:
+        texts = {name: _to_json({"split": uses.stored(name)}) for name in found.sizes}
+        facts = {file.uri: texts[found.files[path]] for path, file in records.items()}
+    else:
+        rule = SplitRule(column=found.column, others=uses.stored(NO_SPLIT))
+        if found.folders:
+            rule["folders"] = {folder: uses.stored(name) for folder, name in found.folders.items()}
+        else:
+            rule["values"] = {name: uses.stored(name) for name in found.sizes}
+        facts = dict.fromkeys((file.uri for file in records.values()), _to_json({"split_by": rule}))
+
+    def add_to(files: Iterable[FileInfo]) -> tuple[FileInfo, ...]:
+        return tuple(add_facts(file, facts[file.uri]) if file.uri in facts else file for file in files)
+
+    listing[:] = [replace(shard, files=add_to(shard.files)) for shard in listing]
+
+
+def _to_json(facts: Facts) -> str:
+    return json.dumps(facts, sort_keys=True, separators=(",", ":"))

@@ -1,0 +1,108 @@
+"""Give each record its split as it is read, and reject the records that the source does not select."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, TypeVar, cast
+
+from nextscale.infra.splits import OTHER, REASONS, TEST
+from nextscale.jobs.sources import AnyRecord
+from nextscale.jobs.sources.fetched import Link
+from nextscale.jobs.sources.listings.entries import Facts, SplitRule, facts_of
+from nextscale.jobs.sources.mapped.cells import as_label, as_media, cell
+from nextscale.jobs.sources.selection.conditions import find_failure
+from nextscale.jobs.sources.selection.patterns import as_path
+from nextscale.jobs.sources.selection.split_names import find_keyword
+from nextscale.jobs.sources.settings import Listed
+from nextscale.jobs.sources.shards import Shard
+
+R = TypeVar("R", bound=AnyRecord | Link)
+
+FAILS_CONDITION = "fails_condition"
+"""The rejection reason of a row that does not meet a condition of the source's `where`."""
+
+NOT_SELECTED = frozenset({FAILS_CONDITION, *REASONS.values()})
+"""The rejection reasons that come from the source's settings, and say nothing about a record's content."""
+
+_UNUSED_SPLIT = "the source's `splits` neither trains on this record nor holds it out"
+
+
+class RowSelector:
+    """A filter for the records of one shard, whose files are identified by location."""
+
+    def __init__(self, source: Listed, shard: Shard) -> None:
+        self._where = source.where
+        facts = ((file.uri, facts_of(file)) for file in shard.files)
+        self._facts = {uri: own for uri, own in facts if "split" in own or "split_by" in own}
+
+    @property
+    def needs_cells(self) -> bool:
+        """Whether the outcome depends on a row's other columns, which a reader may otherwise skip."""
+        return bool(self._where) or any("split_by" in facts for facts in self._facts.values())
+
+    def select(self, record: R) -> R:
+        """Return a record with its split and without its cells, and with a reason if it fails a condition."""
+        changes: dict[str, Any] = {} if record.cells is None else {"cells": None}
+        facts, cells = self._find_facts(record.source), cells_of(record) if self.needs_cells else {}
+        rule = facts.get("split_by")
+        if split := (_apply_rule(rule, record.source, cells) if rule else facts.get("split")):
+            changes["split"] = split
+        if not record.reason and (failure := find_failure(self._where, cells)):
+            changes |= {"reason": FAILS_CONDITION, "detail": failure} | _empty_content(record)
+        return cast(R, replace(cast(Any, record), **changes)) if changes else record
+
+    def _find_facts(self, place: str) -> Facts:
+        """Return the facts of the listed file that is a record, or that contains the record."""
+        while self._facts and place and place not in self._facts:
+            place = place.rpartition("#")[0]
+        return self._facts.get(place, {})
+
+
+def reject_left_out(record: R) -> R:
+    """Give a record the reason of its split, if that split is left out.
+
+    A test record keeps its images or its text, so that curation can look for copies in the training data.
+    """
+    if record.split not in (TEST, OTHER) or record.reason:
+        return record
+    is_compared = record.split == TEST and not hasattr(record, "url")
+    changes = {"reason": REASONS[record.split], "detail": _UNUSED_SPLIT}
+    return cast(R, replace(cast(Any, record), **changes, **({} if is_compared else _empty_content(record))))
+
+
+def has_content(record: AnyRecord) -> bool:
+    """Return whether a record holds any image, video or text."""
+    return any(getattr(record, name) for name in _empty_content(record))
+
+
+def cells_of(record: AnyRecord | Link) -> Mapping[str, Any]:
+    """Return the columns of a record's row. Without `cells`, these are its metadata and its `caption`."""
+    if record.cells is not None:
+        return record.cells
+    caption = {"caption": text} if (text := getattr(record, "caption", None)) else {}
+    return caption | dict(json.loads(getattr(record, "metadata", None) or "{}"))
+
+
+def _apply_rule(rule: SplitRule, place: str, cells: Mapping[str, Any]) -> str:
+    """Return the use of a row's split, which one of its values or one of the folders in its path names."""
+    if "folders" not in rule:
+        name, uses = as_label(cell(cells, rule["column"])) or "", rule["values"]
+        return uses.get(name if name in uses else find_keyword(name) or "", rule["others"])
+    paths = as_media(cell(cells, rule["column"])) if rule["column"] else [place.rpartition("#")[2]]
+    folders = (
+        name
+        for path in paths
+        if isinstance(path, str)
+        for name in as_path(path).replace("\\", "/").split("/")
+    )
+    return next((rule["folders"][name] for name in folders if name in rule["folders"]), rule["others"])
+
+
+def _empty_content(record: AnyRecord | Link) -> dict[str, Any]:
+    """Return the changes that remove a record's images, video and text, as for any record with a reason."""
+    fields = dict.fromkeys(("image", "output", "video", "url", "text")) | dict.fromkeys(
+        ("inputs", "images", "turns", "spans"), ()
+    )
+    return {name: empty for name, empty in fields.items() if hasattr(record, name)}

@@ -1,0 +1,107 @@
+"""Recognise a dataset's splits in the names of its folders and files.
+
+The keywords and separators are those of Hugging Face `datasets`, in any case. Unlike `datasets`, this module
+also looks at the neighbours of a name, so that `train/` beside `car/` and `boat/` stays a class.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from functools import lru_cache
+
+from nextscale.infra.splits import TEST, TRAIN, VALIDATION
+
+_KEYWORDS = {
+    **dict.fromkeys(("training", "train"), TRAIN),
+    **dict.fromkeys(("validation", "valid", "val", "dev"), VALIDATION),
+    **dict.fromkeys(("testing", "test", "evaluation", "eval"), TEST),
+}
+_ANY = "|".join(_KEYWORDS)
+_SEPARATOR = "[-._ 0-9]"
+_FILLER = "set|split|data|images?|imgs?|videos?"
+
+_KEYWORD = re.compile(rf"(?<![^-._ 0-9])(?i:({_ANY})(?:{_FILLER})?)(?={_SEPARATOR}|[A-Z](?![A-Z])|\Z)")
+_PLAIN = re.compile(
+    rf"(?i)(?:(?:{_FILLER}){_SEPARATOR}+)?({_ANY})(?:{_SEPARATOR}*(?:{_FILLER}))?{_SEPARATOR}*(?:zip)?"
+)
+_SHARD = re.compile(r"(?:.*/)?data/(\w+(?:\.\w+)*)-\d{5}-of-\d{5}[^/]*\.[^/]*", re.DOTALL)
+
+
+@lru_cache(maxsize=1 << 12)
+def find_keyword(name: str) -> str | None:
+    """Return `train`, `validation` or `test` if a name such as `seg_val2017` has a keyword for that split."""
+    found = _KEYWORD.search(name)
+    return _KEYWORDS[found[1].lower()] if found else None
+
+
+def is_split(name: str) -> bool:
+    """Return whether a name, such as `train` or `val2017`, says nothing but which split it is."""
+    return _PLAIN.fullmatch(name) is not None
+
+
+def remove_keyword(name: str) -> str:
+    """Return what a split's name says besides the split, such as `cats` for `cats_train`."""
+    return _KEYWORD.sub("", name, count=1).strip("-._ ")
+
+
+def may_have_keyword(paths: Iterable[str]) -> bool:
+    """Return whether any path may name a split. This is much quicker than examining each path."""
+    text = "\n".join(paths).lower()
+    return any(word in text for word in ("train", "val", "dev", "test", "-of-"))
+
+
+def find_split_folders(folders: Iterable[str]) -> dict[str, str]:
+    """Return the folders that are splits, with their splits, given the folders that hold records.
+
+    A split contains no other split, so `test/train/` is the class `train` in the split `test`.
+    """
+    children = defaultdict[str, set[str]](set)
+    for folder in filter(None, folders):
+        names = folder.split("/")
+        for depth, name in enumerate(names):
+            children["".join(f"{one}/" for one in names[:depth])].add(name)
+    found: dict[str, str] = {}
+    parents = [""]
+    while parents:
+        parent = parents.pop()
+        splits = _choose_among_siblings(children[parent])
+        found |= {parent + name: split for name, split in splits.items()}
+        parents += (f"{parent}{name}/" for name in children[parent] if name not in splits)
+    return found
+
+
+def find_enclosing(folder: str, splits: Mapping[str, str]) -> str | None:
+    """Return the split of a folder or of the folder that contains it, given `find_split_folders`' result."""
+    while folder and folder not in splits:
+        folder = folder.rpartition("/")[0]
+    return splits.get(folder)
+
+
+def find_shard_splits(paths: Iterable[str]) -> dict[str, str]:
+    """Return the split of each path of the form `data/SPLIT-00000-of-00004.parquet`, whatever its name."""
+    return {path: found[1] for path in paths if "-of-" in path and (found := _SHARD.fullmatch(path))}
+
+
+def find_file_splits(paths: Collection[str], *, are_records: bool) -> dict[str, str]:
+    """Return the split of each file whose own name has one.
+
+    Args:
+        are_records: whether each file is one image or video. A photo may well be called `road test.jpg`, so
+            such names count only if they give several splits, and if most of the files have one.
+    """
+    found = {path: split for path in paths if (split := find_keyword(path.rpartition("/")[2]))}
+    is_clear = len(set(found.values())) > 1 and 2 * len(found) > len(paths)
+    return found if is_clear or not are_records else {}
+
+
+def _choose_among_siblings(names: Collection[str]) -> dict[str, str]:
+    """Return the sibling folders that are splits rather than classes, with their splits."""
+    found = {name: split for name in names if (split := find_keyword(name))}
+    if len(set(found.values())) > 1 and 2 * len(found) > len(names):
+        return found
+    # Among classes, `steam train` and `blood test` are classes too. No class is called just `val` or `test`.
+    plain = {name: split for name, split in found.items() if is_split(name)}
+    others = {name: split for name, split in plain.items() if split != TRAIN}
+    return plain if len(names) - len(plain) <= len(others) else others

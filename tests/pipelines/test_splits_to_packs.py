@@ -1,0 +1,141 @@
+"""A dataset's splits, from the files of every family to the packs, the tokenizer and the exports."""
+
+import shutil
+
+import pyarrow.parquet as pq
+import pytest
+from PIL import Image
+from tests.pipelines.test_unified import ONE_WORKER, call
+from tests.unified_inputs import FOLDERS, STAGES, as_options, name_sources, write_unified_inputs, write_video
+
+from nextscale.infra.families import SOURCE_SPECS
+from nextscale.jobs.tokenizer.dataset import find_pictures, hold_out_images
+
+pytestmark = pytest.mark.usefixtures("ray_session")
+
+SPLITS = ("train", "val", "train", "test")
+FAMILIES = (*FOLDERS, "text", "understanding")
+
+
+def move_into_splits(folder):
+    """Give each family its splits in another layout. Every split's name ends up in its records' names."""
+
+    def move(path, target):
+        target.parent.mkdir(parents=True, exist_ok=True)
+        path.rename(target)
+
+    for number, path in enumerate(sorted((folder / "photos").rglob("*.*"))):
+        move(
+            path,
+            folder
+            / "photos"
+            / SPLITS[number % 4]
+            / ("cats", "dogs")[number // 4 % 2]
+            / f"{number}{path.suffix}",
+        )
+    original = next((folder / "photos/test").rglob("*.*"))
+    Image.open(original).convert("RGB").resize((90, 90)).save(
+        folder / "photos/train/cats/copy.jpg", quality=95
+    )
+    for path in sorted((folder / "edits").rglob("*.*")):
+        move(path, folder / "edits" / SPLITS[int(path.stem) % 4] / path.parent.name / path.name)
+    for split, path in zip(SPLITS, sorted((folder / "subjects").iterdir()), strict=True):
+        move(path, folder / "subjects" / split / path.name)
+    shutil.rmtree(folder / "videos")
+    for number, split in enumerate(SPLITS):
+        write_video(folder / f"videos/{split}_{number}.mp4", number)
+    for family in ("texts", "dialogues"):
+        rows = (folder / family / "rows.jsonl").read_text().splitlines(keepends=True)
+        (folder / family / "rows.jsonl").unlink()
+        for number, split in enumerate(SPLITS):
+            (folder / family / f"{split}-{number}.jsonl").write_text("".join(rows[number::4]))
+
+
+@pytest.fixture(scope="module")
+def packed(tmp_path_factory, ray_session):
+    folder = tmp_path_factory.mktemp("splits")
+    overrides = write_unified_inputs(folder) | ONE_WORKER | name_sources(folder, *FAMILIES)
+    move_into_splits(folder)
+    # A hash would hold out half of the training data, if the validation split did not replace it.
+    overrides |= {f"stages.{STAGES[0]}.packing.held_out": 0.5, "sources.t2i.shard_records": 7}
+    overrides |= {"sources.t2i.drop_shards": 1, "curation.edit.synthetic": {"per_picture": 1}}
+    options = ["--recipe", "unified", *as_options(overrides), "--select", f"packs/{STAGES[0]}"]
+    done = call(folder / "home", "run", *options)
+    assert done.returncode == 0, done.stderr
+    return folder / "home", done.stdout + done.stderr
+
+
+def read_rows(home, pattern):
+    return [row for path in sorted(home.glob(pattern)) for row in pq.read_table(path).to_pylist()]
+
+
+def sources_in(home, files):
+    """Return the family and the record's name of each document in one kind of pack file."""
+    tokens = (row for row in read_rows(home, "tokens/**/data/*.parquet") if "origins" in row)
+    names = {row["sample_id"]: (row["family"], row["source"]) for row in tokens}
+    packs = read_rows(home, f"packs/*/**/data/{files}-*.parquet")
+    return {names[document["sample_id"]] for pack in packs for document in pack["documents"]}
+
+
+def test_only_training_records_are_packed_and_the_validation_split_is_held_out(packed):
+    home, _ = packed
+    for files, split, others in (("packs", "train", ("val", "test")), ("held-out", "val", ("train", "test"))):
+        found = sources_in(home, files)
+        assert {family for family, _ in found} == set(FAMILIES)
+        assert [name for _, name in found if split not in name or any(one in name for one in others)] == []
+
+
+def test_test_records_are_rejected_with_a_reason_and_the_run_says_so(packed):
+    home, printed = packed
+    for family in FAMILIES:
+        rows = read_rows(
+            home,
+            f"curated/{SOURCE_SPECS[family].measuring_stage}/*/*/data/catalogue.parquet",
+        )
+        assert {row["reason"] for row in rows if "test" in row["source"]} == {"test_split"}
+    assert (
+        "train (7 files) is trained on, validation (3 files) is held out, test (3 files) is left out"
+        in printed
+    )
+
+
+def test_a_resized_copy_in_another_split_and_drop_is_reported(packed):
+    assert (
+        packed[1].count("a copy in the validation or test split: 1, such as train/cats/copy.jpg and test/")
+        >= 1
+    )
+    assert "a copy in the validation or test split: 2" not in packed[1]
+
+
+def test_classes_give_the_captions_and_the_topics(packed):
+    rows = [
+        row for row in read_rows(packed[0], "curated/t2i/captioned/*/*/data/catalogue.parquet") if row["unit"]
+    ]
+    assert {(row["text"], row["topic"]) for row in rows} == {("cats photo", "cats"), ("dogs photo", "dogs")}
+
+
+def test_the_tokenizer_is_not_fitted_to_validation_images(packed):
+    refs = find_pictures([str(path) for path in packed[0].glob("curated/t2i/captioned/*/*")])
+    training, held_out = hold_out_images(refs)
+    assert [{refs[number].split for number in some} for some in (training, held_out)] == [
+        {"train"},
+        {"validation"},
+    ]
+
+
+@pytest.mark.parametrize(
+    ("family", "form"),
+    [("t2i", "imagefolder"), ("t2i", "webdataset"), ("t2i", "parquet"), ("edit", "parquet")],
+)
+def test_an_export_keeps_the_splits(packed, tmp_path, family, form):
+    import datasets
+
+    done = call(
+        packed[0], "export-dataset", "--out", str(tmp_path / "out"), "--family", family, "--format", form
+    )
+    assert done.returncode == 0, done.stderr
+    loaded = datasets.load_dataset(str(tmp_path / "out"), cache_dir=str(tmp_path / "cache"))
+    assert set(loaded) == {"train", "validation"}
+    for split, rows in loaded.items():
+        names = [row["source"] for row in rows["json"]] if form == "webdataset" else rows["source"]
+        assert {name.partition("/")[0] for name in names} == {split[:3].replace("tra", "train")}
