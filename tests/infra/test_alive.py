@@ -90,3 +90,10 @@ def test_another_machine_is_dead_only_after_a_long_silence(tmp_path: Path) -> No
     assert find_dead(tmp_path) == [sign]
     with show_life(sign):
         assert find_dead(tmp_path) == []
+
+
+def test_an_error_of_the_block_passes_through_in_turn(tmp_path):
+    with pytest.raises(TakenError, match="inner"), in_turn(tmp_path / "turn"):
+        raise TakenError("inner")
+    with show_life(tmp_path / "turn"):
+        pass

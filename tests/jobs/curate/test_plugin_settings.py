@@ -108,3 +108,10 @@ def test_built_in_rules_come_first_then_limits_then_failures():
 def test_an_unusable_record_of_a_source_says_why(value, message):
     with pytest.raises(BadValueError, match=message):
         as_record("t2i", value)
+
+
+def test_a_record_of_a_source_may_name_its_split():
+    splits = [as_record("text", {"text": "a", "split": name}).split for name in ("train", "dev", "test")]
+    assert splits == [None, "validation", "test"]
+    with pytest.raises(ValueError, match="not train, validation or test"):
+        as_record("text", {"text": "a", "split": "extra"})

@@ -95,6 +95,11 @@ def test_true_pictures_pass_and_those_of_another_prompt_do_not() -> None:
     assert figures(prompted[1])["overall_accuracy"] < 0.2
 
 
+def test_an_empty_list_of_prompts_samples_nothing(models: Models, tmp_path: Path) -> None:
+    assert evaluate(models, tmp_path, []).counts == Counts()
+    assert read_table(str(tmp_path / "data/scores.parquet")).num_rows == 0
+
+
 def test_own_prompts_are_sampled_but_not_scored(models: Models, tmp_path: Path) -> None:
     manifest = evaluate(models, tmp_path, ["a cat", "../../ürgh?", "a cat"])
     assert manifest.counts == Counts(total=6, kept=6)

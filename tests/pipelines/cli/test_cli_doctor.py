@@ -80,3 +80,7 @@ def test_ports() -> None:
         assert not is_free(port)
         assert next_free(port) > port
     assert is_free(port)
+
+
+def test_the_help_says_that_the_json_is_an_array(in_process):
+    assert "JSON array" in " ".join(in_process("doctor", "--help").stdout.split())

@@ -170,6 +170,22 @@ def test_a_run_crops_the_subjects_and_rejects_the_odd_photo(published, tmp_path,
     assert "No photo is kept from 1 of 2 folders" in capfd.readouterr().err
 
 
+@pytest.mark.usefixtures("ray_session")
+def test_a_photo_with_its_own_caption_is_cropped_only_on_request(published, tmp_path):
+    (tmp_path / "photos").mkdir()
+    for number, centre in enumerate(CENTRES):
+        paint_flower(number, centre).save(tmp_path / f"photos/{number}.jpg", quality=92)
+        (tmp_path / f"photos/{number}.txt").write_text("a daisy in a wide meadow")
+
+    def count_crops(**section):
+        project = start_project(tmp_path, published(DINOV2), **section)
+        project.run("t2i/captioned")
+        return sum(image.width == image.height for image in images_in(project.folders("t2i/captioned")[0]))
+
+    assert count_crops() == 0
+    assert count_crops(crop_captioned=True) >= 4
+
+
 @pytest.mark.integration
 def test_another_kind_of_encoder_is_refused_before_any_work(tmp_path):
     (tmp_path / "photos").mkdir()

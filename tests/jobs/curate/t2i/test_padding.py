@@ -78,6 +78,20 @@ def test_a_padded_photo_is_kept_without_its_bars(size, colour, kind, quality, bo
     assert (row["width"], row["height"], reason(row)) == (box[2] - box[0], box[3] - box[1], None)
 
 
+@pytest.mark.parametrize(
+    ("inner", "bars", "box"),
+    [
+        ((202, 360), (219, 0), (220, 0, 420, 360)),
+        ((640, 272), (0, 44), (0, 45, 640, 315)),
+        ((360, 202), (0, 219), (0, 220, 360, 420)),
+    ],
+)
+def test_bars_are_removed_at_any_aspect_ratio(inner, bars, box):
+    assert scored(saved(ImageOps.expand(photo(*inner), bars, "black")))["unpadded_box"] == box
+    sky = ImageOps.expand(photo(*inner), (2 * bars[0], 2 * bars[1], 0, 0), "black")
+    assert "unpadded_box" not in scored(saved(sky))
+
+
 def test_a_saturated_photo_that_tints_its_bars_is_cut():
     red = Image.merge("RGB", [photo(256, 170).convert("L"), *[Image.new("L", (256, 170))] * 2])
     assert scored(saved(padded(red.point(lambda value: 2 * value))), (512, 340))["height"] == 168

@@ -209,3 +209,11 @@ def test_a_chain_of_small_changes_does_not_pull_in_what_differs() -> None:
     assert len(kept) >= 3, "far ends of the chain are different texts"
     ids = table["sample_id"].to_pylist()
     assert {d for d in table["duplicate_of"].to_pylist() if d} <= {ids[n] for n in kept}
+
+
+def test_an_exact_copy_of_a_near_duplicate_names_the_kept_text():
+    rng = random.Random(2)
+    text = " ".join(["the", "of", *(f"word{rng.randrange(5000)}" for _ in range(200))])
+    table = decide(scores([text, f"{text} again", f"{text} again"]), FILTERS, TextDuplicates())
+    assert table["reason"].to_pylist() == [None, "near_duplicate", "exact_duplicate"]
+    assert table["duplicate_of"].to_pylist() == [None, *[table["sample_id"][0].as_py()] * 2]
