@@ -95,9 +95,6 @@ _HINTS = {
     "no_caption": "Add captions, or name their column or key in {source}: {inspect}",
     "no_answer": _MODEL_HINT,
     "fails_condition": "Change the conditions in {source}.where",
-    **dict.fromkeys(
-        ("test_split", "other_split"), "Nothing is wrong if this drop is in that split; see {source}.splits"
-    ),
     "plugin_failed": "Fix the plug-in",
     "atypical": "Raise curation.t2i.main_subject.max_images",
     "source_changed": "Run again when the files are complete",

@@ -1,7 +1,7 @@
 """A recipe generates the records that its release generated: the same bytes under the same names."""
 
 import hashlib
-from dataclasses import astuple
+from dataclasses import asdict
 from pathlib import Path
 
 import pytest
@@ -30,9 +30,10 @@ def sources(number, *overrides):
 def test_records_are_those_of_the_release(number, family, text, first, second):
     source = sources(number, f"sources.{family}={text}").given()[family]
     (shard,) = scenes.list_shards(source, [])
-    records = [list(astuple(record)) for record in scenes.read(source, shard, 10**9, None)]
-    if family == "edit":  # The last field, `group`, is newer than the checksums.
-        assert {record.pop() for record in records} == {None}
+    rows = [asdict(record) for record in scenes.read(source, shard, 10**9, None)]
+    newer = ("split", "cells", *(["group"] if family == "edit" else []))  # The checksums lack these fields.
+    assert {row.pop(name) for row in rows for name in newer} == {None}
+    records = [list(row.values()) for row in rows]
     assert hashlib.sha256(repr(records).encode()).hexdigest()[:16] == (first if number == 1 else second)
 
 

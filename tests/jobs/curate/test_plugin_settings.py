@@ -70,8 +70,9 @@ def test_no_score_can_take_the_name_of_a_column_or_a_reason(family):
     names = {name for keys, glossary in columns._GLOSSARIES if keys == f"{family}/*" for name in glossary}
     rules = vars(import_module(f"nextscale.jobs.curate.{family}.rules")).get("RULES", ())
     names -= columns._MAIN_SUBJECT.keys()  # These are refused only beside `main_subject`.
+    names |= columns._RECORDS.keys() - {"split"}  # This name is refused only for a source with splits.
     free = []
-    for name in sorted(names | set(columns._RECORDS) | {rule.reason for rule in rules}):
+    for name in sorted(names | {rule.reason for rule in rules}):
         with suppress(ValueError):
             free += _check_scores(family, {name: Score.model_construct()})
     assert not free, "add them to _TAKEN in jobs/curate/scores/settings.py"

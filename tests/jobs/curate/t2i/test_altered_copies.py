@@ -74,7 +74,9 @@ def test_one_of_each_pair_is_kept(kind: str) -> None:
     rows = curate([*originals, *map(COPIES[kind], originals), *map(scene, range(2, 10))])
     pairs = {frozenset((n, row["original"])) for n, row in enumerate(rows) if row["reason"]}
     assert pairs == {frozenset((n, n + 3)) for n in range(3)}
-    assert {row["reason"] for row in rows} == {None, "altered_duplicate"}
+    # A letterboxed copy loses its bars when it is measured.
+    reason = "near_duplicate" if kind == "letterboxed" else "altered_duplicate"
+    assert {row["reason"] for row in rows} == {None, reason}
 
 
 def test_a_caption_counts_most_then_no_frame_then_the_size() -> None:
