@@ -7,6 +7,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.scores.settings import score_key
@@ -20,6 +21,9 @@ def with_scores(records: pa.Table, spec: JobSpec[Any]) -> pa.Table:
     family = spec.asset.partition("/")[0]
     # Go in reverse, so that the first of several failures is the one that stays.
     for name in sorted(spec.settings.scores, reverse=True):
+        if name in records.column_names:  # Recipes of earlier releases may have a score called `split`.
+            where = f"curation.{family}.scores.{name}"
+            raise UserError("the source's splits need this column", where, "Give the score another name")
         found = rows_for(records, only_input(spec, score_key(family, name)))
         for column in ("reason", "detail"):
             merged = pc.coalesce(found[column], records[column])

@@ -247,12 +247,31 @@ def test_a_test_row_is_not_downloaded(tmp_path):
         ("rome/1.png", "rome/road test 2.png", "rome/train_3.png", "rome/4.png", "rome/5.png"),
         ("constraint/1.png", "latest/1.png", "valley/1.png", "devon/1.png", "trains/1.png"),
         ("rome/1.png", "work/train/1.png", "work/train/2.png"),
+        ("photo of a cat.png", "photo of a dog.png", "photo of a train.png", "photo of test tubes.png"),
+        ("train.png", "pika.png"),
+        ("skins/a_test_1.png", "skins/2.png", "skins/3.png"),
     ],
 )
 def test_a_class_or_a_photo_may_have_the_name_of_a_split(tmp_path, names):
     assert fates("t2i", tmp_path, images(*names)) == dict.fromkeys(names, "train")
     summary = summary_of("t2i", tmp_path)
     assert (summary.notes, summary.warning) == ([], None)
+
+
+@pytest.mark.parametrize(
+    "expected",
+    [
+        {"train/1.png": "train", "validation/2.png": "validation", "test/3.png": "test_split"},
+        {"train/val_1.png": "train", "validation/train_2.png": "validation"},
+        {"train/cats/1.png": "train", "train/dogs/1.png": "train", "test/1.png": "test_split"},
+        {"images.zip#set/train/a/1.png": "train", "images.zip#set/valid/a/2.png": "validation"},
+    ],
+)
+def test_a_folder_overrules_the_names_and_the_depth_of_its_files(tmp_path, expected):
+    files = images(*(name.rpartition("#")[2] for name in expected))
+    files = {"images.zip": zipped(files)} if "#" in min(expected) else files
+    hidden = {"train/.ipynb_checkpoints/1-checkpoint.png": image(9)}
+    assert fates("t2i", tmp_path, files | hidden) == expected
 
 
 def test_photos_outside_the_splits_are_left_out_only_if_they_are_few(tmp_path):
