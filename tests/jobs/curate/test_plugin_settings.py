@@ -114,5 +114,5 @@ def test_an_unusable_record_of_a_source_says_why(value, message):
 def test_a_record_of_a_source_may_name_its_split():
     splits = [as_record("text", {"text": "a", "split": name}).split for name in ("train", "dev", "test")]
     assert splits == [None, "validation", "test"]
-    with pytest.raises(ValueError, match="not train, validation or test"):
+    with pytest.raises(BadValueError, match="not train, validation or test"):
         as_record("text", {"text": "a", "split": "extra"})
