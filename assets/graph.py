@@ -8,6 +8,7 @@ from pydantic import BaseModel
 
 from nextscale.assets import (
     benchmarks,
+    corrections,
     data_cards,
     decontamination,
     diffusion,
@@ -60,6 +61,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     has_semantic = recipe.tokenizer.keep_semantic or "joint" in recipe.tokenizer.trainings
     if not has_semantic and not any(_SEMANTIC in one.inputs for one in (*curated, *reinforced)):
         curated = [asset for asset in curated if asset.key != _SEMANTIC]
+    curated = corrections.add_corrections(recipe, curated)
     if redaction := recipe.curation.redact:
         curated = [_add_curation_settings(asset, Redacting, redact=redaction) for asset in curated]
     if blur := recipe.curation.blur_faces:
@@ -69,7 +71,8 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         curated = [_add_correction(asset, recipe, Redacting, PHONE_CORRECTION) for asset in curated]
     curated = decontamination.with_indexes(recipe, curated)
     curated += replay.assets(recipe)
-    extracted = tokens.assets(recipe, curated)
+    final = corrections.select_final(curated)
+    extracted = tokens.assets(recipe, final)
     packs = {name: packing.assets(recipe, name, extracted) for name in recipe.stages}
     stages = [
         asset
@@ -88,12 +91,11 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     return [
         *benchmarks.prompt_assets(recipe),
         *curated,
-        *tokenizer.assets(recipe, curated),
+        *tokenizer.assets(recipe, [one for one in curated if not one.corrects]),
         *diffusion.assets(recipe),
-        *tokens.used_assets(recipe, curated),
+        *tokens.used_assets(recipe, final),
         *extracted,
-        *stages,
-        *reinforced,
+        *(corrections.read_corrected_captions(recipe, one) for one in (*stages, *reinforced)),
     ]
 
 

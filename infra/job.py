@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
 
-from pydantic import BaseModel, ConfigDict, field_serializer
+from pydantic import BaseModel, ConfigDict, Field, field_serializer
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE, SOURCE_CHANGED, Counts
@@ -61,6 +61,8 @@ class JobSpec(BaseModel, Generic[S]):
     """The folders of earlier outputs with the same code and settings, to reuse for unchanged records."""
     forgotten: str | None = None
     """The URI of the table of images taken down with `nextscale forget`, or None if the home has none."""
+    corrections: str | None = Field(default=None, exclude_if=lambda uri: uri is None)
+    """The URI of the home's file of corrections, if the job applies them."""
     settings: S
     resources: Resources = Resources()
     inference: Inference = Inference()

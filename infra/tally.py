@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 
 from nextscale.infra.catalogue import Counts
 
@@ -24,6 +25,8 @@ class Tally:
     """The number of records that a stage left out because `nextscale forget` had taken them down."""
     pending: int
     """The number of records that a stage kept, and that the next stage has not processed yet."""
+    restored: int = 0
+    """The number of rejected records that a correction has kept after all. They count as both."""
 
     def describe_reasons(self) -> str:
         """List every rejection reason with its count, as in `small 46, border 1`."""
@@ -35,7 +38,8 @@ def tally_stages(stages: Sequence[Counts]) -> Tally:
     every = sum(stages, Counts())
     reasons = +Counter(every.rejected)
     total, kept = stages[0].total, stages[-1].kept
-    pending = total - kept - reasons.total() - every.errored
+    restored = sum(max(0, later.total - earlier.kept) for earlier, later in pairwise(stages))
+    pending = total + restored - kept - reasons.total() - every.errored
     forgotten = reasons.pop(_FORGOTTEN, 0)
     ranked = dict(sorted(reasons.items(), key=lambda pair: (-pair[1], pair[0])))
-    return Tally(total, kept, ranked, every.errored, forgotten, pending)
+    return Tally(total, kept, ranked, every.errored, forgotten, pending, restored)

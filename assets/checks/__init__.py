@@ -226,6 +226,7 @@ def _conservation(output: Published) -> Verdict:
         family = output.manifest.asset.partition("/")[0]
         problems += lost_records(family, output.settings.source, shards, rows)
         return no_problems(problems, counts.describe(), rows=len(rows), shards=len(shards))
+    handed_on += output.manifest.metadata.get("restored", 0)  # A correction can overrule an earlier stage.
     if _accounted_input_folders(output) and handed_on != counts.total:
         problems.append(f"{handed_on} records were passed on, {counts.total} went in")
     return no_problems(problems, counts.describe(), rows=len(rows), handed_on=handed_on)

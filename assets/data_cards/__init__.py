@@ -96,6 +96,8 @@ def _per_drop_assets(documents: JobAsset, known: Assets) -> list[JobAsset]:
     """
     if documents.partitioning == "drop":
         return [documents]
+    if documents.corrects:
+        return _per_drop_assets(known[documents.corrects], known)
     return [one for one in _record_inputs(documents, known) if one.partitioning == "drop"]
 
 
@@ -172,7 +174,7 @@ def _conditions(portion: Any) -> dict[str, str]:
 
 
 def _step(recipe: Recipe, asset: JobAsset) -> Step:
-    if asset.group == "tokens":
+    if asset.group == "tokens" or asset.corrects:
         return Step(key=asset.key, description=asset.description, filters=[], settings={})
     settings: Any = asset.settings(recipe, None)
     filters, told = list[Filter](), public_settings(settings, {**asset.thresholds, **_SHOWN_ELSEWHERE})

@@ -68,6 +68,7 @@ from nextscale.infra.plugins.archive import archive_plugins
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.infra.settings import dagster_home
+from nextscale.jobs.curate.corrections.log import FILE as CORRECTIONS_FILE
 from nextscale.jobs.fingerprints.pins import apply_pins, pin, revisions
 from nextscale.jobs.train.settings import TrainSettings
 
@@ -176,6 +177,7 @@ def spec_of(place: Place, project: Project) -> JobSpec[Any]:
         inputs=place.inputs,
         output=place.folder,
         cache=storage.join(project.home, "cache"),
+        corrections=storage.join(project.home, CORRECTIONS_FILE) if asset.corrects else None,
         settings=apply_pins(project.home, asset.settings(recipe, place.partition)),
         resources=asset.resources,
         inference=recipe._inference,

@@ -9,6 +9,7 @@ from functools import cached_property
 from typing import Any
 
 from nextscale.assets.compat.legacy_home import OldHome, find_legacy_home
+from nextscale.assets.home.corrections import hash_applied_corrections, with_corrections
 from nextscale.assets.home.forgotten import merge_forgotten
 from nextscale.assets.home.reviews import merge_reviews
 from nextscale.assets.namespace import UNPREFIXED, Namespace
@@ -29,8 +30,8 @@ Watch = Callable[[str, str | None], Reporter]
 class Project:
     """A recipe together with the home that stores its outputs, and the options for running its steps.
 
-    On creation, the home's forgotten documents and its review decisions about benchmark samples are merged
-    into the recipe, so no caller can leave them out.
+    On creation, the home's forgotten documents, its corrections and its review decisions about benchmark
+    samples are merged into the recipe, so no caller can leave them out.
     """
 
     recipe: Recipe
@@ -69,7 +70,8 @@ class Project:
     _manifests: dict[str, Manifest] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "recipe", merge_reviews(merge_forgotten(self.recipe, self.home), self.home))
+        recipe = merge_reviews(merge_forgotten(self.recipe, self.home), self.home)
+        object.__setattr__(self, "recipe", with_corrections(recipe, hash_applied_corrections(self.home)))
 
     def find_listings(self, family: Family) -> Mapping[str, str]:
         """Return each drop's listing folder. Pinned listings take precedence over the last discovery."""

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from dataclasses import dataclass
+from bisect import bisect_right
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import Home, input_folders
 from nextscale.assets.lineage.match import Among, matching
+from nextscale.assets.lineage.reads import find_reading, list_saved_steps
 from nextscale.infra import storage
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import CAPTIONED, USED_IMAGES
 from nextscale.jobs.train.checkpoint_files import files_by_step
+from nextscale.jobs.train.settings import BEST, steps_in
+from nextscale.jobs.train.so_far import training_of
 
 TRAINING = "training/"
 
@@ -42,26 +46,104 @@ class Checkpoint:
     stale: bool = False
     """Whether the checkpoint belongs to an earlier recipe or to earlier data."""
     finished: bool = True
+    reads: int | None = None
+    """The number of times that this training read the traced document or pack. None if that is unknown."""
+    first_step: int | None = None
+    """The step, counted from 1, at which it first did."""
+    reads_by_step: tuple[tuple[int, int], ...] = ()
+    """The step of each of the training's stored checkpoints, with the number of reads up to that step."""
+    inherited_reads: int | None = 0
+    """The number of reads by the trainings that this one starts from, up to its start. None if unknown."""
+
+    @property
+    def saw(self) -> bool:
+        """Whether the weights have learnt from the traced data, or may have."""
+        return self.link == "prompts" or self.reads != 0 or self.inherited_reads != 0
+
+    def describe_reads(self) -> str:
+        """Describe the training's own reads, as in `read 6 times, first at step 212`."""
+        if self.reads is None:
+            return "unknown whether it was read"
+        if not self.reads:
+            return "packed, but never read"
+        return f"read {format_times(self.reads)}, first at step {self.first_step:,}"
+
+    def describe_inherited_reads(self) -> str:
+        """Describe the reads of the base model, as in `its base model read it once`."""
+        if self.inherited_reads is None:
+            return "its base model may have read it"
+        return (
+            f"its base model read it {format_times(self.inherited_reads)}"
+            if self.inherited_reads
+            else "its base model had not read it"
+        )
+
+
+def format_times(count: int) -> str:
+    """Format a number of times, as in `once` or `6 times`."""
+    return "once" if count == 1 else f"{count:,} times"
 
 
 def checkpoints_of(
-    home: Home, recipe: Recipe, packs: Collection[str], sample_id: int | None = None
+    home: Home,
+    recipe: Recipe,
+    packs: Collection[str] | Mapping[str, Sequence[int]],
+    sample_id: int | None = None,
 ) -> list[Checkpoint]:
     """Return the checkpoints that were trained on the given pack folders, and all that continue from them.
 
-    With `sample_id`, the GRPO trainings that took a prompt from that curated image are included.
+    Args:
+        packs: the folders. If each is mapped to the numbers of the packs that hold the traced data, the
+            checkpoints say how often they read the data.
+        sample_id: a curated image. The GRPO trainings that took a prompt from it are included.
     """
-    reached: set[str] = set()
-    found = []
+    found: dict[str, Checkpoint] = {}
+    steps: dict[str, list[int] | None] = {}
     for place in home.made("training"):
-        trained = any(folder in packs for folder in _packs_folders(place))
+        own_recipe = home.stale.get(place.folder, recipe)
+        trained = [folder for folder in _packs_folders(place) if folder in packs]
         prompted = sample_id is not None and _has_prompt_from(place, sample_id)
-        if trained or prompted or reached & set(input_folders(place)):
-            reached.add(place.folder)
-            found.append(
-                checkpoint(home, recipe, place, "packs" if trained else "prompts" if prompted else "start")
-            )
-    return found
+        bases = [found[folder] for folder in input_folders(place) if folder in found]
+        if not (trained or prompted or bases):
+            continue
+        own: list[int] | None = None if trained or prompted else []
+        if trained == _packs_folders(place) and len(trained) == 1 and isinstance(packs, Mapping):
+            stored = next((one for one in home.made("packing") if one.folder == trained[0]), None)
+            reading = find_reading(place, own_recipe, stored)
+            own = reading.find_steps(packs[trained[0]]) if reading else None
+        steps[place.folder] = own
+        inherited = [_count_inherited(place, own_recipe, base, steps[base.folder]) for base in bases]
+        found[place.folder] = replace(
+            checkpoint(home, recipe, place, "packs" if trained else "prompts" if prompted else "start"),
+            reads=None if own is None else len(own),
+            first_step=own[0] if own else None,
+            reads_by_step=tuple((step, bisect_right(own, step)) for step in list_saved_steps(place))
+            if own
+            else (),
+            inherited_reads=None if None in inherited else max(filter(None, inherited), default=0),
+        )
+    return list(found.values())
+
+
+def _count_inherited(
+    place: Place, recipe: Recipe | None, base: Checkpoint, steps: list[int] | None
+) -> int | None:
+    """Return how often a training's base had read the data when the training took its weights, or None.
+
+    Args:
+        steps: the steps at which the base read the data, or None if they are unknown.
+    """
+    if steps is None or base.inherited_reads is None:
+        return None
+    if not steps:
+        return base.inherited_reads
+    if recipe is None:
+        return None
+    start = recipe.training(place.asset.key.removeprefix(TRAINING)).start_from or ""
+    started = training_of(start)[1] or steps_in(start.partition("@")[2])
+    if started == (BEST,):  # The best step is chosen when the training starts, and is not recorded.
+        return None
+    return base.inherited_reads + bisect_right(steps, max(started, default=steps[-1]))
 
 
 def _has_prompt_from(place: Place, sample_id: int) -> bool:

@@ -127,11 +127,14 @@ def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
     saw: dict[str, set[str]] = defaultdict(set)
     for id_, known in read_forgotten(home).items():
         saw[id_].update(known.checkpoints)
-    for document in plan.documents:
-        saw[document.fate.sample_id].update(one.folder for one in document.checkpoints)
+    traced = [(document.fate.sample_id, one) for document in plan.documents for one in document.checkpoints]
+    for id_, checkpoint in (pair for pair in traced if pair[1].saw):
+        saw[id_].add(checkpoint.folder)
+    unread = {(id_, checkpoint.folder) for id_, checkpoint in traced if not checkpoint.saw}
     for folder, samples in _samples_seen_by_checkpoints(home, set(map(parse_id, records))).items():
-        for sample in samples:
-            saw[format_id(sample)].add(folder)
+        for id_ in map(format_id, samples):
+            if (id_, folder) not in unread:
+                saw[id_].add(folder)
     return [
         Forgotten(
             sample_id=id_,
@@ -273,11 +276,11 @@ def _outputs(home: str, area: str) -> dict[str, list[str]]:
 
 
 def _samples_seen_by_checkpoints(home: str, ids: Collection[int]) -> dict[str, set[int]]:
-    """Return the subset of `ids` that each finished training in a home has seen, by checkpoint folder.
+    """Return the subset of `ids` that each finished training in a home may have seen, by checkpoint folder.
 
-    This covers the trainings of all recipes. A checkpoint has seen everything in the packs that its manifest
-    names, and everything that the checkpoint it starts from has seen. Packs that no longer exist cannot be
-    checked.
+    This covers the trainings of all recipes. A checkpoint may have seen everything in the packs that its
+    manifest names, and everything that the checkpoint it starts from has seen. Packs that no longer exist
+    cannot be checked.
     """
 
     def published(area: str) -> dict[str, Manifest]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 
 from nextscale.assets.home.locate import Place
-from nextscale.assets.lineage.ancestry import Fate, ascend, descend
+from nextscale.assets.lineage.ancestry import PAIR, Fate, ascend, descend
 from nextscale.assets.lineage.checkpoints import TRAINING, Checkpoint, checkpoint, checkpoints_of
 from nextscale.assets.lineage.home import Home, catalogue_rows, files, input_folders
 from nextscale.assets.lineage.identify import as_pack, find_samples, require_found
@@ -172,14 +172,41 @@ def trace_records(
             packed[format_id(row["sample_id"])].append(
                 Packed(place.asset.key, place.folder, row["source"], row["status"], row["reason"], packs)
             )
+    corrected = {one for place in home.curated for one in place.upstream.get(place.asset.corrects, ())}
     found = []
     for fate in documents:
         own = packed[fate.sample_id]
         rows = [row for row in tokens[fate.sample_id] if fate.place.folder in row.made_from]
-        folders = {one.folder for one in own if one.status == "kept"}
-        trained = checkpoints_of(home, recipe, folders, parse_id(fate.sample_id))
+        numbers = defaultdict[str, list[int]](list)
+        for one in (one for one in own if one.status == "kept"):
+            numbers[one.folder] += (pack.number for pack in one.packs)
+        trained = checkpoints_of(home, recipe, numbers, parse_id(fate.sample_id))
+        if fate.place.folder in corrected and not rows:
+            continue  # Only the corrected version of this document was tokenized.
+        if fate.place.asset.corrects or fate.place.folder in corrected:
+            # Both versions have the same id, so each gets only the packs that were made from it.
+            folders = {place.folder for place in home.reading("packing", [row.folder for row in rows])}
+            own = [one for one in own if one.folder in folders]
+            trained = [one for one in trained if one.link != "packs" or one.packs in folders]
         found.append(DocumentTrace(fate, rows, own, trained))
     return RecordTrace(records, fates, found)
+
+
+def restrict_to_pair(found: RecordTrace, sample_id: str) -> RecordTrace:
+    """Return the part of a trace that leads to a subject pair, without the other uses of its images.
+
+    The trace of any other sample is returned unchanged.
+    """
+    if not any(fate.sample_id == sample_id and PAIR[0] in fate.row for fate in found.fates):
+        return found
+    fates = [
+        fate
+        for fate in found.fates
+        if fate.sample_id == sample_id or (fate.place.asset.family == "subject" and PAIR[0] not in fate.row)
+    ]
+    return RecordTrace(
+        found.records, fates, [one for one in found.documents if one.fate.sample_id == sample_id]
+    )
 
 
 def _token_row(place: Place, row: Row) -> TokenRow:
@@ -266,7 +293,9 @@ def _trace_pack(home: Home, recipe: Recipe, asset: str, number: int) -> PackTrac
         )
         for document in row["documents"]
     ]
-    trained = [] if found.file.startswith(HELD_OUT) else checkpoints_of(home, recipe, {place.folder})
+    trained = (
+        [] if found.file.startswith(HELD_OUT) else checkpoints_of(home, recipe, {place.folder: [number]})
+    )
     return PackTrace(asset, place.folder, found, row["tokens"], row["cost"], documents, trained)
 
 

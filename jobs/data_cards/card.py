@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from pydantic import Field
+
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import read_manifest
 from nextscale.infra.section import Section
+from nextscale.jobs.curate.corrections.settings import REJECTED_BY_USER
 from nextscale.jobs.data_cards.contents import Licensed, Packed, count_contents
 from nextscale.jobs.data_cards.settings import CardSettings
 
@@ -26,6 +29,8 @@ class DataCard(Section):
     portions: list[Packed]
     licences: list[Licensed]
     """The document counts by source and licence. Like `portions`, it is empty if the packs were deleted."""
+    corrections: dict[str, dict[str, int]] = Field(default={}, exclude_if=lambda found: not found)
+    """The numbers of documents that users have `rejected`, `restored` and given other texts, by asset key."""
     forgotten_since: int = 0
     """The number of training documents that were forgotten (taken down) after training. Only exports set it.
     """
@@ -43,7 +48,18 @@ def make_card(settings: CardSettings, inputs: Mapping[str, Sequence[str]]) -> Da
     }
     packs = inputs.get(f"packs/{settings.stage}")
     portions, licences = count_contents(settings, packs[0], inputs) if packs else ([], [])
-    return DataCard(recipe=settings, counts=counts, portions=portions, licences=licences)
+    corrections = {
+        key: {"rejected": own.rejected.get(REJECTED_BY_USER, 0)}
+        | {
+            name: sum(read_manifest(folder).metadata[name] for folder in inputs[key])
+            for name in ("restored", "texts_changed")
+        }
+        for key, own in counts.items()
+        if key.partition("/")[2].startswith("corrected")
+    }
+    return DataCard(
+        recipe=settings, counts=counts, portions=portions, licences=licences, corrections=corrections
+    )
 
 
 def read_card(folder: str) -> DataCard:

@@ -124,6 +124,13 @@ def _forgotten(card: DataCard) -> Iterator[str]:
 
 
 def _filters(card: DataCard) -> Iterator[str]:
+    if card.corrections:
+        yield "## Corrections"
+        yield "After the filters, the dataset's maintainers corrected these numbers of documents."
+        yield _table(
+            ("step", "rejected", "kept against a filter", "text changed"),
+            ((_code(key), *numbers.values()) for key, numbers in card.corrections.items()),
+        )
     yield "## Filters"
     yield "In each step, in = kept + rejected + errored. A rejected record is counted under its first reason."
     rows = (

@@ -143,6 +143,7 @@ def work_of(
     ways: dict[str, Callable[[Step], Work]] = {
         "curate.t2i.main_subject.locate": flow.locate,
         "curate.t2i.main_subject.typical": flow.typical,
+        "curate.corrections.run": flow.correct,
         "semantic.train": flow.semantic,
         "tokenizer.train": flow.tokenizer,
         "tokenizer.pretrained": Work,
@@ -183,6 +184,10 @@ class _Flow:
         self._documents: dict[str, list[Records]] = {}
         self._pack, self._runner = cache(self._pack_of), Runner("cpu", recipe.inference)
         self._tokenizer = cache(partial(tokenizer_shapes, recipe))
+
+    def correct(self, step: Step) -> Work:
+        self._kept[step.key] = self._kept[step.inputs[0]]
+        return Work(step)
 
     def curate(self, step: Step) -> Work:
         found, rate = merged([self._kept[key] for key in step.inputs]), self._rates.of(step.job)

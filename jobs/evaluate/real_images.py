@@ -25,6 +25,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import _read_manifests, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.splits import SPLIT, VALIDATION
+from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.curate.t2i.tar_offsets import documents_in
 from nextscale.jobs.evaluate.settings import MetricsSettings
@@ -88,14 +89,14 @@ def read_split(spec: JobSpec[MetricsSettings], report: Reporter) -> Split:
     """
     settings, salt = spec.settings, make_salt(spec.seed, "metrics")
     packs = [spec.inputs[f"packs/{stage}"][0] for stage in settings.trained_on]
-    further = [*read_held_out_origins(spec.inputs), *_read_validation_ids(spec.inputs["t2i/captioned"])]
+    further = [*read_held_out_origins(spec.inputs), *_read_validation_ids(captioned_folders(spec.inputs))]
     rows = (_still_held_out(one, spec, further) for one in _rows(packs[:1], "reason", "held_out"))
     held_out, _ = _sample_rows(rows, settings.metrics.samples, salt)
     most = max(settings.metrics.searched, settings.metrics.samples)
     stages = [_sample_rows(_rows([folder], "status", "kept"), most, salt) for folder in packs]
     training = {id_: source for drawn, _ in stages for id_, source in drawn.items()}
     chosen = list(training)[:most]
-    found = _find(held_out | {id_: training[id_] for id_ in chosen}, spec.inputs["t2i/captioned"], report)
+    found = _find(held_out | {id_: training[id_] for id_ in chosen}, captioned_folders(spec.inputs), report)
     trained = max([len(training), *(count for _, count in stages)])
     return Split([found[id_] for id_ in held_out], [found[id_] for id_ in chosen], trained)
 

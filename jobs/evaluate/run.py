@@ -30,6 +30,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import bar_chart
 from nextscale.jobs.charts.sheets import SampleRow, contact_sheet, sample_grid
 from nextscale.jobs.curate.catalogue import kept_rows
+from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings, Prompts
 from nextscale.jobs.generation.device import job_device
@@ -89,7 +90,7 @@ def run(spec: JobSpec[EvaluateSettings], report: Reporter) -> Manifest:
         UserError: an input folder holds no model, or the model has diverged.
     """
     output = Output(spec.output)
-    cases = build_cases(spec.settings.evaluation.prompts, spec.seed, spec.inputs.get("t2i/captioned", ()))
+    cases = build_cases(spec.settings.evaluation.prompts, spec.seed, captioned_folders(spec.inputs))
     if not cases:  # The recipe has an empty list of prompts.
         empty = output.publish_table("data/scores.parquet", SCORES_SCHEMA.empty_table())
         return commit(spec, [empty], Counts(), figures([]))

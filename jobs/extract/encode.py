@@ -21,7 +21,13 @@ from nextscale.jobs.extract.codes import Codes, PictureEncoder, bucketed
 from nextscale.jobs.extract.prepare import Picture, Prepared, Refusal, load, prepare
 from nextscale.jobs.extract.settings import Views
 from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.formats.schemas import DocumentTokens, SegmentTokens, choose_tokens_schema, to_row
+from nextscale.jobs.formats.schemas import (
+    DocumentTokens,
+    SegmentTokens,
+    choose_tokens_schema,
+    from_row,
+    to_row,
+)
 from nextscale.jobs.formats.sequences import LINE_BREAK, as_dialogue, to_parts
 from nextscale.jobs.runtime.ahead import ahead
 from nextscale.jobs.runtime.attempts import die
@@ -174,7 +180,26 @@ class Encoder:
 
     def _row(self, prepared: Prepared, codes: Mapping[int, Codes]) -> dict[str, Any]:
         """Build a document's row of TOKENS_SCHEMA, given the `codes` of its images keyed by image index."""
-        document, pictures = prepared.document, enumerate(prepared.pictures)
+        losses = (one.loss for one in prepared.document.segments if not isinstance(one, TextSegment))
+        images = (
+            SegmentTokens.of_views(
+                loss, picture.schedule.name, *np.atleast_2d(codes[n].targets, codes[n].inputs)
+            )
+            for n, (loss, picture) in enumerate(zip(losses, prepared.pictures, strict=True))
+        )
+        return self._build_row(prepared.document, images)
+
+    def replace_texts(self, row: dict[str, Any], document: Document) -> dict[str, Any]:
+        """Build a document's row from the earlier row of a document that differs only in its texts."""
+        stored = (one for one in from_row(row).segments if one.kind == "image")
+        images = []
+        for segment in (one for one in document.segments if not isinstance(one, TextSegment)):
+            images.append(next(stored))
+            if self.read_again and segment.loss and segment is not document.segments[-1]:
+                next(stored)
+        return self._build_row(document, iter(images))
+
+    def _build_row(self, document: Document, images: Iterator[SegmentTokens]) -> dict[str, Any]:
         segments: list[SegmentTokens] = []
         last = document.segments[-1]
         for before, segment in zip((None, *document.segments), document.segments, strict=False):
@@ -186,10 +211,7 @@ class Encoder:
                     segments.append(self._text(LINE_BREAK, loss=False))
                 segments.append(self._text(segment.text, segment.loss))
             else:
-                number, picture = next(pictures)
-                found = np.atleast_2d(codes[number].targets, codes[number].inputs)
-                image = SegmentTokens.of_views(segment.loss, picture.schedule.name, *found)
-                segments.append(image)
+                segments.append(image := next(images))
                 if self.read_again and image.loss and segment is not last:
                     segments.append(replace(image, loss=False))
         made = DocumentTokens(document.sample_id, document.family, tuple(segments))

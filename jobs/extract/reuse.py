@@ -9,12 +9,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from nextscale.infra import storage
-from nextscale.infra.document import Document
+from nextscale.infra.document import Document, TextSegment
 from nextscale.infra.manifest import Output, digest
+from nextscale.jobs.extract.views import names_a_side
 from nextscale.jobs.runtime.earlier import Earlier, Row, key_of, rows_by
 
 KEYS = "contents"
 """The key in a receipt's metadata that holds the content hashes of the unit's documents."""
+
+
+IMAGE_KEYS = "image_contents"
+"""The key of the hashes of only the images, by which a document with a new text finds its codes."""
 
 
 def content_key(document: Document) -> str:
@@ -22,10 +27,18 @@ def content_key(document: Document) -> str:
     return digest([document.model_dump(mode="json", exclude={"metadata"}), document.origins])[:16]
 
 
+def image_key(document: Document) -> str:
+    """Return a hash of everything in a document that the codes of its images depend on."""
+    shape = [one.loss if isinstance(one, TextSegment) else one.model_dump() for one in document.segments]
+    return digest([document.sample_id, shape, names_a_side(document)])[:16]
+
+
 def earlier_tokens(folders: Sequence[str]) -> Earlier[Row]:
-    """Index the token rows of earlier outputs, for lookup by `content_key` and then by sample id."""
+    """Index the token rows of earlier outputs, for lookup by either kind of key and then by sample id."""
     keys = {
-        storage.join(folder, receipt.files[0].path): map(key_of, receipt.metadata.get(KEYS, ()))
+        storage.join(folder, receipt.files[0].path): [
+            key_of(key) for name in (KEYS, IMAGE_KEYS) for key in receipt.metadata.get(name, ())
+        ]
         for folder in folders
         for receipt in Output(folder).receipts().values()
     }

@@ -15,7 +15,7 @@ from nextscale.jobs.extract.encode import Encoder, Piece, join, with_selection_c
 from nextscale.jobs.extract.figures import unit_figures
 from nextscale.jobs.extract.plan import Plan, Tar, iter_span
 from nextscale.jobs.extract.prepare import Refusal
-from nextscale.jobs.extract.reuse import KEYS, content_key
+from nextscale.jobs.extract.reuse import IMAGE_KEYS, KEYS, content_key, image_key
 from nextscale.jobs.extract.used_documents import UNUSED
 from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.formats.schemas import choose_tokens_schema, with_metadata
@@ -29,6 +29,10 @@ from nextscale.model.tokenizer import Correction
 
 GROUP_DOCUMENTS = 256
 """The number of documents in one Parquet row group."""
+
+
+Keys = tuple[str, str]
+"""The `content_key` and the `image_key` of a document."""
 
 
 def load_encoder(plan: Plan) -> Encoder:
@@ -76,7 +80,7 @@ class Extractor:
         """
         output, tar = self._plan.output, unit.payload
         attempts = Attempts(output, unit.name, self._plan.session)
-        encoder, whole, keys = self._load(attempts), Span(0, tar.entry.rows), dict[int, str]()
+        encoder, whole, keys = self._load(attempts), Span(0, tar.entry.rows), dict[int, Keys]()
         pieces = attempts.work(
             whole,
             Parts(output, unit.name, Piece.to_table, Piece.from_table),
@@ -84,24 +88,29 @@ class Extractor:
             lambda span: _refuse_after_crashes(tar, span),
         )
         if len(keys) < tar.entry.rows:  # an earlier attempt did some of the work
-            keys = {one.sample_id: content_key(one) for one, _ in self._plan.documents(tar, whole)}
+            keys = {
+                one.sample_id: (content_key(one), image_key(one))
+                for one, _ in self._plan.documents(tar, whole)
+            }
         return _publish(self._plan, unit, join(pieces), sorted(keys.values()))
 
-    def _encode(self, encoder: Encoder, tar: Tar, span: Span, keys: dict[int, str]) -> Piece:
+    def _encode(self, encoder: Encoder, tar: Tar, span: Span, keys: dict[int, Keys]) -> Piece:
         """Encode the documents in a span of a tar, skipping unused ones and reusing earlier tokens.
 
-        The `content_key` of each document is also added to `keys`.
+        The `content_key` and the `image_key` of each document are also added to `keys`.
         """
         others, earlier = Piece(), self._earlier
 
         def needed() -> Iterator[tuple[Document, Media]]:
             for document, media in self._plan.documents(tar, span):
-                key = keys[document.sample_id] = content_key(document)
+                key, of_images = keys[document.sample_id] = content_key(document), image_key(document)
                 if not self._plan.is_used(document):
                     why = f"no stage will train on it at level {self._plan.settings.level_name}"
                     others.refused.append(Refusal(document.sample_id, "rejected", UNUSED, why))
                 elif earlier and (row := earlier.get(key_of(key), document.sample_id)):
                     others.rows.append(with_selection_columns(row, document))
+                elif earlier and (row := earlier.get(key_of(of_images), document.sample_id)):
+                    others.rows.append(encoder.replace_texts(row, document))
                 else:
                     yield document, media
 
@@ -131,7 +140,7 @@ def _refuse_after_crashes(tar: Tar, span: Span) -> Piece:
     )
 
 
-def _publish(plan: Plan, unit: Unit[Tar], piece: Piece, keys: list[str]) -> Receipt:
+def _publish(plan: Plan, unit: Unit[Tar], piece: Piece, keys: list[Keys]) -> Receipt:
     figures = unit_figures(piece.rows, plan.schedules())
     schedules = [s for s in plan.schedules() if s.name in figures["schedules"]]
     schema = with_metadata(choose_tokens_schema(piece.rows), schedules, plan.provenance())
@@ -143,5 +152,10 @@ def _publish(plan: Plan, unit: Unit[Tar], piece: Piece, keys: list[str]) -> Rece
         unit=unit.name,
         files=(entry,),
         counts=count(unit.payload.entry.rows, outcomes),
-        metadata={"refused": refused, KEYS: keys, **figures},
+        metadata={
+            "refused": refused,
+            KEYS: [key for key, _ in keys],
+            IMAGE_KEYS: [key for _, key in keys],
+            **figures,
+        },
     )

@@ -41,7 +41,7 @@ def views_of(document: Document, views: Views | None) -> Views | None:
     """
     if views is None or sum(isinstance(one, ImageSegment) for one in document.segments) != 1:
         return None
-    if any(_SIDES.search(one.text) for one in document.segments if isinstance(one, TextSegment)):
+    if names_a_side(document):
         return views.model_copy(update={"flip": False})
     return views
 
@@ -119,3 +119,8 @@ def _choose_crops(
     others = [one for one in product(range(flips), range(tops), range(lefts)) if one != centre]
     order = torch.randperm(len(others), generator=generator).tolist()
     return list(islice(cycle([centre, *(others[one] for one in order)]), count))
+
+
+def names_a_side(document: Document) -> bool:
+    """Return whether a document's text says "left" or "right", so that its image must not be flipped."""
+    return any(_SIDES.search(one.text) for one in document.segments if isinstance(one, TextSegment))

@@ -74,6 +74,16 @@ def iter_unit(folder: str, tar_path: str) -> Iterator[tuple[Document, Media]]:
             media = {}
 
 
+def iter_documents(folder: str, tar_path: str) -> Iterator[Document]:
+    """Yield each document of a tar, without reading its media files."""
+    with (
+        storage.open_input(storage.join(folder, tar_path)) as stream,
+        tarfile.open(fileobj=stream, mode="r:") as tar,
+    ):
+        for member in (one for one in tar if one.isreg() and one.name.endswith(".json")):
+            yield Document.model_validate_json(cast(IO[bytes], tar.extractfile(member)).read())
+
+
 def first_picture(document: Document, media: Media) -> Image.Image:
     """Decode the first image of a curated document.
 

@@ -17,7 +17,7 @@ import os
 from itertools import pairwise
 from typing import Annotated, Any, Literal, Self
 
-from pydantic import Field, ModelWrapValidatorHandler, ValidationInfo, model_validator
+from pydantic import Field, ModelWrapValidatorHandler, PrivateAttr, ValidationInfo, model_validator
 
 from nextscale.infra.document import Family
 from nextscale.infra.families import FAMILY_SPECS, TEXT_ONLY
@@ -175,6 +175,8 @@ class Recipe(Section):
     """Sample ids to exclude from all packs. `nextscale forget` adds to a separate list in the home."""
     fit: FitSection | None = Field(default=None, exclude_if=is_none)
     """The ways in which a run adapts this recipe to the machine, the data and the base model; null: none."""
+    _corrections: dict[str, str] = PrivateAttr(default_factory=dict)
+    """The hash of each family's applied corrections. It comes from the home, and no recipe file has it."""
 
     @model_validator(mode="after")
     def _check_level_and_stage_names(self) -> Self:

@@ -12,6 +12,7 @@ from pydantic import BaseModel, Field, ValidationError
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.captions import normalise
+from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.evaluate.real_images import RealImage
 from nextscale.jobs.generation import output_files
 from nextscale.jobs.generation.prompt_files import read_prompt_file
@@ -19,7 +20,6 @@ from nextscale.jobs.media.images import DecodeError, decode
 from nextscale.jobs.pack.scarce_families import read_held_out_origins
 from nextscale.jobs.reinforce.captions import choose_captions
 from nextscale.jobs.reinforce.settings import (
-    CAPTIONED,
     CuratedCaptions,
     LikenessReward,
     OwnPrompts,
@@ -128,7 +128,7 @@ def _read_captions(
     held_out = read_held_out_origins(inputs)
     # The example is one more image, if the caption has one, because a reference would match itself perfectly.
     for caption, reals in choose_captions(
-        inputs[CAPTIONED], settings.captions, count, most + 1, held_out
+        captioned_folders(inputs), settings.captions, count, most + 1, held_out
     ).items():
         has_example = len(prompts) < _CAPTION_EXAMPLES
         example = output_files.png_bytes(reals[-1].load(schedule), {}) if has_example else None

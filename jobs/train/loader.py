@@ -9,16 +9,15 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass, replace
-from functools import cache, lru_cache
+from functools import cache
 from itertools import pairwise
 
-import numpy as np
-import numpy.typing as npt
 import torch
 
 from nextscale.jobs.formats.schemas import DocumentTokens
 from nextscale.jobs.formats.sequences import to_parts
 from nextscale.jobs.formats.token_readers import PackReader
+from nextscale.jobs.train.pack_shuffle import shuffle_packs
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.cost import document_flops
 from nextscale.model.transformer.layout import PackedBatch, Part, pack, position_count, with_begin
@@ -79,13 +78,7 @@ class PackOrder:
 
     def _slot(self, position: int) -> Slot:
         epoch, place = divmod(position, self.packs)
-        return Slot(epoch, int(_shuffle(self.packs, self.seed, epoch, self.permuted)[place]))
-
-
-@lru_cache(maxsize=2)
-def _shuffle(packs: int, seed: int, epoch: int, permuted: bool) -> npt.NDArray[np.int64]:
-    generator = np.random.default_rng([seed, epoch])
-    return generator.permutation(packs) if permuted else np.argsort(generator.random(packs), kind="stable")
+        return Slot(epoch, int(shuffle_packs(self.packs, self.seed, epoch, self.permuted)[place]))
 
 
 @dataclass(frozen=True)

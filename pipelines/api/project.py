@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
@@ -216,6 +216,35 @@ class Project:
 
         return find_stored(model, self.home, None, finished=False).relabel(name, note, pinned).model_dump()
 
+    def correct(
+        self,
+        table: str | os.PathLike[str] | Iterable[Mapping[str, Any]],
+        family: str = "t2i",
+        *,
+        apply: bool = True,
+    ) -> int:
+        """Reject records, keep them against a filter or change their texts, and return their number.
+
+        If any row is invalid, nothing is corrected. The next `run` builds what the corrections affect.
+
+        Args:
+            table: a CSV, JSON or Parquet file, or its rows as dictionaries, as for `nextscale correct`.
+            family: the family of the records.
+            apply: whether to apply all pending corrections, including those from the web UI.
+        """
+        from nextscale.pipelines.workspace import corrections
+
+        workspace = self._workspace()
+        rows = (
+            corrections.read_correction_table(os.fspath(table))
+            if isinstance(table, str | os.PathLike)
+            else table
+        )
+        count = corrections.import_corrections(workspace, family, rows)
+        if apply:
+            corrections.apply_corrections(workspace)
+        return count
+
     def folders(self, key: str) -> list[str]:
         """Return the folder or URI of each partition of a finished asset."""
         return _find_finished_folders(self._workspace(), key)
@@ -276,7 +305,8 @@ class Project:
     def webdataset(self, key: str = "t2i/captioned", *, seed: int | None = None) -> FluidWrapper:
         """Return the documents of a curated asset as a `webdataset` pipeline, without forgotten documents.
 
-        A sample has the document under `json`, and each image under its number and format, such as `0.jpg`.
+        The home's corrections apply. A sample has the document under `json`, and each image under its number
+        and format, such as `0.jpg`.
 
         Args:
             key: an asset that has documents, such as `t2i/captioned` or `edit/mixed`.
@@ -287,8 +317,10 @@ class Project:
         from nextscale.pipelines.datasets.pipeline import pipeline_of
 
         workspace = self._workspace()
-        if key not in (keys := [asset.key for asset in job_assets(workspace.recipe) if asset.tokens]):
+        assets = [asset for asset in job_assets(workspace.recipe) if asset.tokens]
+        if key not in (keys := [asset.key for asset in assets]):
             raise UserError("this asset has no documents", key, f"Use one of {', '.join(keys)}")
+        key = next((asset.key for asset in assets if asset.corrects == key), key)
         return pipeline_of(_find_finished_folders(workspace, key), workspace.project().recipe.forgotten, seed)
 
     def definitions(

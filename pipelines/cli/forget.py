@@ -104,6 +104,7 @@ def forget(
         copies = find_copies(published, plan, forgotten, find_altered_copies)
         if not as_json:
             _print_plan(plan, entries, copies, purge)
+            _print_reads(plan, workspace.home)
         if not dry_run and (yes or ask_confirmation("Forget them and rebuild the packs?", "forget", as_json)):
             done = _forget(workspace, instance, entries, purge)
     if as_json:
@@ -168,6 +169,21 @@ def _require_packed(done: Done) -> None:
     if done.failed:
         fix = "No pack holds the documents. Fix the errors above, then: nextscale run"
         raise UserError("could not be repacked", ", ".join(done.failed), fix)
+
+
+def _print_reads(plan: RecordTrace, home: str) -> None:
+    """Print how often each model read each document that is in its packs."""
+    from nextscale.pipelines.workspace.labels import get_title, read_labels
+
+    labels = read_labels(home)
+    lines = (
+        f"model {get_title(one.folder, labels)}: {document.fate.sample_id} {one.describe_reads()}"
+        for document in plan.documents
+        for one in document.checkpoints
+        if one.link == "packs"
+    )
+    for line in dict.fromkeys(lines):
+        print(line)
 
 
 def _print_plan(plan: RecordTrace, entries: Sequence[Forgotten], copies: Sequence[Copy], purge: bool) -> None:

@@ -14,7 +14,7 @@ from rich.markup import escape
 from rich.tree import Tree
 
 from nextscale.assets.lineage.ancestry import Fate
-from nextscale.assets.lineage.checkpoints import Checkpoint
+from nextscale.assets.lineage.checkpoints import Checkpoint, format_times
 from nextscale.assets.lineage.trace import (
     CheckpointTrace,
     DocumentTrace,
@@ -25,12 +25,15 @@ from nextscale.assets.lineage.trace import (
 )
 from nextscale.infra.catalogue import BASE_FIELDS
 from nextscale.pipelines.api.console import title
+from nextscale.pipelines.workspace.labels import Label, get_title
 
 WORDS = ("shard", "url", "topic", "task", "subset", "maker", "subject", "subject_type", "width", "height")
 """The catalogue columns that a lineage tree shows in addition to all floating-point columns."""
 
 SHOWN_PACKS = 8
 """The maximum number of packs listed on one line. A repeated document can be in many packs."""
+
+Labels = Mapping[str, Label]
 
 _BASE = {field.name for field in BASE_FIELDS}
 _COLOURS = {"kept": "green", "rejected": "yellow", "errored": "red"}
@@ -74,15 +77,23 @@ def _scores(fate: Fate) -> dict[str, Any]:
     return {name: value for name, value in fate.row.items() if name not in _BASE and isinstance(value, plain)}
 
 
-def to_trees(trace: Trace, forgotten: Mapping[str, Sequence[str]]) -> Iterator[Tree]:
+def to_trees(
+    trace: Trace, forgotten: Mapping[str, Sequence[str]], labels: Labels | None = None
+) -> Iterator[Tree]:
     """Render a trace as rich trees: one for each source record, or a single tree for a pack or checkpoint."""
     if isinstance(trace, RecordTrace):
-        yield from (_record_tree(record, trace, forgotten) for record in trace.records)
+        yield from (_record_tree(record, trace, forgotten, labels or {}) for record in trace.records)
     else:
-        yield _pack_tree(trace) if isinstance(trace, PackTrace) else _checkpoint_tree(trace)
+        yield (
+            _pack_tree(trace, labels or {})
+            if isinstance(trace, PackTrace)
+            else _checkpoint_tree(trace, labels or {})
+        )
 
 
-def _record_tree(record: str, trace: RecordTrace, forgotten: Mapping[str, Sequence[str]]) -> Tree:
+def _record_tree(
+    record: str, trace: RecordTrace, forgotten: Mapping[str, Sequence[str]], labels: Labels
+) -> Tree:
     """Build the terminal tree that shows a source record's lineage.
 
     There is a branch for each family and record name derived from it, with one line per curation stage.
@@ -101,7 +112,7 @@ def _record_tree(record: str, trace: RecordTrace, forgotten: Mapping[str, Sequen
         for fate in chain:
             node = branch.add(_fate_line(fate, shown))
             if (document := documents.get(id(fate.row))) is not None:
-                _add_document(node, document, forgotten)
+                _add_document(node, document, forgotten, labels)
     return tree
 
 
@@ -123,7 +134,9 @@ def _fate_line(fate: Fate, shown: dict[str, Any]) -> str:
     return f"{said}  [dim]{escape('  '.join(new))}[/]" if new else said
 
 
-def _add_document(node: Tree, document: DocumentTrace, forgotten: Mapping[str, Sequence[str]]) -> None:
+def _add_document(
+    node: Tree, document: DocumentTrace, forgotten: Mapping[str, Sequence[str]], labels: Labels
+) -> None:
     id_ = document.fate.sample_id
     mark = "  [red]forgotten[/]" if id_ in forgotten else ""
     tars = sorted({f"{row.tar}#{row.member}" for row in document.tokens})
@@ -136,15 +149,15 @@ def _add_document(node: Tree, document: DocumentTrace, forgotten: Mapping[str, S
         else:
             branch.add(f"{name}  [{_COLOURS[row.status]}]{row.status} {escape(row.reason or '')}[/]")
     for packed in document.packed:
-        _add_packed(branch, packed, document.checkpoints)
+        _add_packed(branch, packed, document.checkpoints, labels)
     for folder in forgotten.get(id_, ()):
         branch.add(f"seen by  [dim]{escape(folder)}[/]")
     for checkpoint in document.checkpoints:
         if checkpoint.link != "packs":
-            _add_checkpoint(branch, checkpoint)
+            _add_checkpoint(branch, checkpoint, labels)
 
 
-def _add_packed(branch: Tree, packed: Packed, checkpoints: Iterable[Checkpoint]) -> None:
+def _add_packed(branch: Tree, packed: Packed, checkpoints: Iterable[Checkpoint], labels: Labels) -> None:
     """Add a node for the packs that hold a document, with the checkpoints trained on those packs."""
     if not packed.packs:
         branch.add(f"{packed.asset}  [yellow]{packed.status} {packed.reason or ''}[/]")
@@ -155,18 +168,27 @@ def _add_packed(branch: Tree, packed: Packed, checkpoints: Iterable[Checkpoint])
     node = branch.add(f"{packed.asset}  {reason}{', '.join(shown)}{more}")
     for checkpoint in checkpoints:
         if checkpoint.link == "packs" and checkpoint.packs == packed.folder:
-            _add_checkpoint(node, checkpoint)
+            _add_checkpoint(node, checkpoint, labels)
 
 
-def _add_checkpoint(branch: Tree, checkpoint: Checkpoint) -> None:
-    how = (
-        f"starts from {checkpoint.before[0]}" if checkpoint.link == "start" else _describe_epochs(checkpoint)
+def _add_checkpoint(branch: Tree, checkpoint: Checkpoint, labels: Labels, has_reads: bool = True) -> None:
+    """Add a node for a training. `has_reads` is false if no document or pack is being traced."""
+    how = {"packs": checkpoint.describe_reads(), "prompts": "has its caption as a prompt"}.get(
+        checkpoint.link
     )
-    if checkpoint.link == "prompts":
-        how = "has its caption as a prompt"
+    how = how or f"starts from {checkpoint.before[0]}"
+    if has_reads and (checkpoint.link == "start" or checkpoint.inherited_reads != 0):
+        how += f"; {checkpoint.describe_inherited_reads()}"
+    how += f"  model {escape(get_title(checkpoint.folder, labels))}"
     node = branch.add(
         f"[bold]{checkpoint.asset}[/]{_stale(checkpoint)}  {how}  [dim]{escape(checkpoint.folder)}[/]"
     )
+    if any(count != checkpoint.reads for _, count in checkpoint.reads_by_step):
+        counts = (
+            f"@{step} {format_times(count) if count else 'not yet'}"
+            for step, count in checkpoint.reads_by_step
+        )
+        node.add(f"by checkpoint: {', '.join(counts)}")
     for asset, folder in checkpoint.evaluations:
         node.add(f"{asset}  [dim]{escape(folder)}[/]")
 
@@ -182,7 +204,7 @@ def _describe_epochs(checkpoint: Checkpoint) -> str:
     return f"read these packs {checkpoint.epochs:.3g} times"
 
 
-def _pack_tree(trace: PackTrace) -> Tree:
+def _pack_tree(trace: PackTrace, labels: Labels) -> Tree:
     place = f"{trace.place.file} row {trace.place.row}"
     head = f"{trace.asset}#{trace.place.number}[/]  {trace.tokens:,} tokens, {trace.cost:.4g} FLOPs"
     tree = Tree(f"[bold]{head}  [dim]{escape(place)}[/]")
@@ -192,11 +214,11 @@ def _pack_tree(trace: PackTrace) -> Tree:
         source = escape(one.source)
         documents.add(f"{one.sample_id}  {one.family}  {one.tokens:,} tokens{again}  [dim]{source}[/]")
     for checkpoint in trace.checkpoints:
-        _add_checkpoint(tree, checkpoint)
+        _add_checkpoint(tree, checkpoint, labels)
     return tree
 
 
-def _checkpoint_tree(trace: CheckpointTrace) -> Tree:
+def _checkpoint_tree(trace: CheckpointTrace, labels: Labels) -> Tree:
     own = trace.checkpoint
     tree = Tree(f"[bold]{own.asset}[/]{_stale(own)}  [dim]{escape(own.folder)}[/]")
     packs = tree.add(f"{_describe_epochs(own)}  [dim]{escape(own.packs)}[/]")
@@ -211,5 +233,5 @@ def _checkpoint_tree(trace: CheckpointTrace) -> Tree:
     for asset, folder in own.evaluations:
         tree.add(f"{asset}  [dim]{escape(folder)}[/]")
     for later in trace.after:
-        _add_checkpoint(tree, later)
+        _add_checkpoint(tree, later, labels, has_reads=False)
     return tree

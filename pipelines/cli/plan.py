@@ -313,11 +313,15 @@ def _warnings(workspace: Workspace) -> list[str]:
 
 def _describe_unused_families(assets: Sequence[JobAsset]) -> list[str]:
     """Return a warning for each curated family that no training reads, directly or indirectly."""
+    from nextscale.assets.corrections import select_final
+
     read = {asset.key for asset in assets if asset.is_training}
     for asset in reversed(assets):  # Assets are sorted upstream first, so one backward pass suffices.
         if asset.key in read:
             read.update(asset.inputs)
-    unused = dict.fromkeys(one.key.partition("/")[0] for one in assets if one.tokens and one.key not in read)
+    unused = dict.fromkeys(
+        one.key.partition("/")[0] for one in select_final(assets) if one.tokens and one.key not in read
+    )
     return [
         f"{family} is curated, but no stage trains on it. Add it to a stage's `mixture`, "
         f"or remove {_ENABLED_BY[family]}"

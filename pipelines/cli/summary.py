@@ -97,7 +97,9 @@ def _print_counts(made: RunResult, assets: Mapping[str, JobAsset]) -> None:
     if not rows:
         return
     rows.sort(key=lambda row: get_args(Origin).index(row[0].origin))
-    rare = [name for name in ("forgotten", "pending") if any(getattr(row[2], name) for row in rows)]
+    rare = [
+        name for name in ("restored", "forgotten", "pending") if any(getattr(row[2], name) for row in rows)
+    ]
     table, origin = start_table(("source",), (*COUNTS, *rare), ("unit", "up to")), "source"
     for flow, last, tally in rows:
         if flow.origin != origin:

@@ -29,8 +29,7 @@ def trace(
     """Show the lineage of a record, a pack or a checkpoint.
 
     - For a sample or a record: what each stage decided and why, the documents made from it, their tokens, the
-      packs that hold them, and the checkpoints that saw these packs, directly or through an earlier
-      checkpoint.
+      packs that hold them, and how often each model read them, itself or through its base model.
     - For a pack: its documents and their sources.
     - For a checkpoint: the packs that it was trained on, and the checkpoints before and after it.
 
@@ -48,6 +47,7 @@ def trace(
     from nextscale.pipelines.api.console import make_console
     from nextscale.pipelines.cli.lineage import to_json, to_trees
     from nextscale.pipelines.workspace.home import resume
+    from nextscale.pipelines.workspace.labels import read_labels
     from nextscale.pipelines.workspace.lineage import trace_lineage
 
     workspace = resume(home)
@@ -59,5 +59,5 @@ def trace(
         return
     console = make_console()
     console.width = _WIDEST
-    for tree in to_trees(found, forgotten):
+    for tree in to_trees(found, forgotten, read_labels(project.home)):
         console.print(tree)

@@ -89,8 +89,8 @@ def _find_finished_folders(
         UserError: the recipe does not curate the family, or none of its assets can be exported.
     """
     statuses, folders = workspace.statuses(), defaultdict[str, list[str]](list)
-    known = {one.key for one in job_assets(workspace.project().recipe)}
-    if not (wanted := [key for key in ASSETS[family] if key in known]):
+    final = {one.corrects or one.key: one.key for one in job_assets(workspace.recipe)}
+    if not (wanted := [final[key] for key in ASSETS[family] if key in final]):
         key = next(one.enabled_by for one in FAMILY_SPECS if one.name == family)
         raise UserError(f"the recipe curates no {NOUNS[family]}s", workspace.home, f"Set {key} and a source")
     finished = [key for key in wanted if {one.is_usable for one in statuses if one.asset == key} == {True}]

@@ -17,6 +17,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_manifest, read_table
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.infra.splits import NEAR_VALIDATION, SPLIT, TRAIN, VALIDATION
+from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import Unlicensed, join_licences, values_of
@@ -82,7 +83,7 @@ class Records:
     """A reader of one family's curated documents, which counts what it reads and skips.
 
     Attributes:
-        assets: the keys of the assets to export, which are among the family's `ASSETS`.
+        assets: the keys of the assets to export, which are among the family's `ASSETS` or correct them.
         folders: the finished output folders of every asset, by key.
         removed: the names of files that were deleted from each family's source. Their records are left out.
         report: the reporter that receives the number of documents read.
@@ -104,6 +105,10 @@ class Records:
     _done: int = 0
     _has_seen_validation: bool = False
 
+    @property
+    def _images(self) -> Sequence[str]:
+        return captioned_folders(self.folders)
+
     def iter_splits(self) -> Iterator[str]:
         """Yield `train`, and then `validation` if reading the training split has passed such a document."""
         yield TRAIN
@@ -112,7 +117,7 @@ class Records:
 
     def has_validation_images(self) -> bool:
         """Return whether any curated image is in its dataset's validation split, without reading the tars."""
-        return any(VALIDATION in _column(folder, SPLIT).values() for folder in self.folders[_IMAGES])
+        return any(VALIDATION in _column(folder, SPLIT).values() for folder in self._images)
 
     def read(self, one_format: bool = False, split: str = TRAIN) -> Iterator[ExportedImage]:
         """Yield each curated `t2i` image of a split once, unless it is forgotten or was deleted.
@@ -184,7 +189,7 @@ class Records:
     def _read_raw_images(self, folder: str) -> dict[str, _RawRecord]:
         """Return the raw record of each image that a folder of `t2i/captioned` kept, by sample id."""
         fetched = self.folders.get("t2i/fetched")
-        urls = _column(fetched[self.folders[_IMAGES].index(folder)], "url") if fetched else {}
+        urls = _column(fetched[self._images.index(folder)], "url") if fetched else {}
         rows = read_table(storage.join(folder, CATALOGUE), ["sample_id", "source", "status", "metadata"])
         return {
             format_id(row["sample_id"]): _RawRecord(
@@ -197,15 +202,14 @@ class Records:
     @cached_property
     def _raw_images(self) -> dict[str, _RawRecord]:
         """The raw records of all curated images, from which synthetic edits and dialogues are made."""
-        return {key: raw for one in self.folders[_IMAGES] for key, raw in self._read_raw_images(one).items()}
+        return {key: raw for one in self._images for key, raw in self._read_raw_images(one).items()}
 
     def _is_removed(self, raw: _RawRecord) -> bool:
         removed = self.removed.get(raw.family, ())
         return raw.source in removed or raw.source.partition("#")[0] in removed
 
     def _common_format(self) -> str:
-        folders = self.folders[_IMAGES]
-        tables = (read_table(storage.join(one, CATALOGUE), ["format", "unit"]) for one in folders)
+        tables = (read_table(storage.join(one, CATALOGUE), ["format", "unit"]) for one in self._images)
         found = {
             one for table in tables for one in table.filter(table["unit"].is_valid())["format"].to_pylist()
         }

@@ -3,7 +3,8 @@
 Read `app.py` first, which assembles the routes. `server.py` runs the application next to Dagster's UI,
 `site.py` has the state that all routes share, and `home.py` reads the home. Most other modules are one page
 each, such as `overview`, `data`, `thresholds`, `training`, `benchmarks` and `draw`, with a template in
-`templates/`. `launch.py` puts trainings into `launch_queue.py`. The scripts in `static/` need no build step.
+`templates/`. `start.py` begins a project from a folder, `corrections.py` corrects records, and `launch.py`
+puts trainings into `launch_queue.py`. The scripts in `static/` need no build step.
 
 The package uses these terms:
 

@@ -24,8 +24,11 @@ from nextscale.pipelines.pages import (
     benchmarks,
     charts,
     composition,
+    corrections,
     data,
     data_cards,
+    data_changes,
+    dataset_export,
     draw,
     launch,
     model_page,
@@ -34,6 +37,7 @@ from nextscale.pipelines.pages import (
     recipe,
     review,
     schedules,
+    start,
     thresholds,
     training,
     variants,
@@ -91,6 +95,7 @@ def create_app(site: Site) -> ASGIApp:
     for module in (
         overview,
         data,
+        corrections,
         composition,
         thresholds,
         data_cards,
@@ -100,6 +105,7 @@ def create_app(site: Site) -> ASGIApp:
         charts,
         schedules,
         variants,
+        data_changes,
         benchmarks,
         review,
         pictures,
@@ -107,6 +113,8 @@ def create_app(site: Site) -> ASGIApp:
         app.include_router(module.routes)
     if not site.read_only:
         app.include_router(launch.routes)
+        app.include_router(start.routes)
+        app.include_router(dataset_export.routes)
         app.include_router(recipe.routes)  # A recipe names paths and servers, which visitors need not see.
         app.include_router(draw.routes)
         app.mount("/v1", create_api(draw.HomeModels(site.home)))

@@ -24,11 +24,13 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import MANIFEST, Output, digest
+from nextscale.infra.manifest import MANIFEST, Output, digest, table_bytes
 from nextscale.jobs.curate.catalogue import EARLIER
+from nextscale.pipelines.pages.document_texts import SCHEMA as TEXTS_SCHEMA
+from nextscale.pipelines.pages.document_texts import has_further_texts, read_document_texts
 from nextscale.pipelines.pages.home import Made
 
-FACETS = ("status", "reason", "topic", "subtopic", "task", "subset", "class")
+FACETS = ("status", "reason", "topic", "subtopic", "task", "subset", "class", "correction")
 """The catalogue columns with few distinct values, by which users can filter a search."""
 
 TEXTS = ("text", "caption", "instruction", "reasoning", "question", "answer", "opening")
@@ -38,7 +40,9 @@ _NOT_SCORES = ("sample_id", "duplicate_of", "perceptual_hash", "offset")
 """The numeric catalogue columns that identify or locate a record."""
 
 _SHOWN = "sample_id|source|status|reason|shard|unit|width|parents|intervals|candidate_times|reference|target"
+_SHOWN += "|duplicate_of|correction"
 _ON_WALLS = f"COLUMNS('^({_SHOWN}|{'|'.join(TEXTS)})$')"
+_IDS = "SELECT unnest(?::UBIGINT[])"
 _THREADS = min(8, os.cpu_count() or 1)
 
 Row = dict[str, Any]
@@ -73,6 +77,14 @@ class Search:
     """A score that a record must have, with its lowest and highest allowed value. None means no limit."""
     packed_in: tuple[str, ...] | None = None
     """The local paths of the catalogues of some packs, in which a record must have been kept for training."""
+    packs: tuple[int, ...] | None = None
+    """The numbers of the packs among `packed_in` of which one must hold the record. None: any pack."""
+    ids: tuple[int, ...] | None = None
+    """The sample ids to find. None means no such restriction."""
+    is_whole: bool = False
+    """Whether the results need all their columns, and not only those that a gallery shows."""
+    text_tables: tuple[str, ...] = ()
+    """The local paths of tables of whole documents, in which `words` are searched too."""
 
 
 @dataclass(frozen=True)
@@ -128,9 +140,12 @@ class Catalogues:
         self, outputs: tuple[Made, ...], search: Search, facets: Mapping[str, str], start: int, number: int
     ) -> Found:
         facets = {name: value for name, value in facets.items() if name in self._any_columns(outputs)}
+        if search.words:
+            tables = (self._text_table(made) for made in outputs if has_further_texts(made))
+            search = replace(search, text_tables=tuple(tables))
         files = self._files(outputs)
         in_file, others = Counter[int](), {name: Counter[str]() for name in FACETS}
-        for group in self._tally(outputs, replace(search, order="")):
+        for group in self._tally(outputs, replace(search, order="", is_whole=False)):
             differing = {name for name, value in facets.items() if group[name] != value}
             in_file[group["file_index"]] += 0 if differing else group["n"]
             for name in FACETS:
@@ -141,7 +156,7 @@ class Catalogues:
             return Found(self._read_sorted(outputs, search, facets, start, number), in_file.total(), counts)
         skip, most = (start, number) if search.among is None else (0, in_file.total())
         # A lookup by name needs all columns. A wall reads only the columns that it shows.
-        wanted = _ON_WALLS if search.among is None and search.limits is None else "*"
+        wanted = _ON_WALLS if search.among is None and search.limits is None and not search.is_whole else "*"
         reads = []
         for index, (made, path) in enumerate(files):
             if (taken := min(most, in_file[index] - skip)) > 0:
@@ -151,8 +166,9 @@ class Catalogues:
                 most -= taken
             skip = max(0, skip - in_file[index])
         records = [record for read in reads for record in read.result()]
-        if (order := search.among) is not None:
-            records = sorted(records, key=lambda record: order.index(record.row["source"]))[start:][:number]
+        if search.among is not None:
+            ranks = {source: rank for rank, source in enumerate(search.among)}
+            records = sorted(records, key=lambda record: ranks[record.row["source"]])[start:][:number]
         return Found(records, in_file.total(), counts)
 
     def _read_sorted(
@@ -195,6 +211,50 @@ class Catalogues:
         return self._read(
             made, CATALOGUE, _ON_WALLS, f"file_row_number IN ({', '.join('?' * len(rows))})", rows
         )
+
+    def find_texts(self, outputs: Sequence[Made], ids: Sequence[int]) -> dict[int, list[str]]:
+        """Return the texts of the documents with some sample ids. Of several outputs, the last one counts."""
+        query = (
+            f"SELECT sample_id, texts FROM read_parquet(?) WHERE sample_id IN ({_IDS}) ORDER BY file_index"
+        )
+        rows = (
+            self._ask(query, [list(map(self._text_table, outputs)), _as_list(ids)]) if outputs and ids else []
+        )
+        return {row["sample_id"]: row["texts"] for row in rows}
+
+    def compare_texts(
+        self, old: Sequence[Made], new: Sequence[Made], start: int, number: int
+    ) -> tuple[dict[str, int], list[Row]]:
+        """Count the documents that were `added`, `removed` or `changed`, and return one page of each kind.
+
+        A row has its `change`, its texts `before` and `after`, and the index `file` of the output that has
+        the document: in `old` if it was removed, and in `new` otherwise.
+        """
+        paths = [list(map(self._text_table, side)) or [self._text_table(None)] for side in (old, new)]
+        side = "(SELECT *, file_index AS file FROM read_parquet(?))"
+        columns = ", ".join(
+            f"coalesce(b.{name}, a.{name}) AS {name}" for name in ("sample_id", "source", "tar", "file")
+        )
+        query = (
+            "SELECT *, count(*) OVER (PARTITION BY change) AS total FROM ("
+            f"SELECT DISTINCT ON (coalesce(b.sample_id, a.sample_id)) {columns}, "
+            "a.texts AS before, b.texts AS after, CASE WHEN a.texts IS NULL THEN 'added' "
+            "WHEN b.texts IS NULL THEN 'removed' ELSE 'changed' END AS change "
+            f"FROM {side} a FULL JOIN {side} b ON a.sample_id = b.sample_id "
+            "WHERE a.texts IS DISTINCT FROM b.texts) "
+            "QUALIFY row_number() OVER (PARTITION BY change ORDER BY source, sample_id) BETWEEN ? AND ? "
+            "ORDER BY source, sample_id"
+        )
+        rows = self._ask(query, [*paths, start + 1, start + number])
+        return {row["change"]: row["total"] for row in rows}, rows
+
+    def _text_table(self, made: Made | None) -> str:
+        """Return the local path of the table of an output's texts, which is written on first use."""
+        local = self._folder / f"{digest(made and [made.folder, made.content])[:24]}.texts.parquet"
+        if not local.exists():
+            table = read_document_texts(made) if made else TEXTS_SCHEMA.empty_table()
+            storage.publish_bytes(str(local), table_bytes(table))
+        return str(local)
 
     def local(self, made: Made, path: str = CATALOGUE) -> str:
         """Return a local path that DuckDB can read for an output's file: a symlink, or a downloaded copy.
@@ -267,20 +327,37 @@ def _where(columns: Sequence[str], search: Search, facets: Mapping[str, str]) ->
         names[:2] = ["coalesce(text, caption)"]
     # The flags ask for a literal, case-insensitive match, which is faster than `lower` and `contains`.
     texts = [f"regexp_matches({name}, ?, 'il')" for name in names]
-    conditions += [(" OR ".join(texts) or "false", [word] * len(texts)) for word in search.words.split()]
+    for word in search.words.split():
+        tests, values = list(texts), list[Any]([word] * len(texts))
+        if search.text_tables:
+            matches = "regexp_matches(array_to_string(texts, ' '), ?, 'il')"
+            tests.append(f"sample_id IN (SELECT sample_id FROM read_parquet(?) WHERE {matches})")
+            values += [list(search.text_tables), word]
+        conditions.append((" OR ".join(tests) or "false", values))
+    if search.ids is not None:
+        conditions.append((f"sample_id IN ({_IDS})", [_as_list(search.ids)]))
     if search.source:
         conditions.append(("regexp_matches(source, ?, 'il')", [search.source]))
     if search.among is not None:
-        conditions.append((f"source IN ({', '.join('?' * len(search.among)) or 'NULL'})", search.among))
+        conditions.append(("source IN (SELECT unnest(?::VARCHAR[]))", [list(search.among)]))
     if search.limits:
         name, low, high = search.limits
         limits = [-math.inf if low is None else low, math.inf if high is None else high]
         conditions.append((f"{_select_score(name) if name in columns else 'NULL'} BETWEEN ? AND ?", limits))
     if search.packed_in is not None:
-        packed = "SELECT sample_id FROM read_parquet(?) WHERE status = 'kept'"
-        conditions.append((f"status = 'kept' AND sample_id IN ({packed})", [list(search.packed_in)]))
+        packed = "SELECT sample_id, unnest(packs) AS pack FROM read_parquet(?) WHERE status = 'kept'"
+        read = "" if search.packs is None else f"WHERE pack IN ({_IDS})"
+        values = [list(search.packed_in), *([] if search.packs is None else [_as_list(search.packs)])]
+        conditions.append(
+            (f"status = 'kept' AND sample_id IN (SELECT sample_id FROM ({packed}) {read})", values)
+        )
     where = " AND ".join(f"({condition})" for condition, _ in conditions)
     return where or "true", [value for _, values in conditions for value in values]
+
+
+def _as_list(numbers: Sequence[int]) -> str:
+    """Format numbers as the parameter of `_IDS`. DuckDB converts a long Python list very slowly."""
+    return f"[{','.join(map(str, numbers))}]"
 
 
 def _select_score(name: str) -> str:

@@ -11,6 +11,7 @@ import socket
 import sys
 import threading
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 from nextscale.infra import storage
@@ -48,23 +49,22 @@ class Commands:
             self._last = RunningCommand(arguments, self._home, self._folder)
             return self._last
 
-    def start_export(self, model: str, out: str) -> None:
-        """Start exporting a model to a folder, beside any other command, unless that export is running.
+    def start_beside(self, name: str, arguments: Sequence[str]) -> None:
+        """Start an export beside any other command, unless the export with that name is running.
 
         Raises:
             UserError: too many exports are running.
         """
         with self._lock:
-            running = [name for name, command in self._exports.items() if command.child.is_running()]
-            if model in running:
+            running = [own for own, command in self._exports.items() if command.child.is_running()]
+            if name in running:
                 return
             if len(running) >= MAX_EXPORTS:
                 raise UserError(f"{len(running)} exports are running", fix="Wait until one has finished")
-            arguments = ["export", f"--model={model}", f"--out={out}"]
-            self._exports[model] = RunningCommand(arguments, self._home, self._folder)
+            self._exports[name] = RunningCommand(arguments, self._home, self._folder)
 
     def read_exports(self) -> dict[str, Told]:
-        """Return the status of each export that the web UI has started, by the model's name."""
+        """Return the status of each export that the web UI has started, by its name."""
         return {name: command.read_status() for name, command in self._exports.copy().items()}
 
     def is_busy(self) -> bool:

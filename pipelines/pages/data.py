@@ -1,47 +1,45 @@
-"""Serve the Data pages: a searchable gallery of each stage's records, and a detail page for each record.
-
-Shapes: N images of a shard, D width of a vector.
-"""
+"""Serve the Data pages: a searchable gallery of each stage's records, and a detail page for each record."""
 
 from __future__ import annotations
 
-import heapq
-import math
-from contextlib import suppress
-from functools import lru_cache
-from typing import Annotated
+import os
+from dataclasses import replace
+from typing import Annotated, Literal
 
-import numpy as np
-import numpy.typing as npt
 from fastapi import APIRouter, Form, HTTPException, Path, Query, Request, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.columns import describe_column
-from nextscale.assets.lineage.trace import RecordTrace
-from nextscale.infra import storage
+from nextscale.assets.lineage.trace import RecordTrace, restrict_to_pair
 from nextscale.infra.document import format_id
-from nextscale.infra.errors import UserError
-from nextscale.infra.families import families_with_records
-from nextscale.infra.manifest import find_manifest, read_table
-from nextscale.pipelines.pages.catalogues import FACETS, TEXTS, Record, Search
-from nextscale.pipelines.pages.home import Made, Snapshot, Stage
-from nextscale.pipelines.pages.home_models import find_home_model, open_for_request
+from nextscale.infra.families import SOURCE_SPECS, families_with_records
+from nextscale.pipelines.pages.catalogues import TEXTS, Record, Search
+from nextscale.pipelines.pages.content_search import IMAGES_PER_CORE_SECOND, find_text_encoder
+from nextscale.pipelines.pages.corrections import read_current_texts, read_log_or_empty
+from nextscale.pipelines.pages.data_filters import read_filters
+from nextscale.pipelines.pages.dataset_export import FORMATS
+from nextscale.pipelines.pages.document_texts import has_further_texts
+from nextscale.pipelines.pages.home import Snapshot, Stage
+from nextscale.pipelines.pages.home_models import open_for_request
 from nextscale.pipelines.pages.launch_request import LaunchRequest
 from nextscale.pipelines.pages.lineage_graph import build_record_graph
-from nextscale.pipelines.pages.pictures import address, cards, segments
+from nextscale.pipelines.pages.pictures import Card, address, cards, segments
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.thresholds import limits_of
+from nextscale.pipelines.workspace.corrections import explain_refusal
 from nextscale.pipelines.workspace.labels import read_labels
 from nextscale.pipelines.workspace.lineage import trace_lineage
 from nextscale.pipelines.workspace.resolve import stored_models
-from nextscale.pipelines.workspace.stored_model import StoredModel
+from nextscale.pipelines.workspace.work_estimate import duration
 
 PAGE = 60
-"""The number of records on one page of the gallery. A search for similar images returns two pages."""
+"""The number of records on one page of the gallery."""
 
 TRACED_AT_ONCE = 1_000_000
 """The number of catalogue rows in a home above which a record's lineage loads only on a click."""
 
+_START_SECONDS = 30
+_MAX_COPIES = 10_000
 _ID = "^[0-9a-f]{16}$"
 _HASHES = ("sample_id", "duplicate_of", "perceptual_hash")
 
@@ -72,78 +70,73 @@ def wall(
     request: Request,
     site: Here,
     key: str,
-    drop: str = "",
-    words: Typed = "",
-    source: Typed = "",
-    like: str = "",
+    drop: str = "",  # noqa: ARG001
+    words: Typed = "",  # noqa: ARG001
+    source: Typed = "",  # noqa: ARG001
+    like: str = "",  # noqa: ARG001
     page: Annotated[int, Query(ge=1, le=10**9)] = 1,
     sort: Typed = "",
     score: Typed = "",
-    low: Typed = "",
-    high: Typed = "",
-    model: Typed = "",
+    low: Typed = "",  # noqa: ARG001
+    high: Typed = "",  # noqa: ARG001
+    model: Typed = "",  # noqa: ARG001
 ) -> Response:
     """Render one page of the gallery of a stage's records that match the search and the filters.
 
-    `sort` is a score, after a minus for descending order. `low` and `high` limit the score named `score`, and
-    `model` keeps the records in the packs that this model was trained on.
+    `read_filters` describes the parameters.
     """
     home = site.home.look()
     stage = home.stage(key)
     if not stage.has_records:
         return site.page("empty", title="Data", missing=f"{key} has no records to show yet.", select=key)
-    outputs = stage.chosen(drop)
-    facets = {name: value for name in FACETS if (value := request.query_params.get(name))}
-    scores = site.catalogues.list_scores(outputs)
-    if (low or high) and not score:
-        raise UserError("a limit needs a score", "score", "Choose one, or clear the limits")
-    for field, name in (("sort", sort[1:] if sort[:1] == "-" and sort[1:] else sort), ("score", score)):
-        if name and name not in scores:
-            raise UserError(f"{key} has no score {name!r}", field, f"Use one of: {', '.join(scores)}")
-    trained = find_home_model(open_for_request(home), model, finished=False) if model else None
-    search = Search(
-        words,
-        source,
-        _find_similar(site, home, stage, outputs, like) if like else None,
-        order=sort,
-        limits=(score, _parse_limit("low", low), _parse_limit("high", high)) if score else None,
-        packed_in=_list_pack_catalogues(site, trained) if trained else None,
+    filters, family = read_filters(site, home, stage, request.query_params), str(stage.family)
+    found = site.catalogues.search(filters.outputs, filters.search, filters.facets, (page - 1) * PAGE, PAGE)
+    has_images = family in families_with_records("image") and "perceptual_hash" in site.catalogues.columns(
+        filters.outputs[0]
     )
-    shown = {"sort": sort, "score": score, "low": low, "high": high, "model": model}
-    found = site.catalogues.search(outputs, search, facets, (page - 1) * PAGE, PAGE)
     return site.page(
         "data",
         stages=[one for one in home.stages.values() if one.has_records],
         stage=stage,
-        outputs=outputs,
-        query={"drop": drop, "words": words, "source": source, "like": like, **shown, **facets},
-        scores=scores,
+        filters=filters,
+        scores=site.catalogues.list_scores(filters.outputs),
         shown_scores=list(dict.fromkeys(filter(None, (sort.removeprefix("-"), score)))),
-        model_title=trained.title if trained else None,
-        facets=facets,
         has_words=_has_words(site, stage),
+        has_images=has_images,
+        embedding_time=_estimate_embedding(home, family)
+        if has_images and not find_text_encoder(home, family)
+        else None,
+        is_exportable=family in FORMATS,
         found=found,
-        cards=cards(home, site.catalogues, found.records),
+        cards=_add_originals(site, home, stage, cards(home, site.catalogues, found.records)),
+        log=read_log_or_empty(site),
         page=page,
         pages=-(-found.total // PAGE),
     )
 
 
-def _parse_limit(field: str, text: str) -> float | None:
-    """Convert a limit of a score to a number. An empty text means no limit."""
-    with suppress(ValueError):
-        if not text or not math.isnan(float(text)):
-            return float(text) if text else None
-    raise UserError(f"cannot be {text!r}", field, "Give a number, or leave it empty")
+def _estimate_embedding(home: Snapshot, family: str) -> str:
+    """Return the time that embedding a family's images takes on this machine's CPU, in words."""
+    images = home.stage(SOURCE_SPECS[family].measuring_stage).counts.kept
+    return duration(_START_SECONDS + images / (IMAGES_PER_CORE_SECOND * (os.cpu_count() or 1)))
 
 
-def _list_pack_catalogues(site: Site, model: StoredModel) -> tuple[str, ...]:
-    """Return the local paths of the catalogues of the packs that a model was trained on."""
-    if model.packs is None or (manifest := find_manifest(model.packs)) is None:
-        raise UserError(f"{model.title} has no stored packs", "model", "Choose another model")
-    made = Made(model.packs, manifest.hash, model.place.asset, None, manifest)
-    paths = (path for path in manifest.paths(".parquet") if path.startswith("data/catalogue"))
-    return tuple(site.catalogues.local(made, path) for path in paths)
+def _add_originals(site: Site, home: Snapshot, stage: Stage, shown: list[Card]) -> list[Card]:
+    """Give the card of each rejected duplicate the card of the record that was kept in its place."""
+    wanted = {card.record.row["source"]: card.record.row.get("duplicate_of") for card in shown}
+    if not (ids := tuple({id_ for id_ in wanted.values() if id_ is not None})):
+        return shown
+    found = site.catalogues.search(stage.chosen(""), Search(ids=ids), {}, 0, _MAX_COPIES).records
+    kept = [one for one in found if one.row.get("duplicate_of") is None]
+    originals = {card.record.row["sample_id"]: card for card in cards(home, site.catalogues, kept)}
+    return [replace(card, original=originals.get(wanted[card.record.row["source"]])) for card in shown]
+
+
+@routes.post("/embed")
+def embed(site: Here, family: Annotated[Literal["t2i", "subject", "thinking"], Form()]) -> Response:
+    """Start `nextscale search`, which computes the embeddings for searching a family's images by content."""
+    site.commands.start("search", f"--family={family}")
+    return RedirectResponse("/", 303)
 
 
 @routes.get("/record/{key:path}")
@@ -156,7 +149,9 @@ def record(site: Here, key: str, source: str, drop: str = "") -> Response:
         raise HTTPException(
             404, f"{key} has no record with this name; an earlier stage may have rejected it."
         )
-    (card,) = cards(home, site.catalogues, [found])
+    (card,) = _add_originals(site, home, stage, cards(home, site.catalogues, [found]))
+    log = read_log_or_empty(site)
+    texts = read_current_texts(site, home, str(stage.family), [found], log)[found.row["sample_id"]]
     pictures, scored = card.pictures, home.find(f"{stage.family}/scored", drop)
     if len(pictures) == 1 and scored and stage.family in families_with_records("image"):
         pictures = [address("original", scored, name=source)]
@@ -168,6 +163,10 @@ def record(site: Here, key: str, source: str, drop: str = "") -> Response:
         "record",
         stage=stage,
         card=card,
+        copies=[replace(card, original=None), card.original],
+        log=log,
+        texts=texts,
+        refusal=explain_refusal(home.project.recipe, key, found.row),
         segments=[] if card.forgotten else segments(home, found) or shown,
         columns=[
             (name, format_id(value) if name in _HASHES else value, describe_column(key, name))
@@ -185,7 +184,9 @@ def way(site: Here, sample: Annotated[str, Path(pattern=_ID)]) -> Response:
     workspace = open_for_request(home)
     found = trace_lineage(workspace, sample)
     assert isinstance(found, RecordTrace)
-    graph = build_record_graph(home, found, stored_models(workspace), read_labels(site.home.uri))
+    graph = build_record_graph(
+        home, restrict_to_pair(found, sample), stored_models(workspace), read_labels(site.home.uri)
+    )
     return site.page("graph", graph=graph)
 
 
@@ -197,7 +198,8 @@ def forget(site: Here, sample: Annotated[str, Form(pattern=_ID)]) -> Response:
 
 
 def _has_words(site: Site, stage: Stage) -> bool:
-    return any(name in TEXTS for name in site.catalogues.columns(next(iter(stage.outputs.values()))))
+    made = next(iter(stage.outputs.values()))
+    return has_further_texts(made) or any(name in TEXTS for name in site.catalogues.columns(made))
 
 
 def _rejected_by(home: Snapshot, stage: Stage, record: Record) -> Stage | None:
@@ -205,41 +207,3 @@ def _rejected_by(home: Snapshot, stage: Stage, record: Record) -> Stage | None:
     decided = home.stages.get(f"{stage.family}/{record.row.get('stage')}", stage)
     limits = limits_of(decided)
     return decided if limits and record.row["reason"] in {rule.reason for rule in limits.rules} else None
-
-
-def _find_similar(
-    site: Site, home: Snapshot, stage: Stage, outputs: tuple[Made, ...], source: str
-) -> tuple[str, ...]:
-    """Return the names of the images most similar to `source`, by embedding if available, else by colour."""
-    record = site.catalogues.named(outputs, [source]).get(source)
-    if record and record.row.get("perceptual_hash") is not None:
-        for name, column in (("embedded", "embedding"), ("scored", "colours")):
-            stored = [made for one in outputs if (made := home.find(f"{stage.family}/{name}", one.partition))]
-            if len(stored) == len(outputs):
-                return _nearest(tuple(stored), column, record.made.partition, record.row["shard"], source)
-    return ()
-
-
-@lru_cache(32)
-def _nearest(
-    stored: tuple[Made, ...], column: str, drop: str | None, shard: str, source: str
-) -> tuple[str, ...]:
-    """Return the names of an image's nearest neighbours by `column`, reading one shard at a time."""
-    suffix = ".embeddings.parquet" if column == "embedding" else ".scores.parquet"
-    files = [(made, path) for made in stored for path in made.manifest.paths(suffix)]
-    own = (_vectors(made, path, column) for made, path in files if made.partition == drop and shard in path)
-    wanted_D = next((vectors_ND[names.index(source)] for names, vectors_ND in own if source in names), None)
-    if wanted_D is None:
-        return ()
-    best: list[tuple[float, str]] = []
-    for names, vectors_ND in (_vectors(made, path, column) for made, path in files):
-        if vectors_ND.shape[1] == len(wanted_D):
-            distances_N = np.square(vectors_ND - wanted_D).sum(1)
-            best = heapq.nsmallest(2 * PAGE, [*best, *zip(distances_N.tolist(), names, strict=True)])
-    return tuple(name for _, name in best)
-
-
-def _vectors(made: Made, path: str, column: str) -> tuple[list[str], npt.NDArray[np.float32]]:
-    table = read_table(storage.join(made.folder, path), ["source", column]).drop_null()
-    values = np.frombuffer(b"".join(table[column].to_pylist()), "<f2" if column == "embedding" else "u1")
-    return table["source"].to_pylist(), values.astype(np.float32).reshape(max(1, len(table)), -1)

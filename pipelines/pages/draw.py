@@ -18,8 +18,7 @@ from nextscale.jobs.serve.order import Order
 from nextscale.pipelines.pages.home import Home
 from nextscale.pipelines.pages.home_models import open_for_request
 from nextscale.pipelines.pages.site import Here
-from nextscale.pipelines.pages.training_table import get_title
-from nextscale.pipelines.workspace.labels import Label, read_labels
+from nextscale.pipelines.workspace.labels import Label, get_title, read_labels
 from nextscale.pipelines.workspace.resolve import find_current_model, find_model, stored_models
 from nextscale.pipelines.workspace.stored_model import StoredModel
 

@@ -14,6 +14,7 @@ from fastapi import HTTPException
 
 from nextscale.assets.execution.sources import restore_drops
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.corrections import hash_applied_corrections
 from nextscale.assets.home.forgotten import LIST
 from nextscale.assets.home.history.stored import OutputCache
 from nextscale.assets.home.locate import Place, all_places, current_drops
@@ -189,6 +190,16 @@ class Snapshot:
         return {}
 
     @cached_property
+    def model_documents(self) -> dict[str, list[Made]]:
+        """A cache of the curated outputs from which a model's packs were made, keyed by the model's name."""
+        return {}
+
+    def document_stages(self) -> list[Stage]:
+        """Return the stages with curated documents, or their correcting stages if those are built."""
+        built = [one for one in self.stages.values() if one.asset.tokens and one.has_records]
+        return [one for one in built if all(other.asset.corrects != one.key for other in built)]
+
+    @cached_property
     def inventories(self) -> dict[Family, tuple[str, list[Summary]]]:
         """Summaries of the source files that were used or skipped, for each family with its own source.
 
@@ -238,6 +249,7 @@ class Home:
         kind = dg.EventRecordsFilter(dg.DagsterEventType.ASSET_MATERIALIZATION)
         with self._lock:
             recipe = [storage.file_info(uri).version for uri in uris if storage.exists(uri)]
+            recipe += hash_applied_corrections(self.uri).values()
             made = [
                 one.storage_id for one in self.instance.event_log_storage.get_event_records(kind, limit=1)
             ]

@@ -171,5 +171,5 @@ def export(site: Here, model: Annotated[str, Form()]) -> Response:
         require_new_folder(Path(out))
     except UserError as error:
         raise UserError(error.what, error.where, "Use that export, or move it away") from error
-    site.commands.start_export(name, out)
+    site.commands.start_beside(name, ["export", f"--model={name}", f"--out={out}"])
     return RedirectResponse(link("/training/model", name=name.partition("@")[0]), 303)

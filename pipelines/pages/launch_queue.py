@@ -70,6 +70,12 @@ class LaunchQueue:
         """
         return self._read_file().requests
 
+    def read_or_empty(self) -> list[LaunchRequest]:
+        """Return all requests for display, or none if the file is damaged, which a notice reports."""
+        with suppress(UserError):
+            return self.read()
+        return []
+
     def submit(self, new: Sequence[LaunchRequest], first: bool = False) -> None:
         """Add requests at the end of the queue or, with `first`, before all waiting requests.
 

@@ -18,11 +18,12 @@ from nextscale.infra.manifest import find_manifest
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.pages.home import Snapshot
 from nextscale.pipelines.pages.site import link
-from nextscale.pipelines.pages.training_table import describe_base, find_base_folder, get_title
-from nextscale.pipelines.workspace.labels import Label
+from nextscale.pipelines.pages.training_table import describe_base, find_base_folder
+from nextscale.pipelines.workspace.labels import Label, get_title
 from nextscale.pipelines.workspace.stored_model import StoredModel
 
 _PACKS_SHOWN = 5
+_READS_SHOWN = 6
 
 
 @dataclass(frozen=True)
@@ -59,7 +60,7 @@ def build_record_graph(
     families = _build_curation_boxes(home, trace.fates)
     current = {place.folder for place in home.places}
     packed: dict[str, list[tuple[str, Packed]]] = defaultdict(list)
-    trained: dict[str, Checkpoint] = {}
+    trained = defaultdict[str, dict[str, tuple[str, Checkpoint]]](dict)
     for document in trace.documents:
         family = families[_get_family(document.fate)]
         for row in (row for row in document.tokens if row.status != "kept"):
@@ -67,10 +68,13 @@ def build_record_graph(
         for one in document.packed:
             packed[one.folder].append((family.key, one))
         for checkpoint in document.checkpoints:
-            if checkpoint.link != "start" or checkpoint.folder not in trained:
-                trained[checkpoint.folder] = checkpoint
+            trained[checkpoint.folder][document.fate.sample_id] = family.key, checkpoint
     packs = [_build_packs_box(folder, some, folder in current) for folder, some in packed.items()]
-    seen = [_build_trained_box(model, trained, labels) for model in models if model.place.folder in trained]
+    seen = [
+        _build_trained_box(model, trained[model.place.folder], labels)
+        for model in models
+        if model.place.folder in trained
+    ]
     # Packs in the order of their models keep the arrows from crossing.
     packs.sort(
         key=lambda box: next((n for n, model in enumerate(seen) if box.key in model.inputs), len(seen))
@@ -140,15 +144,19 @@ def _build_packs_box(folder: str, packed: Sequence[tuple[str, Packed]], is_curre
 
 
 def _build_trained_box(
-    model: StoredModel, trained: Mapping[str, Checkpoint], labels: Mapping[str, Label]
+    model: StoredModel, documents: Mapping[str, tuple[str, Checkpoint]], labels: Mapping[str, Label]
 ) -> Box:
-    box, checkpoint = _build_model_box(model, labels), trained[model.place.folder]
-    if checkpoint.link != "packs":
-        box.entries.append(Entry("through its base model" if checkpoint.link == "start" else "as a prompt"))
-        return box
-    box.inputs.add(checkpoint.packs)
-    part = f"read {checkpoint.epochs:.0%} of the packs"
-    box.entries.append(Entry(part if checkpoint.epochs < 1 else f"{checkpoint.epochs:,.1f} epochs"))
+    """Build a model's box, given the family of each of the record's documents and how the model read it."""
+    box = _build_model_box(model, labels)
+    trained = sorted(documents.values(), key=lambda pair: not pair[1].reads)
+    for family, checkpoint in trained:
+        texts = {"packs": [checkpoint.describe_reads()], "prompts": ["as a prompt"]}.get(checkpoint.link, [])
+        if checkpoint.link == "start" or checkpoint.inherited_reads != 0:
+            texts.append(checkpoint.describe_inherited_reads())
+        box.inputs |= {checkpoint.packs} if checkpoint.link == "packs" else set()
+        box.entries.append(Entry(f"{family}: " * (len(trained) > 1) + "; ".join(texts)))
+    if len(box.entries) > _READS_SHOWN:
+        box.entries[_READS_SHOWN:] = [Entry(f"and {len(box.entries) - _READS_SHOWN} more documents")]
     return box
 
 
@@ -193,7 +201,7 @@ def _build_source_boxes(home: Snapshot, model: StoredModel) -> list[Box]:
         entries = [Entry(f"{share:.0%} of the tokens")]
         if source := recipe and {str(key): one for key, one in recipe.sources.given().items()}.get(family):
             entries.append(Entry(f"from {getattr(source, 'uri', None) or source.kind}"))
-        stages = [one.key for one in home.stages.values() if one.asset.tokens == family and one.has_records]
+        stages = [one.key for one in home.document_stages() if one.asset.tokens == family]
         for key in stages:
             text = "Browse its training records" + f" in {key}" * (len(stages) > 1)
             entries.append(Entry(text, link(f"/data/{key}", model=model.name)))

@@ -20,11 +20,11 @@ from nextscale.pipelines.pages.home import Snapshot, Stage
 from nextscale.pipelines.pages.launch_request import LaunchRequest
 from nextscale.pipelines.pages.schedules import read_triggers
 from nextscale.pipelines.pages.site import Here, Site, link
+from nextscale.pipelines.pages.start import is_empty
 from nextscale.pipelines.pages.thresholds import limits_of
-from nextscale.pipelines.pages.training_table import get_title
 from nextscale.pipelines.pages.watching import TrainingSnapshot
 from nextscale.pipelines.workspace.flows import describe_forgotten, find_flows
-from nextscale.pipelines.workspace.labels import read_labels
+from nextscale.pipelines.workspace.labels import get_title, read_labels
 
 PARTS = ("Curation", "Tokens", "Training", "Benchmarks")
 
@@ -41,10 +41,15 @@ routes = APIRouter()
 def overview(site: Here, seen: str = "") -> Response:
     """Render the Overview page, with every asset's state and counts.
 
-    The page polls this route with the version that it has `seen`, and gets a 204 if nothing has changed.
+    An empty home gets the Start page instead. The page polls this route with the version that it has `seen`,
+    and gets a 204 if nothing has changed.
     """
     home = site.home.look()
     activity = _activity(site, home)
+    if is_empty(home) and not (
+        seen or site.read_only or any(activity[one] for one in ("runs", "told", "queue"))
+    ):
+        return site.page("start", is_empty=True)
     forgotten = describe_forgotten(site.home.uri)
     version = digest([home.version, repr(activity), repr(home.inventories), forgotten])[:16]
     if seen == version:
@@ -87,7 +92,9 @@ def _activity(site: Site, home: Snapshot) -> dict[str, Any]:
         "running": sorted(step.step_key.replace("__", "/") for step in steps if step.end_time is None),
         "trainings": [(key, standing) for key, standing in unfinished if standing],
         "told": None if site.read_only else site.commands.told(),
-        "queue": [one for one in site.commands.queue.read() if one.state not in ("running", "stopping")],
+        "queue": [
+            one for one in site.commands.queue.read_or_empty() if one.state not in ("running", "stopping")
+        ],
         "triggers": read_triggers(instance, home.project.recipe),
     }
 

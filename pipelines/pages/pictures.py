@@ -25,6 +25,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.families import TEXT_ONLY, families_with_records
 from nextscale.infra.manifest import read_table
 from nextscale.jobs.media.images import DecodeError, decode_reduced
+from nextscale.jobs.sources.shards import Shard, read_shards
 from nextscale.pipelines.pages.catalogues import TEXTS, Catalogues, Record
 from nextscale.pipelines.pages.home import Made, Snapshot
 from nextscale.pipelines.pages.site import Here, link
@@ -32,10 +33,13 @@ from nextscale.pipelines.pages.site import Here, link
 FRAMES = 4
 """The number of frames shown for a video clip."""
 
-SMALL, LARGE = 192, 1536
+SMALL, LARGE = 320, 1536
 """The longer side of an image in pixels: in a gallery, and on a record's detail page."""
 
 routes = APIRouter()
+
+_LOCATING_COLUMNS = ["sample_id", "source", "status", "shard", "unit", "bytes", "sha256", "format"]
+_LOCATING_COLUMNS += ["unpadded_box", "picture_bytes", "compared"]
 
 _CACHED = {"Cache-Control": "private, max-age=3600"}
 _reading, _listing = threading.Lock(), threading.Lock()
@@ -54,14 +58,16 @@ class Card:
     """The URLs of the record's images."""
     texts: list[str]
     forgotten: bool = False
+    original: Card | None = None
+    """The card of the record that was kept in place of this duplicate."""
 
 
 def cards(home: Snapshot, catalogues: Catalogues, records: Sequence[Record]) -> list[Card]:
     """Build the gallery tiles for records of one stage. A forgotten record's tile has no image or text."""
     content = {record.row["source"]: record for record in records}
     # This stage's catalogue has only names, so the content comes from its inputs.
-    if records and records[0].made.asset.key == "edit/mixed":
-        for key in records[0].made.asset.inputs:
+    if records and records[0].made.asset.key in ("edit/mixed", "edit/corrected"):
+        for key in home.stages["edit/mixed"].asset.inputs:
             content |= catalogues.named(list(home.stages[key].outputs.values()), list(content))
     found = []
     for record in records:
@@ -103,7 +109,10 @@ def _pictures(home: Snapshot, record: Record) -> list[str]:
     made, row = record.made, record.row
     family, source = made.asset.family, row["source"]
     if "parents" in row or family in families_with_records("dialogue"):  # These records have no thumbnails.
-        return [content for kind, content in segments(home, record, SMALL) if kind == "picture"]
+        return _document_images(home, record)
+    # The stored thumbnails are smaller than a gallery's tiles, so a document's own images are preferred.
+    if made.asset.tokens and family not in TEXT_ONLY and (images := _document_images(home, record)):
+        return images
     if row.get("intervals") and (tracked := home.find("video/tracked", made.partition)):
         last = len(row["candidate_times"]) - 1 if row.get("candidate_times") else len(row["intervals"])
         frames = sorted({last * number // (FRAMES - 1) for number in range(FRAMES)})
@@ -114,7 +123,21 @@ def _pictures(home: Snapshot, record: Record) -> list[str]:
         return []
     names = [row["reference"], row["target"]] if "reference" in row else [source]
     columns = ["before", "after"] if family in families_with_records("edit") else [None]
-    return [address("thumbnail", scored, name=name, column=column) for name in names for column in columns]
+    return [
+        address("thumbnail", scored, name=name, column=column, sharp=1)
+        for name in names
+        for column in columns
+    ]
+
+
+def _document_images(home: Snapshot, record: Record) -> list[str]:
+    images = [content for kind, content in segments(home, record, SMALL) if kind == "picture"]
+    if not images and record.made.asset.corrects and record.row.get("correction") == "rejected":
+        # A document that a correction rejected is still in the tars of the stage before.
+        before = home.find(record.made.asset.corrects, record.made.partition)
+        if before and (row := _rows_by_name(before).get(record.row["source"])):
+            return _document_images(home, Record(before, row))
+    return images
 
 
 @routes.get("/thumbnail/{key:path}")
@@ -125,10 +148,17 @@ def thumbnail(
     drop: str = "",
     column: Literal["thumbnail", "thumbnails", "before", "after"] = "thumbnail",
     frame: int = 0,
+    sharp: bool = False,
 ) -> Response:
-    """Return the JPEG thumbnail that a stage stored when it measured a record."""
+    """Return the JPEG thumbnail that a stage stored when it measured a record.
+
+    With `sharp`, a larger one is made from the source if the record is a file of its own, and is unchanged.
+    """
     home = site.home.last_look()
     made = home.stage(key).output(drop)
+    with suppress(UserError, HTTPException):
+        if sharp and "#" not in name and (data := _read_source_image(home, made, name, column)):
+            return _respond_with_jpeg(data, SMALL)
     with _reading, suppress(LookupError):
         shard, sample = _index(made)[name]
         path = f"data/{shard}.{'motion' if column == 'thumbnails' else 'scores'}.parquet"
@@ -162,22 +192,51 @@ def file(site: Here, key: str, path: str, drop: str = "") -> Response:
 @routes.get("/original/{key:path}")
 def original(site: Here, key: str, name: str, drop: str = "") -> Response:
     """Return a record's image from its source, or its thumbnail if the source no longer has the file."""
-    from nextscale.jobs.curate.originals import ShardRows, read_originals  # This import loads Ray.
-    from nextscale.jobs.sources.shards import read_shards
-
     home = site.home.last_look()
     made = home.stage(key).output(drop)
-    record = site.catalogues.named([made], [name]).get(name) if key in SCORED else None
-    if record is None or record.row["status"] != "kept" or record.sample_id in home.forgotten:
-        raise HTTPException(404, "There is no such image.")
-    settings: Any = made.asset.settings(home.project.recipe, made.partition)
-    shard = next(shard for shard in read_shards(made.folder) if shard.name == record.row["shard"])
     try:
-        return _respond_with_jpeg(
-            next(read_originals(ShardRows(shard, (record.row,)), settings.source))[1], LARGE
-        )
+        data = _read_source_image(home, made, name) if key in SCORED else None
     except UserError:
         return thumbnail(site, key, name, drop)
+    if data is None:
+        raise HTTPException(404, "There is no such image.")
+    return _respond_with_jpeg(data, LARGE)
+
+
+def _read_source_image(home: Snapshot, made: Made, name: str, column: str = "") -> bytes | None:
+    """Read a measured image from its source, or return None if there is no such record, or it is forgotten.
+
+    `column` is `before` or `after` for an edit.
+
+    Raises:
+        UserError: the file has changed or vanished.
+    """
+    # These imports load Ray.
+    from nextscale.jobs.curate.edit.documents import read_again
+    from nextscale.jobs.curate.originals import ShardRows, read_originals
+
+    with _listing:
+        row = _rows_by_name(made).get(name) if made.asset.key in (*SCORED, "edit/scored") else None
+    if row is None or row["status"] != "kept" or format_id(row["sample_id"]) in home.forgotten:
+        return None
+    settings: Any = made.asset.settings(home.project.recipe, made.partition)
+    part = ShardRows(_shards(made)[row["shard"]], (row,))
+    if made.asset.key in SCORED:
+        return next(read_originals(part, settings.source))[1]
+    _, edit = next(read_again(part, settings.source))
+    return edit.output if column == "after" else edit.inputs[row["compared"]]
+
+
+@lru_cache(2)
+def _rows_by_name(made: Made) -> dict[str, dict[str, Any]]:
+    """Return the columns of each record of an output that are needed to read its images, by its name."""
+    rows = read_table(storage.join(made.folder, CATALOGUE), _LOCATING_COLUMNS).to_pylist()
+    return {row["source"]: row for row in rows}
+
+
+@lru_cache(2)
+def _shards(made: Made) -> dict[str, Shard]:
+    return {shard.name: shard for shard in read_shards(made.folder)}
 
 
 def _respond_with_jpeg(data: bytes, side: int) -> Response:

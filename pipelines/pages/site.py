@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Annotated, Any
 from urllib.parse import quote, urlencode
@@ -12,6 +14,7 @@ import jinja2
 from fastapi import Depends, Request
 from fastapi.responses import HTMLResponse
 
+from nextscale.assets.home.corrections import read_corrections
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.pages.catalogues import Catalogues
 from nextscale.pipelines.pages.commands import Commands
@@ -41,6 +44,16 @@ class Site:
     read_only: bool = False
     switch_trigger: Callable[[str, bool], None] = refuse_switch
     """The callback that switches a Dagster sensor or schedule on or off, by its name."""
+
+    def list_notices(self) -> list[str]:
+        """Return a message for each damaged file without which the pages still work."""
+        notices = []
+        for read in (partial(read_corrections, self.home.uri), self.commands.queue.read):
+            try:
+                read()
+            except UserError as error:
+                notices.append(str(error))
+        return notices
 
     def page(self, template: str, status: int = 200, **values: Any) -> HTMLResponse:
         """Render a template as an HTML response. All values are HTML-escaped."""
@@ -80,4 +93,4 @@ _TEMPLATES = jinja2.Environment(
     lstrip_blocks=True,
 )
 _TEMPLATES.globals |= {"link": link, "DAGSTER": DAGSTER, "FINAL_VALUES": FINAL_VALUES}
-_TEMPLATES.filters |= {"readable": _readable, "yaml": format_yaml}
+_TEMPLATES.filters |= {"readable": _readable, "first_few": islice, "yaml": format_yaml}

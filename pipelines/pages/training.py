@@ -26,12 +26,11 @@ from nextscale.pipelines.pages.training_table import (
     build_rows,
     choose_columns,
     filter_rows,
-    get_title,
     sort_rows,
 )
 from nextscale.pipelines.pages.watching import TrainingSnapshot
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.labels import read_labels
+from nextscale.pipelines.workspace.labels import get_title, read_labels
 from nextscale.pipelines.workspace.resolve import find_current_model, stored_models
 
 PAGE = 24
@@ -116,7 +115,7 @@ def trainings(
 
 
 def _read_activity(site: Site) -> dict[str, Any]:
-    labels, queue = read_labels(site.home.uri), site.commands.queue.read()
+    labels, queue = read_labels(site.home.uri), site.commands.queue.read_or_empty()
     running = [TrainingSnapshot(one, get_title(one, labels)) for one in running_trainings(site.home.uri)]
     told = None if site.read_only else site.commands.told()
     return {

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from nextscale.jobs.train.progress import read_standing
-from nextscale.jobs.train.so_far import name_of, training_of, weights_name
+from nextscale.jobs.train.so_far import training_of, weights_name
 from nextscale.pipelines.workspace.comparison import format_yaml
-from nextscale.pipelines.workspace.labels import Label, run_of
+from nextscale.pipelines.workspace.labels import Label, get_title, run_of
 from nextscale.pipelines.workspace.ranking import Losses, find_best, read_model_losses
 from nextscale.pipelines.workspace.stored_model import StoredModel
 
@@ -101,11 +101,6 @@ def describe_base(model: StoredModel, labels: Mapping[str, Label]) -> str | None
         return f"{get_title(folder, labels)}@{'+'.join(map(str, steps))}".rstrip("@")
     start = model.stored.recipe and (model.start_from or model.recipe.model.pretrained)
     return weights_name(start) if start else None
-
-
-def get_title(folder: str, labels: Mapping[str, Label]) -> str:
-    """Return the name that a user gave to the training in a folder, or else `<stage>/<fingerprint>`."""
-    return labels.get(run_of(folder), Label()).name or name_of(folder)
 
 
 def build_rows(

@@ -47,14 +47,15 @@ class Flow:
         """Return the key of the last stage that has counts, and the tally up to it, or None if none has.
 
         The tally ends before a stage that received more records than the previous stage kept, because that
-        stage's outputs are left from earlier data.
+        stage's outputs are left from earlier data. Only corrections can add records.
 
         Args:
             counts: the counts of each stage that has finished outputs, summed over them, by asset key.
         """
         reached: list[str] = []
         for key in self.stages:
-            if key not in counts or (reached and counts[key].total > counts[reached[-1]].kept):
+            may_grow = not reached or "/corrected" in key
+            if key not in counts or (not may_grow and counts[key].total > counts[reached[-1]].kept):
                 break
             reached.append(key)
         return (reached[-1], tally_stages([counts[key] for key in reached])) if reached else None

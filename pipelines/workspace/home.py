@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from nextscale.assets.home.corrections import hash_applied_corrections, with_corrections
 from nextscale.assets.home.history.fit import Fit
 from nextscale.assets.home.history.layers import HomeLayers, store_layers
 from nextscale.assets.home.history.moved_paths import follow_move
@@ -70,6 +71,10 @@ class Workspace:
     """The layers to store with the recipe, or None to leave the home's layers as they are."""
     notes: tuple[str, ...] = ()
     """Messages for the user about settings that change other values, or that have no effect."""
+
+    def __post_init__(self) -> None:
+        # The corrections decide which assets there are, so every reader of the recipe needs them.
+        object.__setattr__(self, "recipe", with_corrections(self.recipe, hash_applied_corrections(self.home)))
 
     def stored(self, areas: Sequence[str] | None = None) -> list[StoredOutput]:
         """Return the outputs of all recipes in the home, upstream first, or only those in `areas`."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import MANIFEST
 from nextscale.infra.settings import dagster_home
 from nextscale.jobs.fingerprints.shipped_models import shipped_models
+from nextscale.jobs.train.so_far import name_of
 
 FILE = "recipes/labels.json"
 
@@ -48,6 +49,11 @@ class _Labels(BaseModel, extra="forbid"):
 def run_of(folder: str) -> str:
     """Return the key of a training's label: its output folder, relative to the home's `checkpoints/`."""
     return folder.rpartition("/checkpoints/")[2]
+
+
+def get_title(folder: str, labels: Mapping[str, Label]) -> str:
+    """Return the name that a user gave to the training in a folder, or else `<stage>/<fingerprint>`."""
+    return labels.get(run_of(folder), Label()).name or name_of(folder)
 
 
 def read_labels(home: str) -> dict[str, Label]:

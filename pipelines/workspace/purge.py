@@ -11,8 +11,10 @@ import dagster as dg
 
 from nextscale.assets.home.forgotten import read_forgotten
 from nextscale.assets.lineage.purge import purge
+from nextscale.infra import storage
 from nextscale.infra.document import parse_id
 from nextscale.pipelines.workspace.disk_usage import remove
+from nextscale.pipelines.workspace.embeddings import CACHE as SEARCH_CACHE
 from nextscale.pipelines.workspace.home import Workspace
 
 
@@ -23,6 +25,7 @@ def purge_home(workspace: Workspace, instance: dg.DagsterInstance) -> list[str]:
     for place in reversed(workspace.places()):
         if place.folder in incomplete:  # Otherwise the recipe would keep using the incomplete output.
             remove(place.folder)
+    storage.remove(storage.join(workspace.home, SEARCH_CACHE))  # It has contact sheets of the images.
     _forget_runs(instance, {workspace.project().namespace.key(place.asset.key) for place in touched})
     return [place.folder for place in touched]
 

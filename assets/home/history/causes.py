@@ -69,6 +69,8 @@ def _changes(then: Any, now: Any, path: str = "") -> Iterator[str]:
             yield from _changes(then.get(name, _DEFAULT), now.get(name, _DEFAULT), below)
     elif then != now and path.endswith("code.checksum"):
         yield "its plug-in was edited"
+    elif then != now and path == "corrections":
+        yield "other corrections were applied"
     elif then != now:
         shown = ["unset" if one is _DEFAULT else json.dumps(one, ensure_ascii=False) for one in (then, now)]
         is_short = max(map(len, shown)) <= _LONGEST_VALUE and path != "forgotten"

@@ -48,6 +48,8 @@ class Origin(BaseModel):
     plugins: list[str] = Field(default=[], exclude_if=lambda plugins: not plugins)
     """The import path of each plug-in in the settings, with its version or the checksum of its source code.
     """
+    corrections: dict[str, str] = Field(default={}, exclude_if=lambda hashes: not hashes)
+    """The hash of each family's corrections at the time, which the archived recipe does not hold."""
 
 
 def origin_of(place: Place, recipe: Recipe, home: str) -> Origin:
@@ -59,6 +61,7 @@ def origin_of(place: Place, recipe: Recipe, home: str) -> Origin:
         recipe=recipe_id(recipe),
         settings=place.asset.compared_settings(recipe, place.partition),
         inputs={key: [one.removeprefix(f"{home}/") for one in some] for key, some in place.upstream.items()},
+        corrections=recipe._corrections,
         plugins=[one.identity for _, one in plugins_in(place.asset.settings(recipe, place.partition))],
     )
 

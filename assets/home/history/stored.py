@@ -12,6 +12,7 @@ from graphlib import TopologicalSorter
 
 from nextscale.assets.compat.legacy_outputs import find_legacy_recipe, is_stand_in
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.corrections import with_corrections
 from nextscale.assets.home.history.origins import find_origin
 from nextscale.assets.home.history.recipes import read_archived
 from nextscale.assets.home.locate import Place
@@ -166,6 +167,7 @@ class _Finder:
                 Place(self._asset_for(key, folder), partition, folder, name, {}, project.find_manifest), None
             )
         recipe = find_legacy_recipe(project, origin.recipe) or self._archived(origin.recipe)
+        recipe = recipe and with_corrections(recipe, origin.corrections)
         assets = {asset.key: asset for asset in job_assets(recipe)} if recipe else {}
         asset = assets.get(origin.asset) or self._asset_for(origin.asset, folder)
         inputs = {

@@ -134,7 +134,7 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         ]
     texts, reasons, details = ([verdict[part] for verdict in verdicts] for part in range(3))
     own = reject(set_column(catalogue, "text", texts, pa.string()), reasons, details)
-    documents = partial(_documents, source=settings.source)
+    documents = partial(image_documents, source=settings.source)
     catalogue, entry, tars = write(spec, report, own, folder, documents, "images", with_offsets)
     own = mark_changed(own, list_changed(catalogue))
     show_captioned(output, report, catalogue, [tar.path for tar in tars])
@@ -160,7 +160,8 @@ def _split_units(units: list[Unit[ShardRows]]) -> list[Unit[ShardRows]]:
     ]
 
 
-def _documents(part: ShardRows, source: Source) -> Iterator[tuple[Document, Media]]:
+def image_documents(part: ShardRows, source: Source) -> Iterator[tuple[Document, Media]]:
+    """Re-read and crop a unit's images, and yield the document of each that has not changed."""
     for original in read_originals(part, source, skip_changed=True):
         row, image = crop_original(*original)
         document = document_of(row)

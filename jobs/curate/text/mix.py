@@ -43,6 +43,7 @@ from nextscale.jobs.formats.curated_tars import tar_bytes
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources import ChatRecord, Turn
 from nextscale.jobs.sources.read import read_texts
+from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.sources.shards import read_shards
 
 STAGES = ("scored", "filtered", "mixed")
@@ -180,7 +181,9 @@ def write_unit(unit: Unit[ShardRows], output: Output, settings: TextMixSettings)
     """Re-read one shard's chosen texts, and publish them as documents in tars of bounded size."""
     entries: list[FileEntry] = []
     written: list[str] = []
-    for part in cut(_documents(unit.payload, settings), lambda one: one[1], UNIT_BYTES):
+    for part in cut(
+        text_documents(unit.payload, settings.source, settings.max_bytes), lambda one: one[1], UNIT_BYTES
+    ):
         name = f"data/{unit.name}-{len(entries):03d}.tar"
         documents = redact_documents(((document, {}) for document, _ in part), settings.redact)
         entries.append(output.publish(name, tar_bytes(documents), len(part)))
@@ -192,9 +195,9 @@ def write_unit(unit: Unit[ShardRows], output: Output, settings: TextMixSettings)
     return Receipt(unit=unit.name, files=tuple(entries), counts=counts, metadata=metadata)
 
 
-def _documents(part: ShardRows, settings: TextMixSettings) -> Iterator[tuple[Document, int]]:
+def text_documents(part: ShardRows, source: Source, max_bytes: int) -> Iterator[tuple[Document, int]]:
     """Yield a document for each chosen text of a shard, together with the text's length in bytes."""
-    records = read_texts(settings.source, part.shard, settings.max_bytes, part.sources)
+    records = read_texts(source, part.shard, max_bytes, part.sources)
     for row, record in match(part, records, _is_same, "text", skip_changed=True):
         assert record.text is not None
         turns = record.turns if isinstance(record, ChatRecord) else (Turn("assistant", record.text),)

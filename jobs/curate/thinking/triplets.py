@@ -34,7 +34,7 @@ def run(spec: JobSpec[TripletSettings], report: Reporter) -> Manifest:
     folder = only_input(spec, "thinking/scored")
     scored = with_scores(kept_rows(read_catalogue(folder)), spec)
     own = reject_with_copies(scored, *judge(scored, RULES, spec.settings.filters, spec.settings.scores))
-    documents = partial(_documents, source=spec.settings.source)
+    documents = partial(triplet_documents, source=spec.settings.source)
     catalogue, entry, tars = write(
         spec, report, own, folder, documents, "triplets", redact=spec.settings.redact
     )
@@ -43,6 +43,7 @@ def run(spec: JobSpec[TripletSettings], report: Reporter) -> Manifest:
     return commit(spec, [entry, *tars], count_rows(own), {"units": len(tars)})
 
 
-def _documents(part: ShardRows, source: Source) -> Iterator[tuple[Document, Media]]:
+def triplet_documents(part: ShardRows, source: Source) -> Iterator[tuple[Document, Media]]:
+    """Re-read a unit's images, and yield the document of each triplet that has not changed."""
     originals = read_originals(part, source, skip_changed=True)
     return (triplet_document(row, image, {}, row["sample_id"]) for row, image in originals)

@@ -37,6 +37,7 @@ from nextscale.jobs.curate.understanding.show import show_dialogues
 from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.sources import IMAGE_MARK, DialogueRecord
 from nextscale.jobs.sources.read import read_dialogues
+from nextscale.jobs.sources.settings import Source
 
 
 def run(spec: JobSpec[DialoguesSettings], report: Reporter) -> Manifest:
@@ -44,7 +45,9 @@ def run(spec: JobSpec[DialoguesSettings], report: Reporter) -> Manifest:
     folder = only_input(spec, "understanding/checked")
     checked = with_scores(kept_rows(read_catalogue(folder)), spec)
     own = decide(checked, spec.settings.dialogues, spec.settings.scores)
-    documents = partial(_documents, settings=spec.settings)
+    documents = partial(
+        dialogue_documents, source=spec.settings.source, max_bytes=spec.settings.dialogues.max_bytes
+    )
     catalogue, entry, tars = write(
         spec, report, own, folder, documents, "dialogues", redact=spec.settings.redact
     )
@@ -61,8 +64,9 @@ def decide(rows: pa.Table, limits: Dialogues, bounds: Mapping[str, Bounds] = {})
     return reject_with_copies(rows, *judge(rows, RULES, limits, bounds))
 
 
-def _documents(part: ShardRows, settings: DialoguesSettings) -> Iterator[tuple[Document, Media]]:
-    records = read_dialogues(settings.source, part.shard, settings.dialogues.max_bytes, part.sources)
+def dialogue_documents(part: ShardRows, source: Source, max_bytes: int) -> Iterator[tuple[Document, Media]]:
+    """Re-read a unit's dialogues, and yield the document of each that has not changed."""
+    records = read_dialogues(source, part.shard, max_bytes, part.sources)
     same = match(
         part,
         records,

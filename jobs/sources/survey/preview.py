@@ -74,6 +74,7 @@ class Preview:
 class _SampledRecord:
     example: Example
     reason: str | None
+    images: Sequence[bytes]
 
 
 def preview(setting: Setting, shards: Sequence[Shard]) -> Preview:
@@ -86,6 +87,11 @@ def preview(setting: Setting, shards: Sequence[Shard]) -> Preview:
     Raises:
         UserError: the reader refuses a file, or the storage fails.
     """
+    return preview_with_images(setting, shards)[0]
+
+
+def preview_with_images(setting: Setting, shards: Sequence[Shard]) -> tuple[Preview, list[Sequence[bytes]]]:
+    """Preview a source as `preview` does, and also return the image files of each example."""
     is_remote = storage.is_remote(setting.root.folder)
     total = shards
     # Examples should come from the data that is used.
@@ -95,13 +101,14 @@ def preview(setting: Setting, shards: Sequence[Shard]) -> Preview:
     samples = [_sample(setting, shard, each) for shard in chosen]
     seen = [one for one in chain.from_iterable(zip_longest(*samples)) if one is not None]
     is_all = len(chosen) == len(total) and all(len(sample) < each for sample in samples)
-    return Preview(
+    found = Preview(
         records=len(seen) if is_all else _count(setting, total),
         sampled=len(seen),
         captioned=sum(bool(one.example.caption) for one in seen),
         problems=dict(Counter(one.reason for one in seen if one.reason).most_common()),
         examples=[one.example for one in seen[:EXAMPLES]],
     )
+    return found, [one.images for one in seen[:EXAMPLES]]
 
 
 def _count(setting: Setting, shards: Sequence[Shard]) -> int | None:
@@ -151,7 +158,9 @@ def _inspect_record(record: AnyRecord | Link, root: Root, decode: bool) -> _Samp
         text = " ".join(text.split())
         text = text if len(text) <= _TEXT_LENGTH else f"{text[:_TEXT_LENGTH]}..."
     problem = f"{reason}: {root.names_in(detail)}" if reason and detail else reason
-    return _SampledRecord(Example(root.name(record.source), about, text, problem), reason)
+    return _SampledRecord(
+        Example(root.name(record.source), about, text, problem), reason, images if decode else ()
+    )
 
 
 def _images(record: AnyRecord | Link) -> Sequence[bytes]:

@@ -4,6 +4,7 @@ import "./charts.js";
 import "./forms.js";
 import "./graph.js";
 import "./samples.js";
+import "./selection.js";
 import { NO_SERVER, clearError, findField, readMessage, showError } from "./errors.js";
 
 const problem = document.querySelector("#problem");
@@ -11,8 +12,8 @@ const problem = document.querySelector("#problem");
 document.addEventListener("htmx:afterRequest", ({ detail: { elt, xhr, successful } }) => {
   if (!xhr.status) return; // it was replaced by a newer one, or never arrived
   const text = successful ? "" : readMessage(xhr.responseText);
-  if (elt.matches("#plan, form[role=search]")) {
-    // These requests preview a form while the user types.
+  if (elt.matches("#plan, #inspect, form[role=search]")) {
+    // These requests preview a form, so their errors belong next to its fields.
     const form = elt.closest("form");
     const anchor = findField(form, xhr.getResponseHeader("X-Field")) ?? form.querySelector("button, a");
     if (text) showError(anchor, text);

@@ -1,0 +1,113 @@
+"""This module reads and changes a home's corrections; `jobs/curate/corrections/log.py` defines their file.
+
+Every change reads the file, and replaces it atomically, under a lock. So concurrent changes are all kept, a
+kill loses at most the change in progress, and a damaged file is never overwritten.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+
+from nextscale.infra import storage
+from nextscale.infra.alive import in_turn
+from nextscale.infra.errors import UserError
+from nextscale.infra.families import FAMILIES, Family
+from nextscale.infra.settings import prepare_dagster_home
+from nextscale.jobs.curate.corrections.log import FILE, Action, Kind, Log, Target, read_log
+from nextscale.jobs.recipe import Recipe
+
+MAX_RECORDS = 100_000
+"""The maximum number of records in one action. More are a job for a filter."""
+
+_writing = threading.Lock()
+
+
+def read_corrections(home: str) -> Log:
+    """Read a home's corrections.
+
+    Raises:
+        UserError: the file is damaged.
+    """
+    return read_log(storage.join(home, FILE))
+
+
+def add_actions(home: str, family: Family, actions: Sequence[tuple[Kind, Mapping[str, Target]]]) -> None:
+    """Add pending actions, each with its records by sample id.
+
+    Raises:
+        UserError: an action has too many records, or the file is damaged.
+    """
+    if any(len(records) > MAX_RECORDS for _, records in actions):
+        raise UserError(
+            f"at most {MAX_RECORDS:,} records can be corrected at once", fix="Use a filter instead"
+        )
+
+    def add(log: Log) -> Log:
+        new = [
+            Action(number=number, family=family, kind=kind, records=dict(records))
+            for number, (kind, records) in enumerate(actions, log.last_number + 1)
+        ]
+        return Log(last_number=log.last_number + len(new), actions=(*log.actions, *new))
+
+    _change(home, add)
+
+
+def undo_action(home: str, number: int, *, is_redo: bool = False) -> None:
+    """Remove a pending action, or mark an applied action as undone. With `is_redo`, take that mark back.
+
+    Raises:
+        UserError: there is no such action, or the file is damaged.
+    """
+
+    def undo(log: Log) -> Log:
+        if all(one.number != number for one in log.actions):
+            raise UserError(f"there is no correction {number}", fix="It may have been undone already")
+        left = [one for one in log.actions if is_redo or (one.number, one.state) != (number, "pending")]
+        old, new = ("undone", "applied") if is_redo else ("applied", "undone")
+        actions = (
+            one.model_copy(update={"state": new}) if (one.number, one.state) == (number, old) else one
+            for one in left
+        )
+        return Log(last_number=log.last_number, actions=tuple(actions))
+
+    _change(home, undo)
+
+
+def mark_applied(home: str) -> None:
+    """Let the pending actions affect the pipeline, and remove the actions that were undone."""
+
+    def apply(log: Log) -> Log:
+        left = (one.model_copy(update={"state": "applied"}) for one in log.actions if one.state != "undone")
+        return Log(last_number=log.last_number, actions=tuple(left))
+
+    _change(home, apply)
+
+
+def hash_applied_corrections(home: str) -> dict[str, str]:
+    """Return the hash of each family's applied corrections.
+
+    If their file is damaged, every family counts as corrected. The home can then still be inspected, but no
+    run gets past the correcting stages, which report the file.
+    """
+    try:
+        return read_corrections(home).hashes
+    except UserError as error:
+        storage.warn_once(str(error))
+        return dict.fromkeys(FAMILIES, "unreadable")
+
+
+def with_corrections(recipe: Recipe, hashes: Mapping[str, str]) -> Recipe:
+    """Return the recipe with the given hash of each family's corrections."""
+    if recipe._corrections == hashes:
+        return recipe
+    changed = recipe.model_copy()
+    changed._corrections = dict(hashes)
+    return changed
+
+
+def _change(home: str, change: Callable[[Log], Log]) -> None:
+    with _writing, in_turn(Path(prepare_dagster_home(home), "correcting")):
+        log = change(read_corrections(home))
+        storage.publish_bytes(storage.join(home, FILE), log.model_dump_json(indent=1).encode())

@@ -1,0 +1,88 @@
+"""This module computes at which steps a training read which packs.
+
+The loader chooses the packs of a step from the seed and the step's number alone, whatever the number of
+workers. A resumed or continued training therefore reads what an uninterrupted training reads.
+
+Shapes: P packs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+import numpy.typing as npt
+
+from nextscale.assets.compat.legacy_outputs import is_legacy_version
+from nextscale.assets.home.locate import Place
+from nextscale.assets.lineage.home import files
+from nextscale.assets.packing import PACKS
+from nextscale.infra import storage
+from nextscale.infra.manifest import read_table
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.train.checkpoint_files import files_by_step, is_finished
+from nextscale.jobs.train.pack_shuffle import shuffle_packs
+
+
+@dataclass(frozen=True)
+class Reading:
+    """The values that determine which packs a training read at each step."""
+
+    numbers: Sequence[int]
+    """The numbers of the training packs, in stored order. Forgetting can leave gaps."""
+    packs_per_step: int
+    steps: int
+    seed: int
+
+    def find_steps(self, numbers: Sequence[int]) -> list[int]:
+        """Return the step, counted from 1, of each time that the training read one of the given packs.
+
+        A pack that is given twice, because it holds two copies of a document, counts twice.
+        """
+        copies_P = np.bincount(np.searchsorted(self.numbers, numbers), minlength=len(self.numbers))
+        steps: list[int] = []
+        for start, order_P in self._iter_epochs() if numbers else ():
+            positions = np.repeat(np.arange(start, start + len(order_P)), copies_P[order_P])
+            steps += (positions // self.packs_per_step + 1).tolist()
+        return steps
+
+    def list_read_packs(self) -> list[int]:
+        """Return the numbers of the packs that the training read at least once."""
+        return next(([self.numbers[at] for at in sorted(order_P)] for _, order_P in self._iter_epochs()), [])
+
+    def _iter_epochs(self) -> Iterator[tuple[int, npt.NDArray[np.int64]]]:
+        """Yield the number of packs that were read before each epoch, and the indices that it read."""
+        total, packs = self.steps * self.packs_per_step, len(self.numbers)
+        for epoch, start in enumerate(range(0, total, packs)):
+            yield start, shuffle_packs(packs, self.seed, epoch)[: total - start]
+
+
+def find_reading(training: Place, recipe: Recipe | None, packs: Place | None) -> Reading | None:
+    """Return how a training read its packs, or None if the home's records do not settle that.
+
+    An unfinished training counts up to its newest checkpoint.
+
+    Args:
+        recipe: the recipe of the training, if it is known.
+        packs: the training's packs, if they are known and still exist.
+    """
+    stage = recipe.stages.get(training.asset.key.partition("/")[2]) if recipe else None
+    if not (recipe and stage and packs and packs.manifest):
+        return None
+    if is_legacy_version(training.version) or is_legacy_version(packs.version):
+        return None
+    tables = (read_table(storage.join(packs.folder, path), ["pack"]) for path in files(packs, PACKS))
+    numbers = [number for table in tables for number in table["pack"].to_pylist()]
+    steps = (
+        training.manifest.metadata["steps"]
+        if training.manifest
+        else max(list_saved_steps(training), default=0)
+    )
+    return Reading(numbers, stage.packs_per_step, steps, recipe.training_seed) if numbers else None
+
+
+def list_saved_steps(training: Place) -> list[int]:
+    """Return the steps of a training's complete checkpoints, in order."""
+    found = files_by_step(training.folder).items()
+    return [step for step, names in found if is_finished(training.folder, step, names)]

@@ -1,0 +1,15 @@
+"""Shuffle the packs of an epoch. Lineage repeats this to find what a training read, so it needs no torch."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+import numpy as np
+import numpy.typing as npt
+
+
+@lru_cache(maxsize=2)
+def shuffle_packs(packs: int, seed: int, epoch: int, permuted: bool = False) -> npt.NDArray[np.int64]:
+    """Return the indices of `packs` packs in the order of an epoch. `PackOrder` explains `permuted`."""
+    generator = np.random.default_rng([seed, epoch])
+    return generator.permutation(packs) if permuted else np.argsort(generator.random(packs), kind="stable")

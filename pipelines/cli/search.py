@@ -1,0 +1,46 @@
+"""Implement `nextscale search`, which finds a source's images by a description of their content."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from nextscale.infra.terminal_text import printable
+from nextscale.pipelines.cli.options import HomeOption
+
+
+def search(
+    text: Annotated[str, typer.Argument(help="What the images should show.", metavar="[TEXT]")] = "",
+    family: Annotated[
+        str,
+        typer.Option("--family", metavar="FAMILY", help="Family of the images: t2i, subject or thinking."),
+    ] = "t2i",
+    count: Annotated[int, typer.Option("--n", min=1, help="Number of images to list.")] = 10,
+    home: HomeOption = None,
+) -> None:
+    """Find images by what they show, and print their similarity to the text and their names.
+
+    If the recipe has no image-text encoder, the images are first embedded with SigLIP, which downloads about
+    800 MB. Without a text, the command only computes these embeddings, which the web UI then uses too.
+
+    Examples:
+
+    - `nextscale search "a bee on a flower"`
+    - `nextscale search "a statue" --n 30`
+    """
+    from nextscale.pipelines.api.views import make_view
+    from nextscale.pipelines.workspace.embeddings import compute_embeddings, list_embeddings, rank_images
+    from nextscale.pipelines.workspace.home import resume
+
+    workspace = resume(home)
+    project, places = workspace.project(), workspace.places()
+    if not text or not any(one.encoder for one in list_embeddings(project, places, family)):
+        with make_view() as view:
+            compute_embeddings(project, places, family, view.watch("search", None))
+    embeddings = next(one for one in list_embeddings(project, places, family) if one.encoder)
+    if not text:
+        print(f"the {family} images can be searched with {embeddings.name}")
+        return
+    for name, similarity in rank_images(embeddings.iter_tables(), embeddings.embed_text(text), count):
+        print(f"{similarity:.3f}  {printable(name)}")

@@ -1,0 +1,194 @@
+"""Serve the routes that correct records, and the Corrections page, which lists, undoes and applies them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Annotated, Literal, cast
+
+from fastapi import APIRouter, Form, Request, Response
+from fastapi.responses import RedirectResponse
+
+from nextscale.assets.home.corrections import MAX_RECORDS, add_actions, read_corrections, undo_action
+from nextscale.infra.document import parse_id
+from nextscale.infra.errors import UserError
+from nextscale.infra.families import Family
+from nextscale.jobs.curate.corrections.log import Correction, Kind, Log
+from nextscale.pipelines.pages.catalogues import Record, Search
+from nextscale.pipelines.pages.data_filters import read_filters
+from nextscale.pipelines.pages.home import Snapshot, Stage
+from nextscale.pipelines.pages.launch_request import LaunchRequest
+from nextscale.pipelines.pages.site import Here, Site, link
+from nextscale.pipelines.workspace.corrections import (
+    apply_corrections,
+    explain_refusal,
+    list_affected_assets,
+    make_target,
+)
+from nextscale.pipelines.workspace.home import Workspace, resume
+
+_ACTIONS_SHOWN, _NAMES_SHOWN = 200, 3
+
+Ids = Annotated[list[Annotated[str, Form(pattern="^[0-9a-f]{16}$")]], Form()]
+
+routes = APIRouter(prefix="/corrections")
+
+
+def read_log_or_empty(site: Site) -> Log:
+    """Return the home's corrections for display, or none if their file is damaged, which a notice reports."""
+    with suppress(UserError):
+        return read_corrections(site.home.uri)
+    return Log()
+
+
+def read_current_texts(
+    site: Site, home: Snapshot, family: str, records: Sequence[Record], log: Log
+) -> dict[int, list[str]]:
+    """Return the texts of each record's document as they will be after all corrections, by sample id.
+
+    A record without a document has the texts of its catalogue row.
+    """
+    stages = (one for one in home.stages.values() if one.family == family and one.asset.tokens)
+    outputs = [made for stage in stages for made in stage.outputs.values()]
+    # The uncorrected documents come last, so that a correction that is being undone does not show.
+    outputs.sort(key=lambda made: not made.asset.corrects)
+    stored = site.catalogues.find_texts(outputs, [one.row["sample_id"] for one in records])
+    found = {}
+    for row in (record.row for record in records):
+        names = (
+            ("instruction", "reasoning")
+            if row.get("instruction")
+            else ("text" if row.get("text") else "caption",)
+        )
+        is_partial = family in ("text", "understanding", "in_context")
+        own = [] if is_partial else [row.get(name) or "" for name in names if name in row]
+        texts = dict(enumerate(stored.get(row["sample_id"]) or own))
+        texts |= log.wanted.get(family, {}).get(row["sample_id"], Correction()).texts
+        found[row["sample_id"]] = [texts.get(number, "") for number in range(max(texts, default=-1) + 1)]
+    return found
+
+
+@routes.get("")
+def corrections(site: Here) -> Response:
+    """Render the list of corrections, with the assets that applying the pending ones will build again."""
+    home, log = site.home.look(), read_log_or_empty(site)
+    affected = list_affected_assets(Workspace(site.home.uri, home.project.recipe)) if log.unapplied else []
+    return site.page(
+        "corrections",
+        log=log,
+        actions=log.actions[::-1][:_ACTIONS_SHOWN],
+        names_shown=_NAMES_SHOWN,
+        forgotten=home.forgotten,
+        affected=affected,
+        trainings=[key for key in affected if key.startswith("training/")],
+    )
+
+
+@routes.post("/add/{key:path}")
+def add(
+    request: Request,
+    site: Here,
+    key: str,
+    change: Annotated[Literal["reject", "keep", "reset", "replace", "edit"], Form()],
+    sample: Ids = [],  # noqa: B006
+    everything: Annotated[bool, Form()] = False,
+    find: Annotated[str, Form()] = "",
+    replacement: Annotated[str, Form()] = "",
+    text: Annotated[list[str], Form()] = [],  # noqa: B006
+    record: str = "",
+) -> Response:
+    """Add a pending correction of the chosen samples, or of `everything` that matches the URL's filters.
+
+    `replace` changes each `find` in their texts to `replacement`, and `edit` sets one sample's texts. The
+    response leads back to the gallery, or to the page of the `record` that the URL names.
+    """
+    home = site.home.look()
+    stage, log = home.stage(key), read_corrections(site.home.uri)
+    records = _select_records(site, home, stage, request.query_params, None if everything else sample)
+    family, kind = cast(Family, stage.family), cast(Kind, "text" if change in ("replace", "edit") else change)
+    if change == "keep":
+        records = _select_keepable(home, records)
+    if kind == "text":
+        if change == "replace" and not find:
+            raise UserError("is empty", "find", "Type the text to replace")
+        current = read_current_texts(site, home, family, records, log)
+        targets = {}
+        for one in records:
+            old = current[one.row["sample_id"]]
+            new = [own.replace(find, replacement) for own in old] if change == "replace" else text
+            pairs = enumerate(zip(old, (own.replace("\r\n", "\n") for own in new), strict=False))
+            if texts := {number: after for number, (before, after) in pairs if before != after}:
+                targets[one.sample_id] = make_target(one.row["source"], texts)
+        if not targets:
+            raise UserError("no text would change", "find", "Check the text; its case matters")
+    else:
+        targets = {one.sample_id: make_target(one.row["source"], {}) for one in records}
+    add_actions(site.home.uri, family, [(kind, targets)])
+    return RedirectResponse(_link_back(key, request.query_params, record), 303)
+
+
+@routes.post("/undo/{key:path}")
+def undo(
+    request: Request,
+    site: Here,
+    key: str,
+    number: Annotated[int, Form()],
+    is_redo: Annotated[bool, Form()] = False,
+) -> Response:
+    """Undo or redo an action, and lead back to the gallery of `key` or, without one, to the list."""
+    undo_action(site.home.uri, number, is_redo=is_redo)
+    query = request.query_params
+    return RedirectResponse(_link_back(key, query, query.get("record", "")) if key else "/corrections", 303)
+
+
+@routes.post("/apply")
+def apply(site: Here, train: Annotated[bool, Form()] = False) -> Response:
+    """Apply the pending corrections, and queue a run up to the corrected documents, or of everything."""
+    site.commands.require_settled()
+    keys = apply_corrections(resume(site.home.uri))
+    site.home.look()
+    site.reload()
+    if keys or train:
+        site.commands.queue.submit([LaunchRequest(action="build", target="" if train else ",".join(keys))])
+    return RedirectResponse("/", 303)
+
+
+def _select_records(
+    site: Site, home: Snapshot, stage: Stage, query: Mapping[str, str], samples: Sequence[str] | None
+) -> list[Record]:
+    """Return the records with the given ids, or all that match the filters if `samples` is None."""
+    if not stage.has_records or samples == []:
+        raise UserError("no record is selected", fix="Select some records first")
+    if samples is None:
+        filters = read_filters(site, home, stage, query)
+        if filters.encoder:
+            raise UserError("a search by similarity matches every image", fix="Select the records instead")
+        outputs, search, facets = filters.outputs, replace(filters.search, order=""), filters.facets
+    else:
+        outputs, search, facets = (
+            stage.chosen(query.get("drop", "")),
+            Search(ids=tuple(map(parse_id, samples))),
+            {},
+        )
+    if (total := site.catalogues.search(outputs, search, facets, 0, 0).total) > MAX_RECORDS:
+        raise UserError(
+            f"{total:,} records match, and the limit is {MAX_RECORDS:,}", fix="Use a threshold instead"
+        )
+    if not total:
+        raise UserError("no record matches", fix="Reload the page: the stage may have been rebuilt")
+    return site.catalogues.search(outputs, replace(search, is_whole=True), facets, 0, total).records
+
+
+def _select_keepable(home: Snapshot, records: Sequence[Record]) -> list[Record]:
+    """Return the records that a correction can keep, or raise a `UserError` if there are none."""
+    refusals = [explain_refusal(home.project.recipe, one.made.asset.key, one.row) for one in records]
+    if all(refusals):
+        raise UserError(f"cannot be kept, because {refusals[0]}", records[0].row["source"])
+    return [one for one, why in zip(records, refusals, strict=True) if not why]
+
+
+def _link_back(key: str, query: Mapping[str, str], record: str) -> str:
+    if record:
+        return link(f"/record/{key}", source=record, drop=query.get("drop"))
+    return link(f"/data/{key}", **query)

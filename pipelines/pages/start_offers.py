@@ -1,0 +1,148 @@
+"""Inspect a folder as `nextscale inspect` does, and list the recipes that the Start page offers for it."""
+
+from __future__ import annotations
+
+import io
+import os
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, get_args
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.jobs.media.images import DecodeError, decode_reduced
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.fit_section import JoiningFamily
+from nextscale.jobs.sources.settings import Listed, Mix, Sources
+from nextscale.jobs.sources.survey.collection import find_collection, find_readable_collection
+from nextscale.jobs.sources.survey.doubts import list_guesses
+from nextscale.jobs.sources.survey.preview import Example, preview_with_images
+from nextscale.jobs.sources.survey.proposal import Proposal, propose
+from nextscale.jobs.sources.survey.scan import scan, tree_of
+from nextscale.jobs.sources.survey.setting import Setting, flow_yaml
+from nextscale.pipelines.cli.inspect_collection import UNIFIED_FAMILIES, _name_part, describe_records
+from nextscale.pipelines.pages.pictures import SMALL
+
+_DESCRIPTIONS = {
+    "photos": "Train a new model on photographs. It downloads a published autoencoder and DINOv2.",
+    "folder": "Train a new model and its tokenizer on drawings or icons.",
+    "finetune": "Fine-tune a small model that comes with nextscale. It needs only a few dozen records.",
+    "unified": "Train one new model on all of these kinds of data.",
+}
+
+
+@dataclass(frozen=True)
+class Dataset:
+    """A dataset that was found, with the source that reads it and what a sample of it has shown."""
+
+    family: str
+    source: dict[str, Any]
+    title: str
+    remarks: list[str]
+    has_captions: bool
+    examples: list[tuple[Example, list[bytes]]]
+    """Some records, each with its images as small JPEGs."""
+
+
+@dataclass(frozen=True)
+class Offer:
+    """A way to use the datasets: a shipped recipe, or the home's own if `recipe` is None, and settings."""
+
+    recipe: str | None
+    description: str
+    overrides: tuple[str, ...]
+
+
+def inspect_path(path: str) -> tuple[list[Dataset], list[str]]:
+    """Return the datasets at a path or a URI, and a remark on each subfolder or file that is left out.
+
+    The sources are only of the kinds that `nextscale inspect` proposes, so no plug-in can be named.
+
+    Raises:
+        UserError: the path is relative, or holds no data that can be read.
+    """
+    uri = os.path.expanduser(path.strip())
+    if not storage.is_absolute(uri):
+        raise UserError("is not a full path", "path", "Start it with /, ~, s3://, gs://, az:// or hf://")
+    try:
+        proposal = propose(uri, None, None, None)
+    except UserError:
+        if not (collection := find_readable_collection(uri, UNIFIED_FAMILIES)):
+            raise
+    else:
+        collection = None if "config" in proposal.settings else find_collection(proposal, UNIFIED_FAMILIES)
+        if collection is None:
+            return [_read_dataset(proposal, proposal.family, proposal.settings)], []
+    datasets = [_read_dataset(one.proposal, one.family, one.source) for one, _ in collection.members]
+    return datasets, [f"{name}: {reason}" for name, reason in collection.left_out.items()]
+
+
+def list_offers(datasets: Sequence[Dataset], current: Recipe | None) -> Iterator[Offer]:
+    """Yield the ways to use some datasets. `current` is the home's recipe, if the datasets may join it."""
+    if current is not None:
+        with suppress(UserError):
+            yield Offer(None, "Add the data to this project.", _format_sources(datasets, current))
+    families, sources = {one.family for one in datasets}, _format_sources(datasets, None)
+    has_captions = all(one.has_captions for one in datasets if one.family == "t2i")
+    names = ["photos", *["folder"] * has_captions] if families == {"t2i"} else []
+    names += ["unified"] * (families != {"t2i"} and families <= set(UNIFIED_FAMILIES))
+    names += ["finetune"] * (has_captions and families <= {"t2i", *get_args(JoiningFamily)})
+    for name in names:
+        unused = ["sources.t2i=null"] * (name == "finetune" and "t2i" not in families)
+        yield Offer(name, _DESCRIPTIONS[name], (*unused, *sources))
+
+
+def _read_dataset(proposal: Proposal, family: str, source: dict[str, Any]) -> Dataset:
+    if source["kind"] == "table" and "columns" not in source:
+        fix = "Run `nextscale inspect` on it, which prints the columns and a mapping to fill in"
+        raise UserError("no table with known columns found", proposal.folder, fix)
+    setting = Setting(family, getattr(Sources.model_validate({"t2i": {"uri": "."}, family: source}), family))
+    listed = scan(setting, proposal.tree if setting.root.folder == proposal.folder else tree_of(setting))
+    seen, images = preview_with_images(setting, listed.shards)
+    remarks = [line.strip() for line in listed.summary.lines("")]
+    remarks += [
+        describe_records(family, seen),
+        *(f"guessed: {one}" for one in list_guesses(proposal, setting)),
+    ]
+    examples = [(one, list(_shrink(own))) for one, own in zip(seen.examples, images, strict=True)]
+    return Dataset(
+        family, source, f"{setting.root.folder}: {proposal.found}", remarks, bool(seen.captioned), examples
+    )
+
+
+def _shrink(images: Sequence[bytes]) -> Iterator[bytes]:
+    for data in images:
+        with suppress(DecodeError):
+            image = decode_reduced(data, SMALL)[0]
+            image.thumbnail((SMALL, SMALL))
+            image.save(buffer := io.BytesIO(), "JPEG", quality=90)
+            yield buffer.getvalue()
+
+
+def _format_sources(datasets: Sequence[Dataset], current: Recipe | None) -> tuple[str, ...]:
+    """Return a setting for each family's source. Several sources, also those of `current`, become a mix.
+
+    Raises:
+        UserError: the current source of one of the families is a plug-in or is generated.
+    """
+    parts = defaultdict[str, dict[str, Any]](dict)
+    for family, source in current.sources.given().items() if current else ():
+        if any(one.family == family for one in datasets):
+            own = source.parts if isinstance(source, Mix) else {"first": source}
+            if not all(isinstance(one, Listed) for one in own.values()):
+                raise UserError("only a source of files can be extended here", f"sources.{family}")
+            parts[family] = {
+                name: {"kind": one.kind} | one.model_dump(mode="json", exclude_defaults=True)
+                for name, one in own.items()
+            }
+    for one in datasets:
+        if all(part["uri"] != one.source["uri"] for part in parts[one.family].values()):
+            name = _name_part(one.source["uri"].rstrip("/").rpartition("/")[2], parts[one.family])
+            parts[one.family][name] = one.source
+    sources = {
+        family: {"kind": "mix", "parts": own} if len(own) > 1 else next(iter(own.values()))
+        for family, own in parts.items()
+    }
+    return tuple(f"sources.{family}={flow_yaml(source)}" for family, source in sources.items())

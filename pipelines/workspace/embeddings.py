@@ -1,0 +1,214 @@
+"""Find the stored embeddings of a family's images, compute them if there are none, and rank images by them.
+
+Embeddings that are computed only for searching are kept in `<home>/cache/search-1/`. They are no asset, so
+they change no recipe and no other output.
+
+Shapes: N images, D width of an embedding.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import TYPE_CHECKING
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from nextscale.assets.home.locate import Place
+from nextscale.assets.home.project import Project
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.families import SOURCE_SPECS, families_with_records
+from nextscale.infra.job import JobSpec, Resources
+from nextscale.infra.manifest import digest, read_table
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate.pictures.settings import Embedding, EmbedSettings, TransformersEmbedder
+from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN
+from nextscale.jobs.fingerprints.pins import apply_pins, pin
+
+if TYPE_CHECKING:
+    from nextscale.jobs.curate.pictures.embedders import Embedder
+
+CACHE = "cache/search-1"
+
+SEARCH_MODEL = "google/siglip-base-patch16-224"
+"""The image-text encoder for a recipe that has none of its own."""
+
+_SEARCH_EMBEDDING = Embedding(encoder=TransformersEmbedder(model=SEARCH_MODEL))
+_JOB = "nextscale.jobs.curate.pictures.embed:run"
+_BLOCK = 8192
+
+Matrix = npt.NDArray[np.float16]
+
+
+@dataclass(frozen=True)
+class Embeddings:
+    """The stored vectors of a family's images from one encoder."""
+
+    name: str
+    """The encoder's name for display, such as `SigLIP`."""
+    files: tuple[tuple[str, str], ...]
+    """The URI and the checksum of each table."""
+    column: str = "embedding"
+    encoder: tuple[Embedding, str | None, tuple[str, ...]] | None = field(default=None, compare=False)
+    """The arguments of `open_embedder` if the encoder also embeds texts, or else None."""
+
+    def iter_tables(self) -> Iterator[tuple[pa.Array, Matrix]]:
+        """Yield the images' names and their vectors of unit length [N, D], table by table."""
+        for uri, _ in self.files:
+            table = read_table(uri, ["source", self.column]).drop_null()
+            if not len(table):
+                continue
+            data = b"".join(table[self.column].to_pylist())
+            vectors_ND = np.frombuffer(data, "u1" if self.column == "colours" else "<f2").reshape(
+                len(table), -1
+            )
+            if self.column == "colours":
+                # The last element keeps the brightness, which the normalisation would remove.
+                vectors_ND = np.pad(vectors_ND / 255 - 0.5, ((0, 0), (0, 1)), constant_values=4)
+                vectors_ND = vectors_ND / np.linalg.norm(vectors_ND, axis=1, keepdims=True)
+            yield table["source"].combine_chunks(), vectors_ND.astype(np.float16, copy=False)
+
+    def embed_text(self, text: str) -> npt.NDArray[np.float32]:
+        """Return the embedding [D] of a text.
+
+        Raises:
+            UserError: the encoder cannot be loaded.
+        """
+        assert self.encoder is not None
+        embedding, pretrained, trained = self.encoder
+        encoder = _load_encoder(embedding.model_dump_json(), pretrained, trained)
+        return np.asarray(encoder.texts([text])[0].float(), np.float32)
+
+
+def list_embeddings(project: Project, places: Iterable[Place], family: str) -> list[Embeddings]:
+    """Return the sets of embeddings that cover all measured drops of a family, the best first.
+
+    Published encoders come before the project's own, and the 8x8 colour grids of the measuring stage are
+    last.
+    """
+    own = [place for place in places if place.asset.group == f"curation_{family}" and place.manifest]
+    scored = _select_scored(own, family)
+    if not scored:
+        return []
+    found: list[Embeddings] = []
+    last = [Embeddings("colours", _list_files(project, scored, ".scores.parquet"), "colours")]
+    outputs = {
+        stage: some
+        for stage in ("embedded", "located", "surveyed")
+        if len(some := [one for one in own if one.asset.key == f"{family}/{stage}"]) == len(scored)
+    }
+    folders = [_locate_cache(project, place) for place in scored]
+    if all(map(project.find_manifest, folders)):
+        encoder = apply_pins(project.home, _SEARCH_EMBEDDING), None, ()
+        found.append(
+            Embeddings("SigLIP", _list_files(project, folders, ".embeddings.parquet"), encoder=encoder)
+        )
+    if embedded := outputs.pop("embedded", None):
+        is_own, described = _describe_embedded(project, embedded)
+        (last if is_own else found).insert(0, described)
+    # With a shortlist, `located` has only some of the images.
+    if located := outputs.get("surveyed") or outputs.get("located"):
+        found.append(Embeddings("DINOv2", _list_files(project, located, ".subjects.parquet")))
+    return [*found, *last]
+
+
+def compute_embeddings(project: Project, places: Iterable[Place], family: str, report: Reporter) -> None:
+    """Embed a family's measured images with `SEARCH_MODEL`, unless that is done. Known images are copied.
+
+    Raises:
+        UserError: the family has no measured images, or the model is not available.
+    """
+    if not (scored := _select_scored([one for one in places if one.manifest], family)):
+        fix = f"Curate a source of {', '.join(families_with_records('image'))} first"
+        raise UserError(f"the home has no measured {family} images", project.home, fix)
+    inference = project.recipe._inference
+    for place in (one for one in scored if not project.find_manifest(_locate_cache(project, one))):
+        measured, folder = (
+            place.asset.settings(project.recipe, place.partition),
+            _locate_cache(project, place),
+        )
+        limits = {name: getattr(measured, name) for name in ("source", "max_pixels")}
+        pin(project.home, settings := EmbedSettings(**limits, embedding=_SEARCH_EMBEDDING))
+        area = folder.rpartition("/")[0]
+        spec = JobSpec[EmbedSettings](
+            asset=f"{family}/embedded",
+            partition=place.partition,
+            fingerprint=folder.rpartition("/")[2],
+            inputs={place.asset.key: [place.folder]},
+            output=folder,
+            cache=storage.join(project.home, "cache"),
+            earlier=tuple({storage.join(area, name) for name in storage.list_folders(area)} - {folder}),
+            settings=apply_pins(project.home, settings),
+            resources=Resources(workers=inference.workers, gpus=inference.gpus),
+            inference=inference,
+        )
+        project.launcher.run(_JOB, spec, report)
+        for earlier in spec.earlier:
+            storage.remove(earlier)
+
+
+def rank_images(
+    tables: Iterable[tuple[pa.Array, Matrix]], query_D: npt.NDArray[np.float32], count: int
+) -> list[tuple[str, float]]:
+    """Return the names of the `count` images that are most similar to a vector, with the similarity."""
+    import torch  # NumPy converts half precision many times more slowly.
+
+    names, similarities = [pa.array([], pa.string())], [np.empty(0, np.float32)]
+    for own, vectors_ND in tables:
+        names.append(own)
+        for start in range(0, len(own), _BLOCK):
+            block_ND = torch.from_numpy(np.array(vectors_ND[start : start + _BLOCK]))
+            similarities.append((block_ND.float() @ torch.tensor(query_D)).numpy())
+    similarity_N = np.concatenate(similarities)
+    best = np.argsort(-similarity_N, kind="stable")[:count]
+    return list(zip(pa.chunked_array(names).take(best).to_pylist(), similarity_N[best].tolist(), strict=True))
+
+
+def _select_scored(places: Sequence[Place], family: str) -> list[Place]:
+    key = SOURCE_SPECS[family].measuring_stage if family in families_with_records("image") else None
+    return [place for place in places if place.asset.key == key]
+
+
+def _locate_cache(project: Project, scored: Place) -> str:
+    name = digest([scored.content, SEARCH_MODEL])[:16]
+    return storage.join(project.home, CACHE, str(scored.partition), name)
+
+
+def _list_files(project: Project, outputs: Iterable[Place | str], suffix: str) -> tuple[tuple[str, str], ...]:
+    manifests = (
+        (one, project.find_manifest(one)) if isinstance(one, str) else (one.folder, one.manifest)
+        for one in outputs
+    )
+    return tuple(
+        (storage.join(folder, file.path), file.sha256)
+        for folder, manifest in manifests
+        for file in (manifest.files if manifest else ())
+        if file.path.endswith(suffix)
+    )
+
+
+def _describe_embedded(project: Project, places: Sequence[Place]) -> tuple[bool, Embeddings]:
+    """Return whether the outputs of `<family>/embedded` come from the project's own encoder, and the set."""
+    first = places[0]
+    settings = apply_pins(project.home, first.asset.settings(project.recipe, first.partition))
+    assert isinstance(settings, EmbedSettings)
+    assert first.manifest is not None
+    variant: str = first.manifest.metadata.get(ENCODER, OWN)
+    names = {"siglip": "SigLIP", "siglip2": "SigLIP 2", "clip": "CLIP", "dinov2": "DINOv2"}
+    name = names.get(variant.partition("/")[0], "the recipe's encoder")
+    trained = tuple(first.upstream.get("tokenizer/semantic", ()))
+    encoder = None if name == "DINOv2" else (settings.embedding, settings.pretrained, trained)
+    return variant == OWN, Embeddings(
+        name, _list_files(project, places, ".embeddings.parquet"), encoder=encoder
+    )
+
+
+@lru_cache(maxsize=1)
+def _load_encoder(embedding: str, pretrained: str | None, trained: tuple[str, ...]) -> Embedder:
+    from nextscale.jobs.curate.pictures.embedders import open_embedder  # This import loads torch.
+
+    return open_embedder(Embedding.model_validate_json(embedding), pretrained, trained, tower="text")
