@@ -30,6 +30,9 @@ The same string is a key in a manifest's metadata. There it holds the number of 
 next run build the output again.
 """
 
+RESTORED = "restored"
+"""The key in a manifest's metadata for the records that a correction has taken back from earlier stages."""
+
 BASE_FIELDS = (
     pa.field("sample_id", pa.uint64(), nullable=False),
     pa.field("source", pa.string(), nullable=False),

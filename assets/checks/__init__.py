@@ -26,7 +26,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.catalogue import CATALOGUE, RESTORED
 from nextscale.infra.manifest import Manifest, _read_manifests, read_manifest, read_table
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
@@ -226,7 +226,7 @@ def _conservation(output: Published) -> Verdict:
         family = output.manifest.asset.partition("/")[0]
         problems += lost_records(family, output.settings.source, shards, rows)
         return no_problems(problems, counts.describe(), rows=len(rows), shards=len(shards))
-    handed_on += output.manifest.metadata.get("restored", 0)  # A correction can overrule an earlier stage.
+    handed_on += output.manifest.metadata.get(RESTORED, 0)
     if _accounted_input_folders(output) and handed_on != counts.total:
         problems.append(f"{handed_on} records were passed on, {counts.total} went in")
     return no_problems(problems, counts.describe(), rows=len(rows), handed_on=handed_on)

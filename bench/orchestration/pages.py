@@ -3,8 +3,9 @@
     python -m bench.orchestration.pages [--records 1000000] [HOME]
 
 One shard of synthetic scenes is really curated. The large home repeats that shard's rows in every stage. Each
-repeated row gets its own name, checksum and caption of about 150 characters. If you name a home, it is kept
-and reused.
+repeated row gets its own name, checksum and caption of about 150 characters. Each image also gets a
+random embedding of SigLIP's width, and 10,000 records have corrections, half of them applied. If you name a
+home, it is kept and reused.
 """
 
 from __future__ import annotations
@@ -35,15 +36,20 @@ from bench.harness import timed, write_result
 from nextscale.assets.execution.build import CHECKS_TAG, asset_key
 from nextscale.assets.execution.metadata import output_metadata
 from nextscale.assets.execution.sources import report_drops
+from nextscale.assets.home.corrections import add_actions, mark_applied
 from nextscale.assets.home.locate import Locator
 from nextscale.assets.planner.plan import materialize_stale
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import FileEntry, Output, read_manifest, read_table
+from nextscale.infra.catalogue import CATALOGUE, Counts
+from nextscale.infra.document import format_id
+from nextscale.infra.manifest import FileEntry, Manifest, Output, read_manifest, read_table
+from nextscale.jobs.curate.corrections.log import Target
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 from nextscale.pipelines.workspace.drafting import begin
-from nextscale.pipelines.workspace.home import was_begun
+from nextscale.pipelines.workspace.embeddings import _locate_cache
+from nextscale.pipelines.workspace.home import resume, was_begun
 
 SHARD, DROP_SHARDS, REPEATS = 500, 64, 8
+WIDTH, CORRECTIONS = 768, 10_000
 SETTINGS = ["curation.t2i.topics.by=caption", "stages.continued.select={}"]
 WORDS = pa.array([f"{number * 7919:x}" for number in range(1000, 6000)])
 WALL, LIMITS = "/data/t2i/captioned", "/thresholds/t2i/filtered"
@@ -58,6 +64,7 @@ def main() -> None:
     with nullcontext(options.home) if options.home else TemporaryDirectory() as home:
         if not was_begun(home):
             build(home, options.records)
+            add_embeddings_and_corrections(home)
         command = [
             str(Path(sys.executable).with_name("nextscale")),
             "up",
@@ -106,7 +113,9 @@ def ask(port: int, records: int) -> dict[str, dict[str, float]]:
         "a record": [
             f"/record/t2i/balanced?drop=t2i-0000&source={n:06d}/scenes:0/64%23000000001" for n in some
         ],
-        "looks like this one": [f"{WALL}?like={quote(f'000000/scenes:0/64#{n:09d}')}" for n in (0, 1)],
+        "corrections": ["/corrections" for _ in some],
+        "search by content": [f"{WALL}?content={n}+red+circles" for n in some],
+        "looks like this one": [f"{WALL}?like={quote(f'000000/scenes:0/64#{n:09d}')}" for n in some],
     }
     found = {}
     for name, paths in kinds.items():
@@ -168,6 +177,28 @@ def build(home: str, records: int) -> None:
                     )
                     instance.report_runless_asset_event(event)
                 print(key, flush=True)
+
+
+def add_embeddings_and_corrections(home: str) -> None:
+    """Give every image a random embedding for searching, and correct some records of every drop."""
+    workspace, rng = resume(home), np.random.default_rng(0)
+    scored = [one for one in workspace.places() if one.asset.key == "t2i/scored" and one.manifest]
+    for place in scored:
+        names = read_table(f"{place.folder}/{CATALOGUE}", ["source"])["source"]
+        vectors_ND = rng.standard_normal((len(names), WIDTH), np.float32) / WIDTH**0.5
+        table = pa.table({"source": names, "embedding": [row.tobytes() for row in vectors_ND.astype("<f2")]})
+        output = Output(_locate_cache(workspace.project(), place))
+        files = (output.publish_table("data/all.embeddings.parquet", table),)
+        output.commit(Manifest(asset="t2i/embedded", fingerprint="", files=files, counts=Counts()))
+    captioned = [one.folder for one in workspace.places() if one.asset.key == "t2i/captioned"]
+    rows = pa.concat_tables(read_table(f"{one}/{CATALOGUE}", ["sample_id", "source"]) for one in captioned)
+    chosen = rows.take(rng.choice(len(rows), min(CORRECTIONS, len(rows)), replace=False)).to_pylist()
+    for half in (chosen[::2], chosen[1::2]):
+        mark_applied(home)
+        targets = [
+            (format_id(row["sample_id"]), Target(name=row["source"], texts={0: "a text"})) for row in half
+        ]
+        add_actions(home, "t2i", [("text", dict(targets[n : n + 10])) for n in range(0, len(targets), 10)])
 
 
 def publish(output: Output, model: str, shards: range) -> Iterator[FileEntry]:

@@ -15,6 +15,7 @@ def broken_links(places: Iterable[Place]) -> list[str]:
     This checks the links between stages. Within a stage, `Counts` checks that in = kept + rejected + errored
     when a manifest is read.
     """
+    from nextscale.infra.catalogue import RESTORED
     from nextscale.infra.manifest import read_manifest
     from nextscale.pipelines.api.console import title
 
@@ -26,7 +27,7 @@ def broken_links(places: Iterable[Place]) -> list[str]:
         kept = sum(
             read_manifest(folder).counts.kept for source in sources for folder in place.upstream[source]
         )
-        if manifest.counts.total != kept:
+        if manifest.counts.total != kept + manifest.metadata.get(RESTORED, 0):
             name, total = title(place.asset.key, place.partition), manifest.counts.total
             lines.append(f"{name}: {total} records went in, {' and '.join(sources)} kept {kept}")
     return lines

@@ -37,7 +37,7 @@ def write_images(folder, count=12):
     """Write captioned scenes. `small.png` and `blocked.png` are too small for the filters."""
     folder.mkdir(parents=True)
     for number, name in enumerate([*map(str, range(count)), "small", "blocked"]):
-        scene, side = make_sample(0, number, 64), 64 if name.isdecimal() else 24
+        scene, side = make_sample(0, number, 64), 64 if name.isdecimal() else 40
         Image.open(io.BytesIO(scene.png)).resize((side, side)).save(folder / f"{name}.png")
         (folder / f"{name}.txt").write_text(scene.caption)
     (folder / "broken.png").write_bytes(b"no image")
@@ -51,6 +51,7 @@ def start_finetuning(root, **more):
     settings = {
         "sources.t2i.uri": str(root / "images"),
         "sources.t2i.shard_records": 6,
+        "curation.t2i.filters.min_side": 48,
         "curation.t2i.scores.listed": {
             "target": "builtin:hashes",
             "options": {"path": str(root / "blocked.txt")},
@@ -93,7 +94,7 @@ def families(ray_session, tmp_path_factory):
     for name, own in rows.items():
         shutil.copytree(root / "images", root / name / "images", ignore=shutil.ignore_patterns("*.txt"))
         (root / name / "rows.jsonl").write_text("\n".join(map(json.dumps, own)).replace("../", ""))
-    loose = {"min_side": 32, "min_entropy": 0, "min_sharpness": 0, "max_border": 1, "max_frame": 1}
+    loose = {"min_side": 48, "min_entropy": 0, "min_sharpness": 0, "max_border": 1, "max_frame": 1}
     settings = {
         "sources.t2i": {"kind": "folder", "uri": str(root / "images")},
         "sources.edit.count": 24,
@@ -118,15 +119,16 @@ def families(ray_session, tmp_path_factory):
             "rewritten": 0,
             "knowledge": 0,
             "text_rich": None,
-            "dialogues": {"min_side": 32},
+            "dialogues": {"min_side": 48},
         },
         "curation.thinking": {"share": 0, "filters": loose},
         "curation.edit.met": 0,
-        "curation.edit.in_context": {"share": 1},
+        "curation.edit.in_context": {"share": 1, "match": "task", "examples": 1},
         "curation.edit.synthetic.per_picture": 1,
         "curation.subject.pairs_per_picture": 1,
         "curation.subject.min_similarity": -1,
         "tokenizer.semantic.steps": 1,
+        "stages.continued.select": {},
     }
     project = nextscale.Project("demo", root / "home", settings)
     project.run([*DATASETS.values(), "understanding/written", "in_context/composed"])
@@ -263,7 +265,7 @@ def test_corrections_survive_a_renamed_file_a_threshold_and_new_data(project, tm
             (images / f"{name}.{suffix}").rename(images / f"renamed-{name}.{suffix}")
     (images / "new.png").write_bytes(make_sample(5, 0, 64).png)
     (images / "new.txt").write_text("a new scene")
-    changed = nextscale.Project(home=project.home, overrides={"curation.t2i.filters.min_side": 48})
+    changed = nextscale.Project(home=project.home, overrides={"curation.t2i.filters.min_side": 56})
     changed.run("t2i/corrected")
     texts = read_texts(changed, "t2i/captioned")
     assert (texts["renamed-2.png"], texts["new.png"]) == ([MARKUP], ["a new scene"])

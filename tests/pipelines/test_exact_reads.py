@@ -54,7 +54,9 @@ sys.meta_path.insert(0, Finder())
 def test_trace_agrees_with_the_workers_for_every_document(tmp_path):
     stage = {"steps": 4, "workers": 2, "packs_per_step": 3, "checkpoint_every": 2, "keep_every": 2}
     settings = {f"stages.finetune.{key}": value for key, value in stage.items()}
-    project = start_finetuning(tmp_path, **settings, **{"stages.finetune.packing.max_tokens": 256})
+    project = start_finetuning(
+        tmp_path, **settings, **{"stages.finetune.packing.max_tokens": 256, "curation.t2i.scores": {}}
+    )
     project.save_recipe(tmp_path / "recipe.yaml")
     (tmp_path / "hook").mkdir()
     (tmp_path / "hook/sitecustomize.py").write_text(RECORDER)

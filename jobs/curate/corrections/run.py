@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE, Counts, count_rows
+from nextscale.infra.catalogue import CATALOGUE, RESTORED, Counts, count_rows
 from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id, parse_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit, only_input
@@ -78,7 +78,7 @@ def run(spec: JobSpec[CorrectSettings], report: Reporter) -> Manifest:
     ]
     done = Counter(own[CORRECTION].to_pylist())
     metrics = {
-        "restored": done["restored"],
+        RESTORED: done["restored"],
         "texts_changed": len({c["sample_id"] for c in changes if c["new"]}),
     }
     return commit(spec, files, count_rows(own), metrics)
