@@ -101,7 +101,7 @@ def wall(
         filters=filters,
         scores=site.catalogues.list_scores(filters.outputs),
         shown_scores=list(dict.fromkeys(filter(None, (sort.removeprefix("-"), score)))),
-        has_words=_has_words(site, stage),
+        has_words=_has_words(site, stage) or has_further_texts(filters.outputs[0]),
         has_images=has_images,
         embedding_time=_estimate_embedding(home, family)
         if has_images and not find_text_encoder(home, family)
@@ -198,8 +198,7 @@ def forget(site: Here, sample: Annotated[str, Form(pattern=_ID)]) -> Response:
 
 
 def _has_words(site: Site, stage: Stage) -> bool:
-    made = next(iter(stage.outputs.values()))
-    return has_further_texts(made) or any(name in TEXTS for name in site.catalogues.columns(made))
+    return any(name in TEXTS for name in site.catalogues.columns(next(iter(stage.outputs.values()))))
 
 
 def _rejected_by(home: Snapshot, stage: Stage, record: Record) -> Stage | None:

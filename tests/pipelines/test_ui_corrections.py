@@ -11,7 +11,6 @@ import httpx
 import pytest
 from PIL import Image, ImageDraw
 from selenium.webdriver import ActionChains, Keys
-from selenium.webdriver.support.select import Select
 from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import click, sees, text_of, wait_on_page
 from tests.published import SIGLIP
@@ -85,7 +84,7 @@ def test_a_dataset_is_built_corrected_trained_on_and_exported(browser, published
     wait_for_command("nextscale run has")
 
     click(browser, "Data", "header a[href='/data']")
-    Select(find("#sort")).select_by_value("-sharpness")
+    find("#sort").send_keys("sharpness, highest")
     wait_for_first("grid.png")
     press(Keys.ARROW_RIGHT, Keys.SPACE, "r")
     sees(browser, ["1 correction not applied yet", "pending: reject"])
