@@ -50,7 +50,17 @@ def read_current_texts(
     A record without a document has the texts of its catalogue row.
     """
     stages = (one for one in home.stages.values() if one.family == family and one.asset.tokens)
-    outputs = [made for stage in stages for made in stage.outputs.values()]
+    drops = {one.made.partition for one in records}
+    outputs = [
+        made
+        for stage in stages
+        for drop, made in stage.outputs.items()
+        if drop is None or not drops.isdisjoint((drop, None))
+    ]
+    if all(
+        one.row.get("instruction") and family == "edit" and "correction" not in one.row for one in records
+    ):
+        outputs = []  # These rows have their whole text, so the tars of all drops need not be read.
     # The uncorrected documents come last, so that a correction that is being undone does not show.
     outputs.sort(key=lambda made: not made.asset.corrects)
     stored = site.catalogues.find_texts(outputs, [one.row["sample_id"] for one in records])

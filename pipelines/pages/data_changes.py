@@ -27,6 +27,7 @@ routes = APIRouter(prefix="/variants/data")
 class ChangedRecord:
     """A document that differs between two models. Its texts are None for the model that lacks it."""
 
+    family: str
     source: str
     images: list[str]
     """The URLs of its images."""
@@ -107,16 +108,16 @@ def _find_documents(home: Snapshot, workspace: Workspace, name: str) -> list[Mad
 
 
 def _describe(home: Snapshot, model: str, made: Made, row: dict[str, Any]) -> ChangedRecord:
-    sample = format_id(row["sample_id"])
+    sample, family = format_id(row["sample_id"]), made.asset.key.partition("/")[0]
     if sample in home.forgotten:
-        return ChangedRecord("a forgotten record", [], None, None)
+        return ChangedRecord(family, "a forgotten record", [], None, None)
     urls = [
         link(
             f"/variants/data/image/{sample}", model=model, output=made.content, path=row["tar"], number=number
         )
         for number in range(min(_MAX_IMAGES, len(_list_images(made, row["tar"], sample))))
     ]
-    return ChangedRecord(row["source"], urls, row["before"], row["after"])
+    return ChangedRecord(family, row["source"], urls, row["before"], row["after"])
 
 
 def _list_images(made: Made, path: str, sample: str) -> list[str]:

@@ -41,6 +41,8 @@ routes = APIRouter()
 _LOCATING_COLUMNS = ["sample_id", "source", "status", "shard", "unit", "bytes", "sha256", "format"]
 _LOCATING_COLUMNS += ["unpadded_box", "picture_bytes", "compared"]
 
+_IMAGES_PER_DOCUMENT = {"t2i": 1, "subject": 2, "triplets": 1}
+
 _CACHED = {"Cache-Control": "private, max-age=3600"}
 _reading, _listing = threading.Lock(), threading.Lock()
 """The locks that serialise reading images and listing tars.
@@ -131,6 +133,17 @@ def _pictures(home: Snapshot, record: Record) -> list[str]:
 
 
 def _document_images(home: Snapshot, record: Record) -> list[str]:
+    made, path = record.made, f"data/{record.row.get('unit')}.tar"
+    # If the number of images is fixed, the page need not wait for the tar to be opened.
+    if (
+        (count := _IMAGES_PER_DOCUMENT.get(made.asset.tokens))
+        and path in made.rows
+        and record.row["status"] == "kept"
+    ):
+        return [
+            address("member", made, path=path, name=f"{record.sample_id}.{n}", side=SMALL)
+            for n in range(count)
+        ]
     images = [content for kind, content in segments(home, record, SMALL) if kind == "picture"]
     if not images and record.made.asset.corrects and record.row.get("correction") == "rejected":
         # A document that a correction rejected is still in the tars of the stage before.
@@ -277,8 +290,10 @@ def _member(made: Made, path: str, name: str) -> bytes:
 
 @lru_cache(16)
 def _members(made: Made, path: str) -> dict[str, tuple[int, int]]:
+    """Return the offset and the size of each member of a tar, by its name with and without its extension."""
     with (
         storage.open_input(storage.join(made.folder, path)) as stream,
         tarfile.open(None, "r:", stream) as tar,
     ):
-        return {member.name: (member.offset_data, member.size) for member in tar}
+        spans = {member.name: (member.offset_data, member.size) for member in tar}
+    return {name.rpartition(".")[0]: span for name, span in spans.items()} | spans

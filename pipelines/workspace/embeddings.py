@@ -122,7 +122,8 @@ def compute_embeddings(project: Project, places: Iterable[Place], family: str, r
     Raises:
         UserError: the family has no measured images, or the model is not available.
     """
-    if not (scored := _select_scored([one for one in places if one.manifest], family)):
+    scored = _select_scored([one for one in places if one.manifest], family)
+    if not scored or family not in families_with_records("image"):
         fix = f"Curate a source of {', '.join(families_with_records('image'))} first"
         raise UserError(f"the home has no measured {family} images", project.home, fix)
     inference = project.recipe._inference
@@ -169,7 +170,7 @@ def rank_images(
 
 
 def _select_scored(places: Sequence[Place], family: str) -> list[Place]:
-    key = SOURCE_SPECS[family].measuring_stage if family in families_with_records("image") else None
+    key = SOURCE_SPECS[family].measuring_stage if family in families_with_records("image", "video") else None
     return [place for place in places if place.asset.key == key]
 
 
