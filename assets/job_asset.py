@@ -73,8 +73,6 @@ class JobAsset:
 
     It is empty if this asset writes no curated documents.
     """
-    corrects: str = ""
-    """The key of the asset whose documents this asset replaces with corrected ones, if there is one."""
     has_images: bool = True
     """Whether the asset's curated documents contain images. Text-only documents need no image tokenizer."""
     thresholds: Mapping[str, Any] = field(default_factory=dict)
@@ -101,6 +99,8 @@ class JobAsset:
     """
     is_import: bool = False
     """Whether the job imports, copies or derives weights instead of training them."""
+    corrects: str = ""
+    """The key of the asset whose documents this asset replaces with corrected ones, if there is one."""
 
     @property
     def is_training(self) -> bool:

@@ -1,6 +1,6 @@
 """Compare the time to list a large folder with the time that an earlier commit takes, in the same run.
 
-    python -m bench.curation.listing COMMIT
+    python -m bench.curation.listing [COMMIT]
 
 One folder has only classes, and the other has `train`, `val` and `test` above them. Each listing is a
 discovery in a new home and a new process, and the two commits take turns.
@@ -14,6 +14,7 @@ import sys
 import tempfile
 from pathlib import Path
 from statistics import median
+from typing import Annotated
 
 import typer
 
@@ -22,6 +23,7 @@ from bench.harness import write_result
 _ROOT = Path(__file__).parents[2]
 _SPLITS = ("train",) * 8 + ("val", "test")
 _CLASSES = 100
+_BEFORE_SPLITS = "67f28601"
 
 _PROGRAM = """
 import sys, time
@@ -38,7 +40,9 @@ print(time.process_time() - start)
 """
 
 
-def main(commit: str, files: int = 200_000, rounds: int = 3) -> None:
+def main(
+    commit: Annotated[str, typer.Argument()] = _BEFORE_SPLITS, files: int = 200_000, rounds: int = 3
+) -> None:
     """Write the median CPU seconds of both commits for each layout, and their ratio."""
     with tempfile.TemporaryDirectory() as name:
         work = Path(name)

@@ -21,7 +21,6 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILIES, SOURCE_SPECS
 from nextscale.jobs.curate.corrections.log import MAX_TEXT, Kind, Target, hash_corrections
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.mapped.rows import is_any_table, iter_table
 from nextscale.pipelines.workspace.home import Workspace
 
 Row = Mapping[str, Any]
@@ -97,6 +96,8 @@ def read_correction_table(path: str) -> list[Row]:
     Raises:
         UserError: the file is missing, is no table, or has a malformed row.
     """
+    from nextscale.jobs.sources.mapped.rows import is_any_table, iter_table
+
     file = storage.file_info(storage.absolute(path))
     if not is_any_table(file):
         raise UserError("is not a table", path, "Use a CSV, JSON Lines, JSON or Parquet file")

@@ -21,7 +21,7 @@ COMMANDS = typer.main.get_command(app).commands
 
 def check_commands(text):
     """Parse a page's Python and commands, and validate the recipe of each; count the commands."""
-    recipe, settings, count = None, [], 0
+    recipe, settings, count = "demo", [], 0
     for language, code in blocks_of(text):
         assert language in ("sh", "python", "text")
         if language == "python":

@@ -84,10 +84,15 @@ def test_trace_agrees_with_the_workers_for_every_document(tmp_path):
             )
         finally:
             os.killpg(killed.pid, signal.SIGKILL)
-    assert start(*run, "--name", "first").wait() == 0
-    assert start(*run, "--set=stages.finetune.steps=7", "--set=stages.finetune.workers=1").wait() == 0
+    assert start(*run, "--name", "first").wait(JOB_DEADLINE_SECONDS) == 0
+    assert (
+        start(*run, "--set=stages.finetune.steps=7", "--set=stages.finetune.workers=1").wait(
+            JOB_DEADLINE_SECONDS
+        )
+        == 0
+    )
     based = ["--set=stages.finetune.start_from=first@2", "--set=stages.finetune.steps=1", "--set=seeds=[5]"]
-    assert start(*run, *based).wait() == 0
+    assert start(*run, *based).wait(JOB_DEADLINE_SECONDS) == 0
 
     steps = defaultdict(
         dict
