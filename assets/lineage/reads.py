@@ -75,11 +75,15 @@ def find_reading(training: Place, recipe: Recipe | None, packs: Place | None) ->
     tables = (read_table(storage.join(packs.folder, path), ["pack"]) for path in files(packs, PACKS))
     numbers = [number for table in tables for number in table["pack"].to_pylist()]
     steps = (
-        training.manifest.metadata["steps"]
+        training.manifest.metadata.get("steps")
         if training.manifest
         else max(list_saved_steps(training), default=0)
     )
-    return Reading(numbers, stage.packs_per_step, steps, recipe.training_seed) if numbers else None
+    return (
+        Reading(numbers, stage.packs_per_step, steps, recipe.training_seed)
+        if numbers and steps is not None
+        else None
+    )
 
 
 def list_saved_steps(training: Place) -> list[int]:

@@ -32,7 +32,8 @@ def client_of(figures):
     home = SimpleNamespace(stages=stages, version="1")
     app = FastAPI()
     app.include_router(composition.routes)
-    app.state.site = Site(SimpleNamespace(look=lambda: home, last_look=lambda: home), None, None, None, None)
+    cache = SimpleNamespace(uri="/no/home", look=lambda: home, last_look=lambda: home)
+    app.state.site = Site(cache, None, None, SimpleNamespace(queue=SimpleNamespace(read=list)), None)
     return TestClient(app)
 
 

@@ -136,7 +136,7 @@ def test_searches_find_what_the_catalogues_have(visitor: Visitor) -> None:
         ({"status": "rejected"}, lambda row: row["status"] == "rejected"),
         ({"reason": "not_an_image"}, lambda row: row["source"] == traced_home.BAD),
         ({"words": "STAR and"}, lambda row: all(word in (row["caption"] or "") for word in ("star", "and"))),
-        ({"source": "P1", "topic": "other"}, lambda row: "p1" in row["source"] and row["topic"]),
+        ({"source": "P1", "topic": "album-00000002"}, lambda row: "2/p1" in row["source"] and row["topic"]),
     ]:
         expected = sorted(row["source"] for row in rows if wanted(row))
         assert 0 < len(expected) < len(rows)
