@@ -114,7 +114,7 @@ def _framed(image: Image.Image, rng: Rng) -> tuple[Image.Image, int, str]:
 def letterbox(image: Image.Image, rng: Rng) -> Image.Image:
     thick = int(image.height * rng.uniform(0.08, 0.16))
     sheet = Image.new("RGB", (image.width, image.height + 2 * thick), _ground(image, rng)[0])
-    sheet.paste(image, (0, thick))
+    sheet.paste(image, (0, thick - 4))  # Equal bars would be removed before any filter sees them.
     return sheet
 
 
