@@ -189,7 +189,9 @@ def add_embeddings_and_corrections(home: str) -> None:
         table = pa.table({"source": names, "embedding": [row.tobytes() for row in vectors_ND.astype("<f2")]})
         output = Output(_locate_cache(workspace.project(), place))
         files = (output.publish_table("data/all.embeddings.parquet", table),)
-        output.commit(Manifest(asset="t2i/embedded", fingerprint="", files=files, counts=Counts()))
+        output.commit(
+            Manifest(asset="t2i/embedded", partition=None, fingerprint="", files=files, counts=Counts())
+        )
     captioned = [one.folder for one in workspace.places() if one.asset.key == "t2i/captioned"]
     rows = pa.concat_tables(read_table(f"{one}/{CATALOGUE}", ["sample_id", "source"]) for one in captioned)
     chosen = rows.take(rng.choice(len(rows), min(CORRECTIONS, len(rows)), replace=False)).to_pylist()
