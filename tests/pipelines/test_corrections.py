@@ -19,6 +19,7 @@ from nextscale.infra.settings import dagster_home
 from nextscale.jobs.curate.corrections.log import Target
 from nextscale.jobs.extract.codes import PictureEncoder
 from nextscale.jobs.scenes.sample import make_sample
+from nextscale.pipelines.cli.forget import forget
 from nextscale.pipelines.workspace.home import resume
 
 MARKUP = "=cmd|' /c calc'!A0 <script>alert(1)</script>"
@@ -270,6 +271,19 @@ def test_corrections_survive_a_renamed_file_a_threshold_and_new_data(project, tm
     texts = read_texts(changed, "t2i/captioned")
     assert (texts["renamed-2.png"], texts["new.png"]) == ([MARKUP], ["a new scene"])
     assert ("renamed-small.png" in texts, "renamed-1.png" in texts) == (True, False)
+
+
+def test_a_purge_removes_a_restored_and_rewritten_record(project):
+    project.correct([{"record": "small.png", "action": "keep", "text": "a private name"}])
+    project.run("t2i/corrected")
+
+    def find_tars():
+        return [path for path in Path(project.home).rglob("*.tar") if b"a private name" in path.read_bytes()]
+
+    assert find_tars()
+    forget(["small.png"], yes=True, home=project.home, purge=True)
+    project.run("t2i/corrected")
+    assert not find_tars()
 
 
 def test_no_correction_overrules_a_block_list_a_takedown_or_an_unreadable_file(project):

@@ -37,7 +37,9 @@ from nextscale.jobs.runtime.units import Unit, run_units
 _CHANGES = "data/changes.parquet"
 """The table of rejected documents and changed texts, which the documents made from them have to follow."""
 
-_CHANGES_SCHEMA = pa.schema([(name, pa.string()) for name in ("sample_id", "sha256", "old", "new")])
+_CHANGES_SCHEMA = pa.schema(
+    [("sample_id", pa.uint64()), *((name, pa.string()) for name in ("sha256", "old", "new"))]
+)
 """`sha256` is that of the document's last image. `old` and `new` are null if the document is rejected."""
 
 _TEXT_COLUMNS = ("text", "instruction", "reasoning", "question", "answer", "opening")
@@ -71,9 +73,10 @@ def run(spec: JobSpec[CorrectSettings], report: Reporter) -> Manifest:
             f"{unmet} records stay rejected: they need a text, show a forgotten image, or have changed"
         )
     own, earlier = _correct_catalogue(catalogue, spec, changes, restored)
+    stored = [change | {"sample_id": parse_id(change["sample_id"])} for change in changes]
     files = [
         output.publish_table(CATALOGUE, merge([own, earlier])),
-        output.publish_table(_CHANGES, pa.Table.from_pylist(changes, _CHANGES_SCHEMA)),
+        output.publish_table(_CHANGES, pa.Table.from_pylist(stored, _CHANGES_SCHEMA)),
         *(file for receipt in receipts for file in receipt.files),
     ]
     done = Counter(own[CORRECTION].to_pylist())
@@ -98,10 +101,11 @@ def _read_parent_changes(spec: JobSpec[CorrectSettings]) -> dict[str, list[Row]]
     They are keyed as the documents refer to their origins: by sample id, or by an image's checksum for the
     in-context documents, which do not list their edits.
     """
-    key, found = "sha256" if spec.asset.startswith("in_context/") else "sample_id", dict[str, list[Row]]()
+    by_checksum, found = spec.asset.startswith("in_context/"), dict[str, list[Row]]()
     for folder in spec.inputs.get(spec.settings.parent or "", ()):
         for change in read_table(storage.join(folder, _CHANGES)).to_pylist():
-            found.setdefault(change[key], []).append(change)
+            key = change["sha256"] if by_checksum else format_id(change["sample_id"])
+            found.setdefault(key, []).append(change)
     return found
 
 
