@@ -217,13 +217,13 @@ def ray_session(forked_python: str) -> Iterator[None]:
 
 @pytest.fixture(scope="session", autouse=True)
 def _start_shared_services(request: pytest.FixtureRequest) -> None:
-    """In a parallel run, fork processes from the first test on, and start Ray unless all tests are quick.
+    """In a parallel run, fork processes from the first test on, and start Ray unless a test is quick.
 
     Otherwise a job might start Ray by itself, and all later tests would wait for workers that are not forked.
     """
     if "PYTEST_XDIST_WORKER" in os.environ:
-        are_quick = all(item.get_closest_marker("quick") for item in request.session.items)
-        request.getfixturevalue("forked_python" if are_quick else "ray_session")
+        has_quick = any(item.get_closest_marker("quick") for item in request.session.items)
+        request.getfixturevalue("forked_python" if has_quick else "ray_session")
 
 
 @pytest.fixture(scope="session")
