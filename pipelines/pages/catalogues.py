@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -86,6 +87,11 @@ class Search:
     text_tables: tuple[str, ...] = ()
     """The local paths of tables of whole documents, in which `words` are searched too."""
 
+    @property
+    def columns(self) -> str:
+        """The SQL expression for the columns of the results. A gallery also shows the scores in use."""
+        return "*" if self.is_whole or self.order or self.limits else _ON_WALLS
+
 
 @dataclass(frozen=True)
 class Found:
@@ -152,33 +158,29 @@ class Catalogues:
                 if group.get(name) and differing <= {name}:
                     others[name][group[name]] += group["n"]
         counts = {name: values for name, values in others.items() if values}
-        if search.order:
+        if search.order or search.among is not None:
             return Found(self._read_sorted(outputs, search, facets, start, number), in_file.total(), counts)
-        skip, most = (start, number) if search.among is None else (0, in_file.total())
-        # A lookup by name needs all columns. A wall reads only the columns that it shows.
-        wanted = _ON_WALLS if search.among is None and search.limits is None and not search.is_whole else "*"
+        skip, most = start, number
         reads = []
         for index, (made, path) in enumerate(files):
             if (taken := min(most, in_file[index] - skip)) > 0:
                 where, values = _where(self.columns(made, path), search, facets)
                 page = f"{where} LIMIT ? OFFSET ?", [*values, taken, skip]
-                reads.append(self._threads.submit(self._read, made, path, wanted, *page))
+                reads.append(self._threads.submit(self._read, made, path, search.columns, *page))
                 most -= taken
             skip = max(0, skip - in_file[index])
-        records = [record for read in reads for record in read.result()]
-        if search.among is not None:
-            ranks = {source: rank for rank, source in enumerate(search.among)}
-            records = sorted(records, key=lambda record: ranks[record.row["source"]])[start:][:number]
-        return Found(records, in_file.total(), counts)
+        return Found([record for read in reads for record in read.result()], in_file.total(), counts)
 
     def _read_sorted(
         self, outputs: tuple[Made, ...], search: Search, facets: Mapping[str, str], start: int, number: int
     ) -> list[Record]:
-        """Return one page of the matching records in the order of a score. Only that score is sorted."""
+        """Return one page of the matching records in the order of a score, or else of `search.among`."""
         files, (where, values) = self._files(outputs), _where(self._any_columns(outputs), search, facets)
-        order = (
-            f"{_select_score(search.order.removeprefix('-'))} {'DESC' if search.order[0] == '-' else 'ASC'}"
-        )
+        if search.order:
+            direction = "DESC" if search.order[0] == "-" else "ASC"
+            order = f"{_select_score(search.order.removeprefix('-'))} {direction}"
+        else:
+            order, values = "list_position(?::VARCHAR[], source)", [*values, list(search.among or ())]
         query = (
             f"SELECT file_index, file_row_number FROM read_parquet(?, union_by_name = true) WHERE {where} "
             f"ORDER BY {order} NULLS LAST, file_index, file_row_number LIMIT ? OFFSET ?"
@@ -187,12 +189,14 @@ class Catalogues:
             tuple(row.values())
             for row in self._ask(query, [[self.local(*one) for one in files], *values, number, start])
         ]
-        records: dict[tuple[int, ...], Record] = {}
-        for index in {index for index, _ in page}:
-            rows = sorted(row for other, row in page if other == index)
-            made, path = files[index]
-            found = self._read(made, path, "*", f"file_row_number IN ({', '.join('?' * len(rows))})", rows)
-            records |= {(index, row): record for row, record in zip(rows, found, strict=True)}
+
+        def read_file(index: int) -> list[Record]:
+            rows = [row for other, row in page if other == index]
+            where = f"file_row_number IN ({', '.join('?' * len(rows))})"
+            return self._read(*files[index], search.columns, where, rows)
+
+        found = self._threads.map(read_file, sorted({index for index, _ in page}))
+        records = dict(zip(sorted(page), chain.from_iterable(found), strict=True))
         return [records[place] for place in page]
 
     def list_scores(self, outputs: Sequence[Made]) -> list[str]:
@@ -203,7 +207,7 @@ class Catalogues:
         """Look up records by their exact source names. Names that are not found are left out."""
         if not outputs or not sources:
             return {}
-        found = self.search(tuple(outputs), Search(among=tuple(sources)), {}, 0, len(sources))
+        found = self.search(tuple(outputs), Search(among=tuple(sources), is_whole=True), {}, 0, len(sources))
         return {record.row["source"]: record for record in found.records}
 
     def at(self, made: Made, rows: Sequence[int]) -> list[Record]:

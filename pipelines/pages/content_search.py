@@ -80,7 +80,7 @@ def _load(embeddings: Embeddings) -> tuple[pa.Array, Matrix]:
     with TemporaryFile() as file:
         for own, vectors_ND in embeddings.iter_tables():
             names.append(own)
-            file.write(vectors_ND.tobytes())
+            file.write(vectors_ND.data)
         file.flush()
         every = pa.concat_arrays(names)
         if not len(every):

@@ -53,6 +53,9 @@ Floats = npt.NDArray[np.float64]
 Mask = npt.NDArray[np.bool_]
 
 routes = APIRouter(prefix="/thresholds")
+_WIDE_COLUMNS = frozenset({"source", "detail", "shard", "sha256", "caption", "truth", "metadata"})
+"""The text columns that take most of the time to read a catalogue, and that no rule computes a value from."""
+
 _measuring = threading.Lock()
 
 
@@ -330,10 +333,13 @@ def _measure(
     catalogue.
     """
     reasons = pa.array([rule.reason for rule in rules])
+    unread = _WIDE_COLUMNS - {rule.measure for rule in rules} - ({"source"} if scores else set())
     parts = [[np.empty(0, kind) for kind in (bool, np.int32, np.int32, *[float] * len(rules))]]
     for number, made in enumerate(outputs):
         start, own = 0, [_score_of(catalogues, one[number]) for one in scores]
-        for batch in pq.ParquetFile(catalogues.local(made)).iter_batches(16_384, use_threads=False):
+        columns = [name for name in catalogues.columns(made) if name not in unread]
+        file = pq.ParquetFile(catalogues.local(made))
+        for batch in file.iter_batches(16_384, columns=columns, use_threads=False):
             rows = np.arange(start, start := start + len(batch), dtype=np.int32)
             table = pa.table(batch).append_column("row", pa.array(rows))
             # The catalogue also lists records that earlier stages rejected.

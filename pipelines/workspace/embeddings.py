@@ -39,7 +39,7 @@ SEARCH_MODEL = "google/siglip-base-patch16-224"
 
 _SEARCH_EMBEDDING = Embedding(encoder=TransformersEmbedder(model=SEARCH_MODEL))
 _JOB = "nextscale.jobs.curate.pictures.embed:run"
-_BLOCK = 8192
+_BLOCK = 512
 
 Matrix = npt.NDArray[np.float16]
 
@@ -62,7 +62,8 @@ class Embeddings:
             table = read_table(uri, ["source", self.column]).drop_null()
             if not len(table):
                 continue
-            data = b"".join(table[self.column].to_pylist())
+            rows = table[self.column].cast(pa.binary(len(table[self.column][0].as_py()))).combine_chunks()
+            data = rows.buffers()[1]
             vectors_ND = np.frombuffer(data, "u1" if self.column == "colours" else "<f2").reshape(
                 len(table), -1
             )
@@ -159,11 +160,18 @@ def rank_images(
     import torch  # NumPy converts half precision many times more slowly.
 
     names, similarities = [pa.array([], pa.string())], [np.empty(0, np.float32)]
+    # All blocks share two buffers. A new one for each block would fragment the heap by gigabytes.
+    half_ND, full_ND = np.empty((_BLOCK, len(query_D)), np.float16), torch.empty(_BLOCK, len(query_D))
+    query = torch.tensor(query_D)
     for own, vectors_ND in tables:
         names.append(own)
+        scores_N = torch.empty(len(own))
         for start in range(0, len(own), _BLOCK):
-            block_ND = torch.from_numpy(np.array(vectors_ND[start : start + _BLOCK]))
-            similarities.append((block_ND.float() @ torch.tensor(query_D)).numpy())
+            size = min(_BLOCK, len(own) - start)
+            half_ND[:size] = vectors_ND[start : start + size]
+            block_ND = full_ND[:size].copy_(torch.from_numpy(half_ND[:size]))
+            torch.mv(block_ND, query, out=scores_N[start : start + size])
+        similarities.append(scores_N.numpy())
     similarity_N = np.concatenate(similarities)
     best = np.argsort(-similarity_N, kind="stable")[:count]
     return list(zip(pa.chunked_array(names).take(best).to_pylist(), similarity_N[best].tolist(), strict=True))
