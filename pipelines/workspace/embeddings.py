@@ -40,6 +40,8 @@ SEARCH_MODEL = "google/siglip-base-patch16-224"
 _SEARCH_EMBEDDING = Embedding(encoder=TransformersEmbedder(model=SEARCH_MODEL))
 _JOB = "nextscale.jobs.curate.pictures.embed:run"
 _BLOCK = 512
+_ROUNDING = 2e-3
+"""A bound on how far half precision can shift the difference between two similarities of unit vectors."""
 
 Matrix = npt.NDArray[np.float16]
 
@@ -157,24 +159,18 @@ def rank_images(
     tables: Iterable[tuple[pa.Array, Matrix]], query_D: npt.NDArray[np.float32], count: int
 ) -> list[tuple[str, float]]:
     """Return the names of the `count` images that are most similar to a vector, with the similarity."""
-    import torch  # NumPy converts half precision many times more slowly.
+    import torch  # NumPy multiplies in half precision many times more slowly.
 
-    names, similarities = [pa.array([], pa.string())], [np.empty(0, np.float32)]
-    # All blocks share two buffers. A new one for each block would fragment the heap by gigabytes.
-    half_ND, full_ND = np.empty((_BLOCK, len(query_D)), np.float16), torch.empty(_BLOCK, len(query_D))
-    query = torch.tensor(query_D)
-    for own, vectors_ND in tables:
-        names.append(own)
-        scores_N = torch.empty(len(own))
-        for start in range(0, len(own), _BLOCK):
-            size = min(_BLOCK, len(own) - start)
-            half_ND[:size] = vectors_ND[start : start + size]
-            block_ND = full_ND[:size].copy_(torch.from_numpy(half_ND[:size]))
-            torch.mv(block_ND, query, out=scores_N[start : start + size])
-        similarities.append(scores_N.numpy())
-    similarity_N = np.concatenate(similarities)
-    best = np.argsort(-similarity_N, kind="stable")[:count]
-    return list(zip(pa.chunked_array(names).take(best).to_pylist(), similarity_N[best].tolist(), strict=True))
+    half_D, found = torch.tensor(query_D).half(), list[tuple[str, float]]()
+    for names, vectors_ND in (table for table in tables if len(table[0])):
+        # Half precision is several times faster, so it shortlists the rows that are then compared exactly.
+        rough_N = torch.mv(torch.from_numpy(np.require(vectors_ND, requirements="W")), half_D).float()
+        rows = np.flatnonzero(rough_N >= rough_N.topk(min(count, len(names))).values[-1] - _ROUNDING)
+        blocks = np.array_split(rows, 1 + len(rows) // _BLOCK)
+        exact = np.concatenate([vectors_ND[block].astype(np.float32) @ query_D for block in blocks])
+        best = np.argsort(-exact, kind="stable")[:count]
+        found += zip(names.take(rows[best]).to_pylist(), exact[best].tolist(), strict=True)
+    return sorted(found, key=lambda pair: -pair[1])[:count]
 
 
 def _select_scored(places: Sequence[Place], family: str) -> list[Place]:
