@@ -9,7 +9,7 @@ from __future__ import annotations
 SPLIT = "split"
 
 TRAIN = "train"
-"""The value for training data of a source that has a validation split. No hash holds such data out."""
+"""The value for training data of a source that has a validation split. `packing.held_out` ignores it."""
 VALIDATION = "validation"
 """The value for data that is curated and held out."""
 NEAR_VALIDATION = "near_validation"
@@ -24,7 +24,9 @@ REASONS = {TEST: "test_split", OTHER: "other_split"}
 
 
 def split_metadata(*splits: str | None) -> dict[str, str]:
-    """Return the entry `split` for a document's metadata, or no entry if a hash is to hold the document out.
+    """Return the entry `split` for a document's metadata.
+
+    The result is empty if the source has no validation split. A hash then decides what is held out.
 
     Args:
         splits: the splits of the records or documents that it is made from, with that of its target last.

@@ -31,7 +31,7 @@ def _check_copies(output: Published) -> Verdict:
     examples = "; ".join(f"{own} and {other}" for own, other in list(copies.items())[:3])
     why = (
         f"training records with a copy in the validation or test split: {len(copies):,}, such as {examples}. "
-        "A score on that split is too high; remove the copies, or leave them out with the source's `exclude`"
+        "Results on that split will look better than they are. Remove the copies, or `exclude` them"
     )
     return Verdict(False, printable(why), {"records": len(copies)})
 

@@ -1,4 +1,4 @@
-"""Find the class of a photo, which is the innermost folder in its path that says what the photo shows.
+"""Find the class of a photo, which is the path of the folders that say what the photo shows.
 
 Fallback captions, the quotas of `t2i/typical` and the default topics all use this class.
 """
@@ -47,7 +47,7 @@ def find_classes(names: Iterable[str]) -> dict[str, str]:
 
 
 def describe_class(path: str) -> str:
-    """Return the words for a class that `find_classes` found: `pets/maine_coon` gives `maine coon`."""
+    """Return the caption text for a class: `pets/maine_coon` gives `maine coon`."""
     return path.rpartition("/")[2].replace("_", " ")
 
 

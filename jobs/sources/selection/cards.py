@@ -23,6 +23,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.splits import TRAIN
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources.selection.patterns import matches_any
+from nextscale.jobs.sources.selection.split_names import find_keyword
 from nextscale.jobs.sources.tabular.columns import format_columns
 
 CARD = "README.md"
@@ -49,9 +50,13 @@ class Config:
         return matches_any(path, (pattern for pattern, _ in self.patterns), is_anchored=True)
 
     def find_split(self, path: str) -> str | None:
-        """Return the split that the card states for a file, or None."""
+        """Return the split that the card states for a file, or None.
+
+        If a broad pattern of the training split also matches the files of another split, the other split
+        wins.
+        """
         found = (split for pattern, split in self.patterns if matches_any(path, [pattern], is_anchored=True))
-        return next(found, None)
+        return min(found, key=lambda split: find_keyword(split or TRAIN) == TRAIN, default=None)
 
 
 @lru_cache(maxsize=1 << 6)

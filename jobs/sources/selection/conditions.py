@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
+
+import pyarrow as pa
 
 from nextscale.jobs.sources.mapped.cells import cell, parse_nested
 from nextscale.jobs.sources.settings import Condition, Where, as_names
@@ -23,6 +27,35 @@ def find_failure(where: Where, cells: Mapping[str, Any]) -> str | None:
                 shown = "empty" if value is None else f"{value!a:.60}"
                 return f"{column} is {shown}, but must be {expected}"
     return None
+
+
+def add_class_numbers(where: Where, schema: pa.Schema | None) -> Where:
+    """Return conditions that also know the number of each class that they name.
+
+    Hugging Face `datasets` stores a `ClassLabel` as a number, and its names in a Parquet file's metadata.
+    """
+    extended = dict(where)
+    for column, given in where.items():
+        if names := _read_class_names(schema, column):
+            condition = given if isinstance(given, Condition) else Condition(one_of=given)
+            lists = {key: as_names(getattr(condition, key)) for key in ("one_of", "none_of")}
+            extended[column] = condition.model_copy(
+                update={
+                    key: (
+                        *own,
+                        *(str(names.index(one)) for one in own if one in names and not one.isdecimal()),
+                    )
+                    for key, own in lists.items()
+                }
+            )
+    return extended
+
+
+def _read_class_names(schema: pa.Schema | None, column: str) -> list[Any]:
+    with suppress(LookupError, TypeError, ValueError, AttributeError, RecursionError):
+        feature = json.loads(schema.metadata[b"huggingface"])["info"]["features"][column] if schema else {}
+        return list(feature.get("feature", feature)["names"])  # A list of labels has an inner `feature`.
+    return []
 
 
 def _find_expectation(condition: Condition, value: Any) -> str | None:

@@ -225,7 +225,7 @@ def _iter_list_rows(file: FileInfo) -> Iterator[Mapping[str, Any]]:
 
 
 def _path_in(row: Mapping[str, Any], key: str) -> str:
-    """Return the path in a cell. A number is none, because row numbers would match numbered files."""
+    """Return the path in a cell. An integer counts only in an id column, since row numbers are no names."""
     value = row.get(key)
     is_id = type(value) is int and "id" in column_key(key)
     return str(value) if is_id or (isinstance(value, str) and key and not key.startswith("Unnamed")) else ""

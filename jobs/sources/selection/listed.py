@@ -18,7 +18,7 @@ from nextscale.jobs.sources.selection import find_splits
 from nextscale.jobs.sources.selection.cards import CARD, Config, choose_configs, read_configs
 from nextscale.jobs.sources.selection.find_splits import FoundSplits
 from nextscale.jobs.sources.selection.masks import find_masks
-from nextscale.jobs.sources.selection.patterns import as_path, matches_any
+from nextscale.jobs.sources.selection.patterns import as_path, escape_brackets, matches_any
 from nextscale.jobs.sources.selection.record_files import keep_records, list_record_files
 from nextscale.jobs.sources.selection.split_names import find_keyword
 from nextscale.jobs.sources.selection.split_uses import NO_SPLIT, SplitUses, choose_uses
@@ -34,7 +34,7 @@ _SAMPLED_SHARDS = 8
 
 
 def list_selected(setting: Setting, files: Sequence[FileInfo]) -> Listing:
-    """Split the files that a source selects into shards, with the use of each file's split in its facts.
+    """Split the files that a source selects into shards, and store with each file how its split is used.
 
     Raises:
         UserError: the reader refuses the files. Or a pattern, a configuration, a split or a column that the
@@ -59,15 +59,21 @@ class _FileChoice:
     configs: Sequence[Config] = ()
     """The configurations of the dataset card that are read."""
     _other_configs: Sequence[Config] = ()
+    _include: Sequence[str] = ()
+    _exclude: Sequence[str] = ()
     _reasons: dict[str, str] = field(default_factory=dict)
     _unread: dict[str, FileInfo] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         source, card = self.setting.source, f"{self.setting.root.folder}/{CARD}"
-        is_excluded = matches_any(CARD, as_names(source.exclude))
+        self._include, self._exclude = (
+            [escape_brackets(pattern, map(self._path_of, self.files)) for pattern in as_names(patterns)]
+            for patterns in (source.include, source.exclude)
+        )
+        is_excluded = matches_any(CARD, self._exclude)
         found = next((read_configs(one) for one in self.files if one.uri == card and not is_excluded), ())
         self.configs = choose_configs(found, source.config, f"{self.setting.key}.config")
-        if source.config is None and (source.include or self.setting.keeps_all_files):
+        if source.config is None and (self.setting.keeps_all_files or self._includes_other_files()):
             self.configs = found
         self._other_configs = [one for one in found if one not in self.configs]
 
@@ -82,7 +88,7 @@ class _FileChoice:
         for file in self.files:
             path, type_ = self._path_of(file), file_type(file.uri)
             if self.setting.has_file_records:
-                is_unread = type_ not in MEDIA and matches_any(path, as_names(source.exclude))
+                is_unread = type_ not in MEDIA and matches_any(path, self._exclude)
             else:
                 is_unread = type_ in _TABLES and self._find_reason(path) is not None
             if is_unread:
@@ -109,15 +115,20 @@ class _FileChoice:
             records = {path: file for path, file in records.items() if file.uri not in self._reasons}
         return records
 
+    def _includes_other_files(self) -> bool:
+        """Return whether a pattern of `include` matches no file of the chosen configurations."""
+        paths = map(self._path_of, self.files if self._include and self.configs else ())
+        chosen = [path for path in paths if any(one.has(path) for one in self.configs)]
+        return not all(any(matches_any(path, [pattern]) for path in chosen) for pattern in self._include)
+
     def _path_of(self, file: FileInfo) -> str:
         return as_path(file.uri[len(self.setting.root.folder) + 1 :])
 
     def _find_reason(self, path: str) -> str | None:
         """Return the reason why a file is not chosen, or None if it is."""
-        source = self.setting.source
-        if matches_any(path, as_names(source.exclude)):
+        if matches_any(path, self._exclude):
             return "matches `exclude`"
-        if source.include and not matches_any(path, as_names(source.include)):
+        if self._include and not matches_any(path, self._include):
             return "does not match `include`"
         if not any(one.has(path) for one in self.configs) and any(
             one.has(path) for one in self._other_configs
@@ -127,8 +138,8 @@ class _FileChoice:
 
     def _require_matches(self, paths: Sequence[str]) -> None:
         """Raise a `UserError` if a pattern matches no file, since it is then probably mistyped."""
-        for key in ("include", "exclude"):
-            for pattern in as_names(getattr(self.setting.source, key)):
+        for key, patterns in (("include", self._include), ("exclude", self._exclude)):
+            for pattern in patterns:
                 candidates = chain(paths, map(self._path_of, self.files) if key == "exclude" else ())
                 if not any(matches_any(path, [pattern]) for path in candidates):
                     found = sorted(paths)[:: 1 + len(paths) // _EXAMPLES]
@@ -175,7 +186,7 @@ def _apply_splits(
     records: Mapping[str, FileInfo],
     configs: Sequence[Config],
 ) -> None:
-    """Find a source's splits, store their uses with the listed files, and say so in the listing's notes."""
+    """Find a source's splits, store their uses with the listed files, and add a note that describes them."""
     wanted, key = setting.source.splits, f"{setting.key}.splits"
     if wanted == "all":
         return
@@ -190,11 +201,12 @@ def _apply_splits(
         if any(find_keyword(name) not in (TRAIN, None) for name in found.sizes) and found.are_several:
             listing.add_warning(
                 f"this home trains on all splits of the dataset, as it always has. With --set '{key}={{}}', "
-                f"{described}; that trains again. To keep all of them without this warning: --set {key}=all"
+                f"{described}; the models are then trained again. "
+                f"To keep all splits without this warning: --set {key}=all"
             )
         return
     if given.train is None and (named := [name for name, kind in kinds.items() if kind not in (TRAIN, None)]):
-        listing.add_warning(f"there is no training split, so {named[0]} is trained on; report no score on it")
+        listing.add_warning(f"there is no training split, so {named[0]} is trained on; do not evaluate on it")
     listing.splits = uses.uses
     if set(uses.uses.values()) == {TRAIN}:
         return
@@ -248,14 +260,14 @@ def _store_uses(
 ) -> None:
     """Add the use of its split, or the rule that gives each row's use, to each file of records."""
     if found.files:
-        texts = {name: _to_json({"split": uses.stored(name)}) for name in found.sizes}
+        texts = {name: _to_json({"split": uses.encode_use(name)}) for name in found.sizes}
         facts = {file.uri: texts[found.files[path]] for path, file in records.items()}
     else:
-        rule = SplitRule(column=found.column, others=uses.stored(NO_SPLIT))
+        rule = SplitRule(column=found.column, others=uses.encode_use(NO_SPLIT))
         if found.folders:
-            rule["folders"] = {folder: uses.stored(name) for folder, name in found.folders.items()}
+            rule["folders"] = {folder: uses.encode_use(name) for folder, name in found.folders.items()}
         else:
-            rule["values"] = {name: uses.stored(name) for name in found.sizes}
+            rule["values"] = {name: uses.encode_use(name) for name in found.sizes}
         facts = dict.fromkeys((file.uri for file in records.values()), _to_json({"split_by": rule}))
 
     def add_to(files: Iterable[FileInfo]) -> tuple[FileInfo, ...]:

@@ -26,6 +26,12 @@ def matches_any(path: str, patterns: Iterable[str], *, is_anchored: bool = False
     return any(_matches(names, _split_pattern(pattern, is_anchored)) for pattern in patterns)
 
 
+def escape_brackets(pattern: str, paths: Iterable[str]) -> str:
+    """Return a pattern whose brackets are literal if a path has them, as in `img[1].jpg`, and not a set."""
+    literal = pattern.replace("[", "[[]")
+    return literal if literal != pattern and any(matches_any(one, [literal]) for one in paths) else pattern
+
+
 @lru_cache(maxsize=1 << 12)
 def _split_pattern(pattern: str, is_anchored: bool) -> tuple[str, ...]:
     parts = tuple(part for part in as_path(pattern).split("/") if part not in ("", "."))

@@ -12,13 +12,15 @@ from nextscale.jobs.sources import AnyRecord
 from nextscale.jobs.sources.fetched import Link
 from nextscale.jobs.sources.listings.entries import Facts, SplitRule, facts_of
 from nextscale.jobs.sources.mapped.cells import as_label, as_media, cell
-from nextscale.jobs.sources.selection.conditions import find_failure
+from nextscale.jobs.sources.selection.conditions import add_class_numbers, find_failure
 from nextscale.jobs.sources.selection.patterns import as_path
 from nextscale.jobs.sources.selection.split_names import find_keyword
 from nextscale.jobs.sources.settings import Listed
 from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.sources.tabular.tables import parquet_files, read_schema
 
 R = TypeVar("R", bound=AnyRecord | Link)
+V = TypeVar("V")
 
 FAILS_CONDITION = "fails_condition"
 """The rejection reason of a row that does not meet a condition of the source's `where`."""
@@ -34,6 +36,8 @@ class RowSelector:
 
     def __init__(self, source: Listed, shard: Shard) -> None:
         self._where = source.where
+        tables = parquet_files(shard.files) if source.where else []
+        self._where_by_table = {one.uri: add_class_numbers(source.where, read_schema(one)) for one in tables}
         facts = ((file.uri, facts_of(file)) for file in shard.files)
         self._facts = {uri: own for uri, own in facts if "split" in own or "split_by" in own}
 
@@ -45,19 +49,22 @@ class RowSelector:
     def select(self, record: R) -> R:
         """Return a record with its split and without its cells, and with a reason if it fails a condition."""
         changes: dict[str, Any] = {} if record.cells is None else {"cells": None}
-        facts, cells = self._find_facts(record.source), cells_of(record) if self.needs_cells else {}
+        facts = _find_for_file(record.source, self._facts, Facts())
+        where = _find_for_file(record.source, self._where_by_table, self._where)
+        cells = cells_of(record) if self.needs_cells else {}
         rule = facts.get("split_by")
         if split := (_apply_rule(rule, record.source, cells) if rule else facts.get("split")):
             changes["split"] = split
-        if not record.reason and (failure := find_failure(self._where, cells)):
+        if not record.reason and (failure := find_failure(where, cells)):
             changes |= {"reason": FAILS_CONDITION, "detail": failure} | _empty_content(record)
         return cast(R, replace(cast(Any, record), **changes)) if changes else record
 
-    def _find_facts(self, place: str) -> Facts:
-        """Return the facts of the listed file that is a record, or that contains the record."""
-        while self._facts and place and place not in self._facts:
-            place = place.rpartition("#")[0]
-        return self._facts.get(place, {})
+
+def _find_for_file(location: str, values: Mapping[str, V], default: V) -> V:
+    """Return the value for the listed file that is a record, or that contains the record."""
+    while values and location and location not in values:
+        location = location.rpartition("#")[0]
+    return values.get(location, default)
 
 
 def reject_left_out(record: R) -> R:
@@ -85,12 +92,12 @@ def cells_of(record: AnyRecord | Link) -> Mapping[str, Any]:
     return caption | dict(json.loads(getattr(record, "metadata", None) or "{}"))
 
 
-def _apply_rule(rule: SplitRule, place: str, cells: Mapping[str, Any]) -> str:
+def _apply_rule(rule: SplitRule, location: str, cells: Mapping[str, Any]) -> str:
     """Return the use of a row's split, which one of its values or one of the folders in its path names."""
     if "folders" not in rule:
         name, uses = as_label(cell(cells, rule["column"])) or "", rule["values"]
         return uses.get(name if name in uses else find_keyword(name) or "", rule["others"])
-    paths = as_media(cell(cells, rule["column"])) if rule["column"] else [place.rpartition("#")[2]]
+    paths = as_media(cell(cells, rule["column"])) if rule["column"] else [location.rpartition("#")[2]]
     folders = (
         name
         for path in paths

@@ -99,7 +99,12 @@ def find_file_splits(paths: Collection[str], *, are_records: bool) -> dict[str, 
 def _choose_among_siblings(names: Collection[str]) -> dict[str, str]:
     """Return the sibling folders that are splits rather than classes, with their splits."""
     found = {name: split for name in names if (split := find_keyword(name))}
-    if len(set(found.values())) > 1 and 2 * len(found) > len(names):
+    by_rest = defaultdict[str, set[str]](set)
+    for name, split in found.items():
+        by_rest["" if is_split(name) else remove_keyword(name).lower()].add(split)
+    is_paired = any(len(splits) > 1 for splits in by_rest.values())
+    is_all = len(found) == len(names) and len(set(found.values())) > 1
+    if is_all or (is_paired and 2 * len(found) >= len(names)):
         return found
     # Among classes, `steam train` and `blood test` are classes too. No class is called just `val` or `test`.
     plain = {name: split for name, split in found.items() if is_split(name)}

@@ -23,10 +23,10 @@ class SplitUses:
 
     uses: Mapping[str, str]
 
-    def stored(self, name: str) -> str:
+    def encode_use(self, name: str) -> str:
         """Return the value that a listing stores for the files of a split.
 
-        It is empty for training data if no split is held out, because a hash then holds out some of it.
+        It is empty for training data if no split is held out, so that `packing.held_out` applies.
         """
         use = self.uses.get(name, OTHER)
         return "" if use == TRAIN and VALIDATION not in self.uses.values() else use
@@ -36,7 +36,7 @@ class SplitUses:
 
         def describe_split(name: str, use: str) -> str:
             count = f" ({files[name]:,} file{'s' * (files[name] != 1)})" if name in files else ""
-            return f"{name or 'what is in no split'}{count} is {_OUTCOMES[use]}"
+            return f"{name or 'data outside the splits'}{count} is {_OUTCOMES[use]}"
 
         ordered = sorted(self.uses.items(), key=lambda pair: (list(_OUTCOMES).index(pair[1]), pair[0]))
         return ", ".join(describe_split(name, use) for name, use in ordered)

@@ -56,6 +56,32 @@ def test_a_pattern_without_a_match_lists_what_exists(tmp_path, key):
         read_all("t2i", tmp_path, **{key: ["dogs", "cat/*"]})
 
 
+def test_brackets_are_literal_if_a_file_has_them(tmp_path):
+    put(tmp_path, images("img[1].png", "img1.png", "img2.png", "[2024] trip/a.png"))
+    assert set(fates("t2i", tmp_path, include="img*", exclude="img[1].png")) == {"img1.png", "img2.png"}
+    assert set(fates("t2i", tmp_path, include=["[2024] trip/**", "img[2-9].png"])) == {
+        "[2024] trip/a.png",
+        "img2.png",
+    }
+
+
+@pytest.mark.integration
+def test_a_condition_can_name_the_class_of_a_class_label(tmp_path):
+    import datasets
+
+    label = datasets.ClassLabel(names=["safe", "nsfw"])
+    features = datasets.Features(text=datasets.Value("string"), label=label, tags=datasets.List(label))
+    rows = {"text": ["a", "b"], "label": [0, 1], "tags": [[0], [0, 1]]}
+    datasets.Dataset.from_dict(rows, features).to_parquet(tmp_path / "a.parquet")
+    for where in (
+        {"label": "safe"},
+        {"label": 0},
+        {"label": {"none_of": "nsfw"}},
+        {"tags": {"none_of": "nsfw"}},
+    ):
+        assert [one.text for one in read_all("text", tmp_path, **TEXTS, where=where)] == ["a", None]
+
+
 def test_a_hostile_pattern_is_quick(tmp_path):
     put(tmp_path, images("a/" * 30 + "a" * 200 + ".png"))
     with pytest.raises(UserError, match="matches no file"):
@@ -186,6 +212,19 @@ def test_a_selection_survives_being_stored_in_a_recipe(tmp_path):
         (["images/cats/x.jpg"], ["labels/cats/x_seg.png"]),
         (["carnival/mask.jpg", "carnival/red_mask.jpg", "mask/1.jpg", "hat/1.jpg", "maps/x.png"], []),
         (["masks/venice.png", "masks/noh.png", "cities/venice.png"], []),
+        (
+            [
+                "mustang.jpg",
+                "mustang-gt.jpg",
+                "wine.jpg",
+                "wine-label.jpg",
+                "mask/img_1.jpg",
+                "hat/img_1.jpg",
+            ],
+            [],
+        ),
+        ([f"{name}.jpg" for name in "abc"], [f"{name}_gt.jpg" for name in "abc"]),
+        (["frames/img_1.jpg"], ["masks/img_1.jpg"]),
         (["with_mask/1.png", "without_mask/1.png"], []),
     ],
 )

@@ -23,6 +23,7 @@ from tests.jobs.sources.split_layouts import (
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.sources.classes import find_classes
 from nextscale.jobs.sources.discover import discover, inventory_of, list_shards, raw_outputs
 from nextscale.jobs.sources.read import read_links
 from nextscale.jobs.sources.survey.scan import scan, tree_of
@@ -140,6 +141,27 @@ def test_a_card_without_usable_configurations_changes_nothing(tmp_path, text):
     assert fates_by_text("text", tmp_path, files, **TEXTS) == {"train": "train", "test": "test_split"}
 
 
+def test_a_broad_training_pattern_of_a_card_does_not_take_the_test_files(tmp_path):
+    patterns = [{"split": "train", "path": "data/*"}, {"split": "test", "path": "data/b.*"}]
+    files = {f"data/{name}.parquet": parquet([{"text": name}]) for name in "ab"}
+    files["README.md"] = card({"config_name": "default", "data_files": patterns})
+    assert fates_by_text("text", tmp_path, files, **TEXTS) == {"a": "train", "b": "test_split"}
+
+
+def test_include_reaches_another_configuration_only_if_the_default_has_no_match(tmp_path):
+    write_two_configurations(tmp_path)
+    assert set(fates_by_text("text", tmp_path, **TEXTS, include="*.parquet")) == {"en/test", "en/a", "en/c"}
+    assert set(fates_by_text("text", tmp_path, **TEXTS, include="de/**")) == {"de/a", "de/b"}
+
+
+def test_train_and_test_are_splits_beside_as_many_other_folders():
+    assert set(find_classes(["train/1.png", "test/1.png", "extra/1.png", "unlabeled/1.png"]).values()) == {
+        "",
+        "extra",
+        "unlabeled",
+    }
+
+
 def test_shards_may_name_any_split(tmp_path):
     names = ("train", "dev", "test_hard", "extra")
     put(tmp_path, {f"data/{name}-00000-of-00001-9f.parquet": parquet([{"text": name}]) for name in names})
@@ -246,6 +268,7 @@ def test_a_test_row_is_not_downloaded(tmp_path):
         ("car/1.png", "steam train/1.png", "blood test/1.png", "boat/1.png"),
         ("rome/1.png", "rome/road test 2.png", "rome/train_3.png", "rome/4.png", "rome/5.png"),
         ("constraint/1.png", "latest/1.png", "valley/1.png", "devon/1.png", "trains/1.png"),
+        ("steam train/1.png", "blood test/1.png", "cat/1.png"),
         ("rome/1.png", "work/train/1.png", "work/train/2.png"),
         ("photo of a cat.png", "photo of a dog.png", "photo of a train.png", "photo of test tubes.png"),
         ("train.png", "pika.png"),
