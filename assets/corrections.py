@@ -42,7 +42,7 @@ def select_final(assets: Sequence[JobAsset]) -> list[JobAsset]:
     return [one for one in assets if one.key not in replaced]
 
 
-def read_corrected_captions(recipe: Recipe, asset: JobAsset) -> JobAsset:
+def add_corrected_input(recipe: Recipe, asset: JobAsset) -> JobAsset:
     """Return an evaluation or a GRPO stage that takes its prompts and images from the corrected documents."""
     if "t2i" not in recipe._corrections or _IMAGES not in asset.inputs or asset.group == "cards":
         return asset

@@ -95,7 +95,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         *diffusion.assets(recipe),
         *tokens.used_assets(recipe, final),
         *extracted,
-        *(corrections.read_corrected_captions(recipe, one) for one in (*stages, *reinforced)),
+        *(corrections.add_corrected_input(recipe, one) for one in (*stages, *reinforced)),
     ]
 
 

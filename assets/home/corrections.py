@@ -19,7 +19,7 @@ from nextscale.jobs.curate.corrections.log import FILE, Action, Kind, Log, Targe
 from nextscale.jobs.recipe import Recipe
 
 MAX_RECORDS = 100_000
-"""The maximum number of records in one action. More are a job for a filter."""
+"""The maximum number of records in one action. Use a filter for more records."""
 
 _writing = threading.Lock()
 
@@ -58,12 +58,17 @@ def undo_action(home: str, number: int, *, is_redo: bool = False) -> None:
     """Remove a pending action, or mark an applied action as undone. With `is_redo`, take that mark back.
 
     Raises:
-        UserError: there is no such action, or the file is damaged.
+        UserError: there is no such action, a later action has changed its texts again, or the file is
+            damaged.
     """
 
     def undo(log: Log) -> Log:
-        if all(one.number != number for one in log.actions):
+        if not (action := next((one for one in log.actions if one.number == number), None)):
             raise UserError(f"there is no correction {number}", fix="It may have been undone already")
+        if not is_redo and (later := _find_later_rewrite(log, action)):
+            raise UserError(
+                f"correction {later.number} has changed the same text again", fix="Undo that first"
+            )
         left = [one for one in log.actions if is_redo or (one.number, one.state) != (number, "pending")]
         old, new = ("undone", "applied") if is_redo else ("applied", "undone")
         actions = (
@@ -105,6 +110,19 @@ def with_corrections(recipe: Recipe, hashes: Mapping[str, str]) -> Recipe:
     changed = recipe.model_copy()
     changed._corrections = dict(hashes)
     return changed
+
+
+def _find_later_rewrite(log: Log, action: Action) -> Action | None:
+    """Return the last action that has changed one of an action's new texts again, if there is one.
+
+    Actions store whole texts, so the later text would still contain the change that is being undone.
+    """
+    for later in reversed(log.actions[log.actions.index(action) + 1 :]):
+        shared = later.records.keys() & action.records.keys() if later.family == action.family else ()
+        is_same = any(later.records[id_].texts.keys() & action.records[id_].texts.keys() for id_ in shared)
+        if is_same and later.state != "undone":
+            return later
+    return None
 
 
 def _change(home: str, change: Callable[[Log], Log]) -> None:

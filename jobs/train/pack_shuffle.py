@@ -1,4 +1,7 @@
-"""Shuffle the packs of an epoch. Lineage repeats this to find what a training read, so it needs no torch."""
+"""Shuffle the packs of an epoch.
+
+This module avoids torch, because lineage imports it to compute which packs a training read.
+"""
 
 from __future__ import annotations
 

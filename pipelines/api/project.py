@@ -232,15 +232,15 @@ class Project:
             family: the family of the records.
             apply: whether to apply all pending corrections, including those from the web UI.
         """
-        from nextscale.pipelines.workspace import corrections
+        from nextscale.pipelines.workspace import correction_tables, corrections
 
         workspace = self._workspace()
         rows = (
-            corrections.read_correction_table(os.fspath(table))
+            correction_tables.read_correction_table(os.fspath(table))
             if isinstance(table, str | os.PathLike)
             else table
         )
-        count = corrections.import_corrections(workspace, family, rows)
+        count = correction_tables.import_corrections(workspace, family, rows)
         if apply:
             corrections.apply_corrections(workspace)
         return count

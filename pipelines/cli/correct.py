@@ -41,11 +41,12 @@ def correct(
     """
     from nextscale.assets.home.corrections import read_corrections, undo_action
     from nextscale.pipelines.workspace import corrections
+    from nextscale.pipelines.workspace.correction_tables import import_corrections, read_correction_table
     from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
     if table is not None:
-        corrections.import_corrections(workspace, family, corrections.read_correction_table(table))
+        import_corrections(workspace, family, read_correction_table(table))
     if undo is not None:
         undo_action(workspace.home, undo)
     affected = corrections.list_affected_assets(workspace)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from nextscale.assets.data_cards import dataset_settings
 from nextscale.assets.graph import families_read, job_assets
+from nextscale.assets.home.corrections import read_corrections
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILY_SPECS, Family
 from nextscale.infra.reporter import Reporter
@@ -56,6 +57,9 @@ def export(
         )
     recipe = workspace.project().recipe
     assets, folders = _find_finished_folders(workspace, family, warn)
+    if pending := len(read_corrections(workspace.home).unapplied):
+        fix = f"Run: nextscale correct --apply --home {shlex.quote(workspace.home)}"
+        warn(f"the export lacks the corrections that are not applied yet ({pending:,}). {fix}")
     # Synthetic edits and written dialogues show the images of the text-to-image source.
     read = families_read(known := job_assets(recipe), [one for one in known if one.key in assets])
     removed: dict[str, Collection[str]] = {

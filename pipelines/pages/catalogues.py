@@ -49,6 +49,11 @@ _THREADS = min(8, os.cpu_count() or 1)
 Row = dict[str, Any]
 
 
+def hash_text(text: str) -> str:
+    """Return 16 hex digits for a text, which are the same after a browser has changed its line endings."""
+    return digest(text.replace("\r\n", "\n").replace("\r", "\n"))[:16]
+
+
 @dataclass(frozen=True)
 class Record:
     """One row of a catalogue, together with the output that it belongs to."""
@@ -60,6 +65,11 @@ class Record:
     def sample_id(self) -> str:
         """The record's sample id as users see it: 16 hex digits."""
         return format_id(self.row["sample_id"])
+
+    @property
+    def key(self) -> str:
+        """The value by which a form selects this row. Identical files have one sample id, but two names."""
+        return self.sample_id + hash_text(self.row["source"])
 
 
 @dataclass(frozen=True)
@@ -86,6 +96,10 @@ class Search:
     """Whether the results need all their columns, and not only those that a gallery shows."""
     text_tables: tuple[str, ...] = ()
     """The local paths of tables of whole documents, in which `words` are searched too."""
+    corrected: tuple[tuple[int, str], ...] = ()
+    """The sample ids whose texts are corrected, with their new texts, in which `words` are searched too."""
+    are_replaced: bool = False
+    """Whether the texts in `corrected` replace whole documents, whose stored texts then do not match."""
 
     @property
     def columns(self) -> str:
@@ -216,6 +230,13 @@ class Catalogues:
             made, CATALOGUE, _ON_WALLS, f"file_row_number IN ({', '.join('?' * len(rows))})", rows
         )
 
+    def find_missing(self, outputs: Sequence[Made], ids: Sequence[int]) -> list[int]:
+        """Return the sample ids that are in no catalogue of the outputs."""
+        listed = "SELECT sample_id FROM read_parquet(?, union_by_name = true)"
+        query = f"SELECT id FROM ({_IDS} AS id) ANTI JOIN ({listed}) ON id = sample_id"
+        paths = [self.local(*file) for file in self._files(outputs)]
+        return [row["id"] for row in self._ask(query, [_as_list(ids), paths])]
+
     def find_texts(self, outputs: Sequence[Made], ids: Sequence[int]) -> dict[int, list[str]]:
         """Return the texts of the documents with some sample ids. Of several outputs, the last one counts."""
         query = (
@@ -337,7 +358,13 @@ def _where(columns: Sequence[str], search: Search, facets: Mapping[str, str]) ->
             matches = "regexp_matches(array_to_string(texts, ' '), ?, 'il')"
             tests.append(f"sample_id IN (SELECT sample_id FROM read_parquet(?) WHERE {matches})")
             values += [list(search.text_tables), word]
-        conditions.append((" OR ".join(tests) or "false", values))
+        condition = " OR ".join(tests) or "false"
+        if search.corrected:
+            replaced = [id_ for id_, _ in search.corrected if search.are_replaced]
+            matching = [id_ for id_, text in search.corrected if word.lower() in text.lower()]
+            condition = f"({condition}) AND sample_id NOT IN ({_IDS}) OR sample_id IN ({_IDS})"
+            values += [_as_list(replaced), _as_list(matching)]
+        conditions.append((condition, values))
     if search.ids is not None:
         conditions.append((f"sample_id IN ({_IDS})", [_as_list(search.ids)]))
     if search.source:

@@ -41,14 +41,15 @@ def find_text_encoder(home: Snapshot, family: str) -> Embeddings | None:
     return next((one for one in list_embeddings(home.project, home.places, family) if one.encoder), None)
 
 
-def rank_by_text(home: Snapshot, family: str, text: str) -> Ranking | None:
-    """Return the images that fit a text best, or None if the family has no suitable embeddings.
+def rank_by_text(home: Snapshot, family: str, text: str) -> Ranking:
+    """Return the images that fit a text best. There are none if the family lacks suitable embeddings.
 
     Raises:
         UserError: the encoder cannot be loaded.
     """
     with _searching:
-        return _rank_by_text(embeddings, text) if (embeddings := find_text_encoder(home, family)) else None
+        embeddings = find_text_encoder(home, family)
+        return _rank_by_text(embeddings, text) if embeddings else Ranking((), "")
 
 
 def rank_by_image(home: Snapshot, family: str, source: str) -> Ranking:
@@ -85,4 +86,4 @@ def _load(embeddings: Embeddings) -> tuple[pa.Array, Matrix]:
         every = pa.concat_arrays(names)
         if not len(every):
             return every, np.empty((0, 1), np.float16)
-        return every, np.memmap(file, np.float16, "r").reshape(len(every), -1)
+        return every, np.memmap(file, np.float16).reshape(len(every), -1)

@@ -11,11 +11,11 @@ from fastapi import APIRouter, Form, Request, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.home.corrections import MAX_RECORDS, add_actions, read_corrections, undo_action
-from nextscale.infra.document import parse_id
+from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import Family
-from nextscale.jobs.curate.corrections.log import Correction, Kind, Log
-from nextscale.pipelines.pages.catalogues import Record, Search
+from nextscale.jobs.curate.corrections.log import Correction, Kind, Log, Target
+from nextscale.pipelines.pages.catalogues import Record, Search, hash_text
 from nextscale.pipelines.pages.data_filters import read_filters
 from nextscale.pipelines.pages.home import Snapshot, Stage
 from nextscale.pipelines.pages.launch_request import LaunchRequest
@@ -25,12 +25,13 @@ from nextscale.pipelines.workspace.corrections import (
     explain_refusal,
     list_affected_assets,
     make_target,
+    may_be_copy,
 )
 from nextscale.pipelines.workspace.home import Workspace, resume
 
 _ACTIONS_SHOWN, _NAMES_SHOWN = 200, 3
 
-Ids = Annotated[list[Annotated[str, Form(pattern="^[0-9a-f]{16}$")]], Form()]
+Ids = Annotated[list[Annotated[str, Form(pattern="^([0-9a-f]{16}){1,2}$")]], Form()]
 
 routes = APIRouter(prefix="/corrections")
 
@@ -91,6 +92,7 @@ def corrections(site: Here) -> Response:
         names_shown=_NAMES_SHOWN,
         forgotten=home.forgotten,
         affected=affected,
+        unmatched=_list_unmatched(site, home, log),
         trainings=[key for key in affected if key.startswith("training/")],
     )
 
@@ -106,36 +108,39 @@ def add(
     find: Annotated[str, Form()] = "",
     replacement: Annotated[str, Form()] = "",
     text: Annotated[list[str], Form()] = [],  # noqa: B006
+    shown: Annotated[list[str], Form()] = [],  # noqa: B006
     record: str = "",
 ) -> Response:
-    """Add a pending correction of the chosen samples, or of `everything` that matches the URL's filters.
+    """Add a pending correction of the chosen records, or of `everything` that matches the URL's filters.
 
-    `replace` changes each `find` in their texts to `replacement`, and `edit` sets one sample's texts. The
+    Each `sample` is a sample id, and may be followed by the `hash_text` of a record's name, which tells
+    identical files apart. `replace` changes each `find` in the records' texts to `replacement`. `edit` and
+    `keep` save one record's `text`s, unless they still have the hashes that the page had `shown`. The
     response leads back to the gallery, or to the page of the `record` that the URL names.
     """
     home = site.home.look()
     stage, log = home.stage(key), read_corrections(site.home.uri)
-    records = _select_records(site, home, stage, request.query_params, None if everything else sample)
-    family, kind = cast(Family, stage.family), cast(Kind, "text" if change in ("replace", "edit") else change)
-    if change == "keep":
-        records = _select_keepable(home, records)
-    if kind == "text":
-        if change == "replace" and not find:
+    chosen = _select_records(site, home, stage, request.query_params, None if everything else sample)
+    family, records = cast(Family, stage.family), _select_allowed(home, chosen, change)
+    actions: list[tuple[Kind, dict[str, Target]]] = []
+    if change in ("reject", "keep", "reset"):
+        actions.append((change, {one.sample_id: make_target(one.row["source"], {}) for one in records}))
+    if change == "replace":
+        if not find:
             raise UserError("is empty", "find", "Type the text to replace")
         current = read_current_texts(site, home, family, records, log)
-        targets = {}
-        for one in records:
-            old = current[one.row["sample_id"]]
-            new = [own.replace(find, replacement) for own in old] if change == "replace" else text
-            pairs = enumerate(zip(old, (own.replace("\r\n", "\n") for own in new), strict=False))
-            if texts := {number: after for number, (before, after) in pairs if before != after}:
-                targets[one.sample_id] = make_target(one.row["source"], texts)
-        if not targets:
+        if not (targets := _replace_in_texts(records, current, find, replacement)):
             raise UserError("no text would change", "find", "Check the text; its case matters")
-    else:
-        targets = {one.sample_id: make_target(one.row["source"], {}) for one in records}
-    add_actions(site.home.uri, family, [(kind, targets)])
-    return RedirectResponse(_link_back(key, request.query_params, record), 303)
+        actions.append(("text", targets))
+    elif change in ("edit", "keep"):
+        # Another tab may have changed the other texts since this page was loaded.
+        typed = {at: new for at, new in enumerate(text) if [hash_text(new)] != shown[at : at + 1]}
+        if typed:
+            actions.append(("text", {records[0].sample_id: make_target(records[0].row["source"], typed)}))
+    if actions:
+        add_actions(site.home.uri, family, actions)
+    query = {**request.query_params, "skipped": str(len(chosen) - len(records) or "")}
+    return RedirectResponse(_link_back(key, query, record), 303)
 
 
 @routes.post("/undo/{key:path}")
@@ -178,7 +183,7 @@ def _select_records(
     else:
         outputs, search, facets = (
             stage.chosen(query.get("drop", "")),
-            Search(ids=tuple(map(parse_id, samples))),
+            Search(ids=tuple(parse_id(one[:16]) for one in samples)),
             {},
         )
     if (total := site.catalogues.search(outputs, search, facets, 0, 0).total) > MAX_RECORDS:
@@ -187,15 +192,56 @@ def _select_records(
         )
     if not total:
         raise UserError("no record matches", fix="Reload the page: the stage may have been rebuilt")
-    return site.catalogues.search(outputs, replace(search, is_whole=True), facets, 0, total).records
+    found = site.catalogues.search(outputs, replace(search, is_whole=True), facets, 0, total).records
+    wanted = set(samples or ())
+    return [one for one in found if not wanted or wanted & {one.sample_id, one.key}] or found
 
 
-def _select_keepable(home: Snapshot, records: Sequence[Record]) -> list[Record]:
-    """Return the records that a correction can keep, or raise a `UserError` if there are none."""
-    refusals = [explain_refusal(home.project.recipe, one.made.asset.key, one.row) for one in records]
+def _select_allowed(home: Snapshot, records: list[Record], change: str) -> list[Record]:
+    """Return the records to which a change can apply, or raise a `UserError` if there are none."""
+
+    def explain(record: Record) -> str | None:
+        key, row = record.made.asset.key, record.row
+        if change == "keep" and (why := explain_refusal(home.project.recipe, key, row)):
+            return f"cannot be kept, because {why}"
+        is_refused = change == "reject" and may_be_copy(key, row)
+        return f"is already left out, as {row['reason']}" if is_refused else None
+
+    refusals = list(map(explain, records))
     if all(refusals):
-        raise UserError(f"cannot be kept, because {refusals[0]}", records[0].row["source"])
+        raise UserError(str(refusals[0]), records[0].row["source"])
     return [one for one, why in zip(records, refusals, strict=True) if not why]
+
+
+def _replace_in_texts(
+    records: Sequence[Record], current: Mapping[int, Sequence[str]], find: str, replacement: str
+) -> dict[str, Target]:
+    """Return the new texts of the records in which a replacement changes something, by sample id."""
+    targets = {}
+    for one in records:
+        texts = enumerate(current[one.row["sample_id"]])
+        if changed := {at: new for at, old in texts if (new := old.replace(find, replacement)) != old}:
+            targets[one.sample_id] = make_target(one.row["source"], changed)
+    return targets
+
+
+def _list_unmatched(site: Site, home: Snapshot, log: Log) -> list[str]:
+    """Return the stored names of the corrected records that no curated dataset lists any more."""
+    names: list[tuple[str, str]] = []
+    for family, corrections in log.wanted.items():
+        stages = [one for one in home.stages.values() if one.family == family and one.asset.tokens]
+        datasets = [one for one in stages if not one.asset.corrects]
+        if not datasets or not all(one.has_records and one.is_usable for one in datasets):
+            continue
+        # The dataset of subjects lists pairs, but single images can be corrected too.
+        measured = [home.stage("subject/scored")] if family == "subject" else []
+        outputs = [made for one in (*datasets, *measured) for made in one.outputs.values()]
+        missing = set(map(format_id, site.catalogues.find_missing(outputs, list(corrections))))
+        own = (action.records for action in log.actions if missing and action.family == family)
+        names += {
+            id_: one.name or id_ for records in own for id_, one in records.items() if id_ in missing
+        }.items()
+    return [name for id_, name in names if id_ not in home.forgotten]
 
 
 def _link_back(key: str, query: Mapping[str, str], record: str) -> str:

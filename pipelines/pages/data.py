@@ -13,7 +13,7 @@ from nextscale.assets.columns import describe_column
 from nextscale.assets.lineage.trace import RecordTrace, restrict_to_pair
 from nextscale.infra.document import format_id
 from nextscale.infra.families import SOURCE_SPECS, families_with_records
-from nextscale.pipelines.pages.catalogues import TEXTS, Record, Search
+from nextscale.pipelines.pages.catalogues import TEXTS, Record, Search, hash_text
 from nextscale.pipelines.pages.content_search import IMAGES_PER_CORE_SECOND, find_text_encoder
 from nextscale.pipelines.pages.corrections import read_current_texts, read_log_or_empty
 from nextscale.pipelines.pages.data_filters import read_filters
@@ -80,10 +80,11 @@ def wall(
     low: Typed = "",  # noqa: ARG001
     high: Typed = "",  # noqa: ARG001
     model: Typed = "",  # noqa: ARG001
+    skipped: Annotated[int, Query(ge=0)] = 0,
 ) -> Response:
     """Render one page of the gallery of a stage's records that match the search and the filters.
 
-    `read_filters` describes the parameters.
+    `read_filters` describes the filters. `skipped` is the number of records that a correction has left alone.
     """
     home = site.home.look()
     stage = home.stage(key)
@@ -110,6 +111,7 @@ def wall(
         found=found,
         cards=_add_originals(site, home, stage, cards(home, site.catalogues, found.records)),
         log=read_log_or_empty(site),
+        skipped=skipped,
         page=page,
         pages=-(-found.total // PAGE),
     )
@@ -165,7 +167,7 @@ def record(site: Here, key: str, source: str, drop: str = "") -> Response:
         card=card,
         copies=[replace(card, original=None), card.original],
         log=log,
-        texts=texts,
+        texts=[(text, hash_text(text)) for text in texts],
         refusal=explain_refusal(home.project.recipe, key, found.row),
         segments=[] if card.forgotten else segments(home, found) or shown,
         columns=[

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
+from nextscale.assets.home.corrections import read_corrections
 from nextscale.assets.lineage.reads import find_reading
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.pages.catalogues import FACETS, Search
@@ -14,6 +15,7 @@ from nextscale.pipelines.pages.content_search import rank_by_image, rank_by_text
 from nextscale.pipelines.pages.home import Made, Snapshot, Stage
 from nextscale.pipelines.pages.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.site import Site
+from nextscale.pipelines.workspace.corrections import ONE_TEXT
 from nextscale.pipelines.workspace.stored_model import StoredModel
 
 _FIELDS = ("drop", "words", "content", "source", "like", "sort", "score", "low", "high", "model")
@@ -60,12 +62,22 @@ def read_filters(site: Site, home: Snapshot, stage: Stage, given: Mapping[str, s
     search = Search(
         query["words"], query["source"], ranking.sources if ranking else None, sort, limits if score else None
     )
+    search = _add_corrected_texts(site, search, family) if search.words else search
     model = (
         find_home_model(open_for_request(home), query["model"], finished=False) if query["model"] else None
     )
     facets = {name: value for name in FACETS if (value := given.get(name))}
     search = _limit_to_model(site, search, model) if model else search
     return Filters(query | facets, outputs, search, facets, ranking.encoder if ranking else "", model)
+
+
+def _add_corrected_texts(site: Site, search: Search, family: str) -> Search:
+    """Let a search for words see the corrected texts, which the gallery shows before they are applied."""
+    with suppress(UserError):  # A notice reports a damaged file.
+        corrections = read_corrections(site.home.uri).wanted.get(family, {})
+        texts = tuple((id_, " ".join(one.texts.values())) for id_, one in corrections.items() if one.texts)
+        return replace(search, corrected=texts, are_replaced=family in ONE_TEXT)
+    return search
 
 
 def _parse_limit(field: str, text: str) -> float | None:

@@ -10,6 +10,7 @@ from fastapi.responses import RedirectResponse
 
 from nextscale.infra import storage
 from nextscale.infra.settings import dagster_home
+from nextscale.pipelines.pages.corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, link
 
 FORMATS = {
@@ -28,7 +29,10 @@ routes = APIRouter(prefix="/dataset")
 def status(site: Here, family: Exported) -> Response:
     """Render the export form, with the status of the family's last export."""
     export = site.commands.read_exports().get(f"dataset of {family}")
-    return site.page("dataset_export", family=family, formats=FORMATS[family], export=export)
+    has_pending = bool(read_log_or_empty(site).unapplied)
+    return site.page(
+        "dataset_export", family=family, formats=FORMATS[family], export=export, has_pending=has_pending
+    )
 
 
 @routes.post("/{family}")

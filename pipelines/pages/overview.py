@@ -41,8 +41,8 @@ routes = APIRouter()
 def overview(site: Here, seen: str = "") -> Response:
     """Render the Overview page, with every asset's state and counts.
 
-    An empty home gets the Start page instead. The page polls this route with the version that it has `seen`,
-    and gets a 204 if nothing has changed.
+    An empty home gets the Add data page instead. The page polls this route with the version that it has
+    `seen`, and gets a 204 if nothing has changed.
     """
     home = site.home.look()
     activity = _activity(site, home)

@@ -1,4 +1,4 @@
-"""Serve the Start page, on which a user names a folder, sees what it holds, and curates it or trains on it.
+"""Serve the Add data page, on which a user names a folder, sees its contents, and curates or trains on it.
 
 A browser sends only a path, and then the token of an inspection and the number of an offer. Every setting
 comes from the server's own inspection.
@@ -127,7 +127,7 @@ def _find(site: Site, token: str) -> _Inspection:
 
 
 def _draft(site: Site, token: str, number: int, downloads: bool) -> Workspace:
-    if not 0 <= number < len(offers := _find(site, token).offers):
+    if not 0 <= number < len(offers := _find(site, token).offers) or offers[number].problem:
         raise HTTPException(404, "There is no such recipe.")
     return draft_with_fit(site.home.uri, offers[number].recipe, offers[number].overrides, downloads=downloads)
 

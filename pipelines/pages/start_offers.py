@@ -1,14 +1,14 @@
-"""Inspect a folder as `nextscale inspect` does, and list the recipes that the Start page offers for it."""
+"""Inspect a folder as `nextscale inspect` does, and list the recipes that the Add data page offers for it."""
 
 from __future__ import annotations
 
 import io
 import os
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, get_args
+from typing import Any, cast, get_args
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
@@ -28,9 +28,13 @@ from nextscale.pipelines.pages.pictures import SMALL
 _DESCRIPTIONS = {
     "photos": "Train a new model on photographs. It downloads a published autoencoder and DINOv2.",
     "folder": "Train a new model and its tokenizer on drawings or icons.",
-    "finetune": "Fine-tune a small model that comes with nextscale. It needs only a few dozen records.",
+    "finetune": "Fine-tune the shipped model of coloured shapes. It suits drawings, but no photos.",
     "unified": "Train one new model on all of these kinds of data.",
 }
+_PHOTO_MODEL = "flowers-v2"
+_FINETUNE_PHOTOS = (
+    f"Fine-tune the shipped model {_PHOTO_MODEL} on a few dozen photos. It downloads an autoencoder."
+)
 
 
 @dataclass(frozen=True)
@@ -53,6 +57,10 @@ class Offer:
     recipe: str | None
     description: str
     overrides: tuple[str, ...]
+    model: str = ""
+    """The pretrained model, if it is not the recipe's default."""
+    problem: str = ""
+    """The reason why the offer cannot be taken, if there is one."""
 
 
 def inspect_path(path: str) -> tuple[list[Dataset], list[str]]:
@@ -82,8 +90,10 @@ def inspect_path(path: str) -> tuple[list[Dataset], list[str]]:
 def list_offers(datasets: Sequence[Dataset], current: Recipe | None) -> Iterator[Offer]:
     """Yield the ways to use some datasets. `current` is the home's recipe, if the datasets may join it."""
     if current is not None:
-        with suppress(UserError):
+        try:
             yield Offer(None, "Add the data to this project.", _format_sources(datasets, current))
+        except UserError as error:
+            yield Offer(None, "The data cannot be added.", (), problem=str(error))
     families, sources = {one.family for one in datasets}, _format_sources(datasets, None)
     has_captions = all(one.has_captions for one in datasets if one.family == "t2i")
     names = ["photos", *["folder"] * has_captions] if families == {"t2i"} else []
@@ -92,6 +102,8 @@ def list_offers(datasets: Sequence[Dataset], current: Recipe | None) -> Iterator
     for name in names:
         unused = ["sources.t2i=null"] * (name == "finetune" and "t2i" not in families)
         yield Offer(name, _DESCRIPTIONS[name], (*unused, *sources))
+        if name == "finetune" and "t2i" in families:
+            yield Offer(name, _FINETUNE_PHOTOS, (f"model.pretrained={_PHOTO_MODEL}", *sources), _PHOTO_MODEL)
 
 
 def _read_dataset(proposal: Proposal, family: str, source: dict[str, Any]) -> Dataset:
@@ -130,19 +142,28 @@ def _format_sources(datasets: Sequence[Dataset], current: Recipe | None) -> tupl
     parts = defaultdict[str, dict[str, Any]](dict)
     for family, source in current.sources.given().items() if current else ():
         if any(one.family == family for one in datasets):
-            own = source.parts if isinstance(source, Mix) else {"first": source}
+            own = source.parts if isinstance(source, Mix) else {"": source}
             if not all(isinstance(one, Listed) for one in own.values()):
-                raise UserError("only a source of files can be extended here", f"sources.{family}")
+                raise UserError(
+                    "is generated or comes from a plug-in, and only a source of files can be extended",
+                    f"sources.{family}",
+                )
             parts[family] = {
-                name: {"kind": one.kind} | one.model_dump(mode="json", exclude_defaults=True)
+                name or _name_after_folder(cast(Listed, one).uri, ()): {"kind": one.kind}
+                | one.model_dump(mode="json", exclude_defaults=True)
                 for name, one in own.items()
             }
     for one in datasets:
         if all(part["uri"] != one.source["uri"] for part in parts[one.family].values()):
-            name = _name_part(one.source["uri"].rstrip("/").rpartition("/")[2], parts[one.family])
+            name = _name_after_folder(one.source["uri"], parts[one.family])
             parts[one.family][name] = one.source
     sources = {
         family: {"kind": "mix", "parts": own} if len(own) > 1 else next(iter(own.values()))
         for family, own in parts.items()
     }
     return tuple(f"sources.{family}={flow_yaml(source)}" for family, source in sources.items())
+
+
+def _name_after_folder(uri: str, taken: Container[str]) -> str:
+    """Name a part of a mix after its folder, because that name is the class of photos without a subfolder."""
+    return _name_part(uri.rstrip("/").rpartition("/")[2], taken)

@@ -3,13 +3,21 @@
 import hashlib
 import io
 import json
+import re
 import shutil
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 from PIL import Image
+from tests.forked_workers import kill_group, warm_python
+from tests.pipelines.browser import browser as browser
 from tests.pipelines.pages.test_pages import addresses, visit
+from tests.pipelines.test_run_kill import NEVER_FINISHING, published
+from tests.waiting import child_process, wait_for_line, wait_until
 
 import nextscale
 from nextscale.assets.home.corrections import add_actions, read_corrections, undo_action
@@ -17,9 +25,11 @@ from nextscale.assets.home.forgotten import Forgotten, add_forgotten
 from nextscale.infra.errors import UserError
 from nextscale.infra.settings import dagster_home
 from nextscale.jobs.curate.corrections.log import Target
+from nextscale.jobs.curate.corrections.run import replace_phrase
 from nextscale.jobs.extract.codes import PictureEncoder
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.pipelines.cli.forget import forget
+from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.home import resume
 
 MARKUP = "=cmd|' /c calc'!A0 <script>alert(1)</script>"
@@ -289,7 +299,7 @@ def test_a_purge_removes_a_restored_and_rewritten_record(project):
 def test_no_correction_overrules_a_block_list_a_takedown_or_an_unreadable_file(project):
     ids = {row["source"]: f"{row['sample_id']:016x}" for row in project.catalogue("t2i/scored").to_pylist()}
     add_forgotten(project.home, [Forgotten(sample_id=ids["small.png"], family="t2i", records=("small.png",))])
-    refusals = {"blocked.png": "on a block list", "small.png": "taken down", "broken.png": "not read"}
+    refusals = {"blocked.png": "on a block list", "small.png": "taken down", "broken.png": "left out before"}
     for name, why in refusals.items():
         with pytest.raises(UserError, match=why):
             project.correct([{"record": "1.png", "action": "reject"}, {"record": name, "action": "keep"}])
@@ -312,6 +322,7 @@ def test_no_correction_overrules_a_block_list_a_takedown_or_an_unreadable_file(p
         ({"file": "1.png", "label": "bad"}, "columns found: file, label"),
         ({"record": "1.png", "text": " "}, "a text needs"),
         ({"record": "1.png", "text": "a", "segment": -1}, "from 0"),
+        ({"record": "1.png", "text": "a", "segment": 1}, "only one text"),
     ],
 )
 def test_a_bad_row_is_one_line_and_adds_nothing(project, row, message):
@@ -320,19 +331,98 @@ def test_a_bad_row_is_one_line_and_adds_nothing(project, row, message):
     assert not Path(project.home, "corrections.json").exists()
 
 
+def read_wanted(project):
+    """Return the decision and the texts that each corrected record will have, by its name."""
+    log = read_corrections(project.home)
+    names = {int(id_, 16): one.name for action in log.actions for id_, one in action.records.items()}
+    return {names[id_]: (one.decision, one.texts) for id_, one in log.wanted.get("t2i", {}).items()}
+
+
+def test_a_table_is_read_as_other_tools_write_it(project, tmp_path):
+    ids = {row["source"]: f"{row['sample_id']:016x}" for row in project.catalogue("t2i/scored").to_pylist()}
+    nan = float("nan")
+    rows = [
+        {"record": "small.png", "action": "keep", "text": nan, "segment": nan},
+        {"Record": "./1.png", "Action": nan, " Text": "one", "segment": 0.0},
+        {"record": f"{tmp_path}/images/2.png", "action": " Reject ", "caption": "two"},
+        {"record": f"images/{ids['3.png']}.png", "action": "keep"},
+        {"record": "3.png", "action": "reject"},
+        {"record": "4.png", "action": "reject", "text": "four"},
+        {"record": "4.png", "action": "reset"},
+        {"record": "copy.png", "action": "reject"},
+    ]
+    project.correct(rows, apply=False)
+    assert read_wanted(project) == {
+        "small.png": ("keep", {}),
+        "1.png": (None, {0: "one"}),
+        "2.png": ("reject", {0: "two"}),
+        "3.png": ("reject", {}),
+    }
+    with pytest.raises(UserError, match="no such record, nor 1 more"):
+        project.correct([{"record": name, "action": "reject"} for name in ("a.png", "b.png")])
+
+
+def test_rejecting_a_copy_leaves_the_kept_file_alone(project):
+    address = "/corrections/add/t2i/captioned"
+    with visit(project.home) as visitor:
+
+        def tick(name):
+            return re.search(
+                r'name="sample" value="(\w+)"', visitor.read("/data/t2i/captioned", source=name)
+            )[1]
+
+        form = {"change": "reject", "everything": "true"}
+        assert "already left out" in visitor.post(f"{address}?reason=exact_duplicate", data=form).text
+        form = {"change": "reject", "sample": [tick("copy.png"), tick("5.png")]}
+        assert "skipped 1 of" in visitor.post(address, data=form).text
+        assert list(read_wanted(project)) == ["5.png"]
+        visitor.post(address, data={"change": "reject", "sample": tick("0.png")}).raise_for_status()
+        assert list(read_wanted(project)) == ["5.png", "0.png"]
+
+
+def test_a_record_page_saves_only_what_was_typed_in_it(project):
+    with visit(project.home) as visitor:
+        page = visitor.read("/record/t2i/captioned", source="small.png", drop="t2i-0000")
+        form = dict(re.findall(r'type="hidden" name="(sample|shown)" value="(\w+)"', page))
+        old = re.search(r"<textarea.*?>\n(.*?)</textarea>", page)[1]
+        for change, text in (("keep", "typed before Keep"), ("edit", old)):  # The second tab is older.
+            visitor.post(
+                "/corrections/add/t2i/captioned", data=form | {"change": change, "text": text}
+            ).raise_for_status()
+    assert read_wanted(project) == {"small.png": ("keep", {0: "typed before Keep"})}
+
+
+def test_corrections_without_an_effect_are_pointed_out(project, tmp_path, capsys):
+    project.correct([{"record": "1.png", "action": "reject"}], apply=False)
+    app(["export-dataset", "--home", project.home, "-o", str(tmp_path / "out")], standalone_mode=False)
+    assert "not applied yet (1)" in capsys.readouterr().err
+    with visit(project.home) as visitor:
+        assert "only the corrections that you have" in visitor.read("/dataset/t2i")
+        assert 'id="unmatched"' not in visitor.read("/corrections")
+        add_actions(project.home, "t2i", [("reject", {"0" * 16: Target(name="edited.png")})])
+        assert "1, such as <bdi>edited.png" in visitor.read("/corrections")
+        # Without embeddings, a search must not show every record as a match.
+        assert "0 records, because some images" in visitor.read("/data/t2i/captioned", content="a bee")
+
+
 def test_the_routes_correct_a_selection_or_all_matches_and_undo(project):
     with visit(project.home) as visitor:
         matches = visitor.sources("/data/t2i/captioned", words="circle", status="kept")
         assert 0 < len(matches) < 12
         address = "/corrections/add/t2i/captioned?words=circle&status=kept"
         form = {"change": "replace", "everything": "true", "find": "circle", "replacement": "<b>disc"}
-        assert "&lt;b&gt;disc" in visitor.post(address, data=form).raise_for_status().text
+        assert "1 correction not applied" in visitor.post(address, data=form).raise_for_status().text
+        assert "&lt;b&gt;disc" in visitor.read("/data/t2i/captioned")
+        address = address.replace("circle", "disc")
         visitor.post(address, data=form | {"find": "disc", "replacement": "ring"}).raise_for_status()
         log = read_corrections(project.home)
         assert all("<b>ring" in one.texts[0] for one in log.wanted["t2i"].values())
         assert (len(log.wanted["t2i"]), log.applied) == (len(matches), {})
         page = visitor.read("/corrections")
         assert ("<code>training/finetune" in page, "<code>t2i/scored" in page) == (True, False)
+        assert "Undo that first" in visitor.post("/corrections/undo/", data={"number": 1}).text
+        assert visitor.sources("/data/t2i/captioned", words="<b>RING", status="kept") == matches
+        assert not visitor.sources("/data/t2i/captioned", words="circle", status="kept")
         visitor.post("/corrections/undo/t2i/captioned", data={"number": 2}).raise_for_status()
         assert all("<b>disc" in one.texts[0] for one in read_corrections(project.home).wanted["t2i"].values())
         assert visitor.post("/corrections/undo/", data={"number": 2}).status_code == 400
@@ -397,6 +487,71 @@ def test_concurrent_actions_are_all_kept(tmp_path):
     )
 
 
+def test_a_new_caption_replaces_only_whole_quotations_in_derived_texts():
+    assert replace_phrase("a cat, a caterpillar", "a cat", r"a \\1 dog") == r"a \\1 dog, a caterpillar"
+    assert replace_phrase("这是猫。", "猫", "狗") == "这是狗。"
+
+
+def test_the_boxes_and_all_matches_never_disagree(project, browser, tmp_path, monkeypatch):
+    monkeypatch.setattr("nextscale.pipelines.pages.data.PAGE", 5)
+    with visit(project.home) as visitor:
+        (tmp_path / "page.html").write_text(visitor.read("/data/t2i/captioned", status="kept"))
+        script = visitor.read("/static/selection.js")
+    browser.get((tmp_path / "page.html").as_uri())
+    browser.execute_script(script)
+    everything, selected = (browser.find_element("id", name) for name in ("everything", "selected"))
+    everything.click()
+    assert selected.text == "12 selected"
+    browser.find_element("name", "sample").click()
+    assert (selected.text, everything.is_selected()) == ("4 selected", False)
+    everything.send_keys("A")  # Caps Lock is on.
+    assert selected.text == "5 selected"
+
+
+ADD_FOR_EVER = """
+import itertools, sys
+from nextscale.assets.home.corrections import add_actions
+from nextscale.jobs.curate.corrections.log import Target
+
+for number in itertools.count():
+    records = {f"{sys.argv[2]:0>8}{number:04x}{n:04x}": Target(texts={0: "a text"}) for n in range(50)}
+    add_actions(sys.argv[1], "t2i", [("text", records)])
+    print(min(records), flush=True)
+"""
+
+
+@pytest.mark.chaos
+def test_killing_two_writers_loses_no_confirmed_action(tmp_path):
+    confirmed = []
+    for round_ in range(4):
+        with ExitStack() as stack:
+            commands = ([sys.executable, "-c", ADD_FOR_EVER, tmp_path, f"{round_}{n}"] for n in range(2))
+            writers = [
+                stack.enter_context(child_process(one, stdout=subprocess.PIPE, text=True)) for one in commands
+            ]
+            for writer in writers * (round_ + 1):
+                confirmed.append(wait_for_line(writer.stdout, "a confirmed action").strip())
+        log = read_corrections(str(tmp_path))
+        assert {int(id_, 16) for id_ in confirmed} <= log.wanted["t2i"].keys()
+        assert [one.number for one in log.actions] == list(range(1, len(log.actions) + 1))
+
+
+@pytest.mark.chaos
+def test_a_killed_correcting_stage_resumes_to_the_same_bytes(project, tmp_path):
+    (tmp_path / "labels.csv").write_text(TABLE)
+    project.correct(tmp_path / "labels.csv")
+    project.run("t2i/corrected")
+    expected, area = published(Path(project.home)), Path(project.home, "curated/t2i/corrected")
+    shutil.rmtree(area)
+    arguments = ["t2i/corrected", "run", "--select=t2i/corrected", f"--home={project.home}"]
+    with child_process([warm_python(), "-c", NEVER_FINISHING, *arguments], start_new_session=True) as run:
+        wait_until(lambda: any(area.rglob("units/*.json")), "a finished unit", process=run)
+        kill_group(run)
+    assert published(Path(project.home)) != expected
+    project.run("t2i/corrected")
+    assert published(Path(project.home)) == expected
+
+
 def test_the_start_page_inspects_only_data_and_can_add_a_source(project, tmp_path, monkeypatch):
     write_images(tmp_path / "more images", 3)
     (tmp_path / "mine.py").write_text("raise SystemExit('imported')")
@@ -416,4 +571,4 @@ def test_the_start_page_inspects_only_data_and_can_add_a_source(project, tmp_pat
         monkeypatch.setattr(visitor.site.commands.queue, "advance", lambda: None)
         visitor.post(addresses(page, "/start", "action")[0]).raise_for_status()
         assert [one.target for one in visitor.site.commands.queue.read()] == ["t2i/captioned"]
-    assert list(resume(project.home).recipe.sources.t2i.parts) == ["first", "more_images"]
+    assert list(resume(project.home).recipe.sources.t2i.parts) == ["images", "more_images"]

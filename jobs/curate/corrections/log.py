@@ -39,7 +39,7 @@ class Target(BaseModel, frozen=True, extra="forbid"):
     """A record that an action corrects."""
 
     name: str = ""
-    """The name that the record had at the time. It is only for readers, so a file can be renamed."""
+    """The name that the record had at the time. It is only displayed, so renaming the file is safe."""
     texts: dict[NonNegativeInt, Annotated[str, Field(pattern=r"\S", max_length=MAX_TEXT)]] = Field(
         default={}, exclude_if=not_
     )
@@ -99,7 +99,7 @@ class Log(BaseModel, frozen=True, extra="forbid"):
 
     @property
     def unapplied(self) -> list[Action]:
-        """The actions that are pending, or whose undoing is."""
+        """The pending actions, and the undone actions that are still in effect."""
         return [action for action in self.actions if action.state != "applied"]
 
     def _replay(self, states: Collection[State]) -> Corrections:

@@ -57,7 +57,9 @@ _ANY_SIZE = 1 << 40
 def plan_restoring(
     spec: JobSpec[CorrectSettings], catalogue: pa.Table, ids: Collection[int]
 ) -> list[Unit[Batch]]:
-    """Return the work units that restore the records with these ids, unless they are kept or forbidden.
+    """Return the work units that restore the records with these ids.
+
+    Records that are already kept, are forgotten or are on a block list are skipped.
 
     Args:
         catalogue: the catalogue of the documents to correct. It has the records' latest rows.

@@ -8,6 +8,7 @@ a correction has restored.
 from __future__ import annotations
 
 import os
+import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -35,7 +36,7 @@ from nextscale.jobs.formats.curated_tars import iter_documents, iter_unit, tar_b
 from nextscale.jobs.runtime.units import Unit, run_units
 
 _CHANGES = "data/changes.parquet"
-"""The table of rejected documents and changed texts, which the documents made from them have to follow."""
+"""The table of rejected documents and changed texts. The stages of derived documents read it."""
 
 _CHANGES_SCHEMA = pa.schema(
     [("sample_id", pa.uint64()), *((name, pa.string()) for name in ("sha256", "old", "new"))]
@@ -68,9 +69,11 @@ def run(spec: JobSpec[CorrectSettings], report: Reporter) -> Manifest:
         for row in list_rows(unit.payload)
         if format_id(row["sample_id"]) in built
     ]
-    if unmet := sum(unit.size for unit in restoring) - len(restored):
+    rows = (row for unit in restoring for row in list_rows(unit.payload))
+    if unmet := [row["source"] for row in rows if format_id(row["sample_id"]) not in built]:
         report.log(
-            f"{unmet} records stay rejected: they need a text, show a forgotten image, or have changed"
+            f"records that could not be restored: {len(unmet):,}, such as {unmet[0]}. A record needs a text, "
+            "must not show a forgotten image, and must be unchanged in the source"
         )
     own, earlier = _correct_catalogue(catalogue, spec, changes, restored)
     stored = [change | {"sample_id": parse_id(change["sample_id"])} for change in changes]
@@ -98,7 +101,7 @@ def _read_corrections(spec: JobSpec[CorrectSettings]) -> Mapping[int, Correction
 def _read_parent_changes(spec: JobSpec[CorrectSettings]) -> dict[str, list[Row]]:
     """Return the changes of the documents from which this stage's documents were made.
 
-    They are keyed as the documents refer to their origins: by sample id, or by an image's checksum for the
+    They are keyed as the documents refer to their parents: by sample id, or by an image's checksum for the
     in-context documents, which do not list their edits.
     """
     by_checksum, found = spec.asset.startswith("in_context/"), dict[str, list[Row]]()
@@ -146,7 +149,7 @@ class _Corrector:
         )
 
     def _correct(self, document: Document) -> Document | None:
-        """Return a document with its corrected texts, or None if it or one of its origins is rejected."""
+        """Return a document with its corrected texts, or None if it or one of its parents is rejected."""
         parents = document.metadata.get("parents") or ()
         checksums = [one.sha256 for one in document.segments if isinstance(one, ImageSegment)]
         inherited = [one for key in (*parents, *checksums) for one in self.parent_changes.get(key, ())]
@@ -164,11 +167,16 @@ class _Corrector:
         for number, (at, segment) in enumerate(texts):
             text = segment.text
             for old, new in dict.fromkeys((one["old"], one["new"]) for one in inherited if one["old"]):
-                text = text.replace(old, new)
+                text = replace_phrase(text, old, new)
             if number in own.texts:
                 text = redact(own.texts[number], self.spec.settings.redact)
             segments[at] = segment.model_copy(update={"text": text})
         return document.model_copy(update={"segments": tuple(segments)})
+
+
+def replace_phrase(text: str, old: str, new: str) -> str:
+    """Replace a parent's text where a derived text quotes it, but not "a cat" in "a caterpillar"."""
+    return re.sub(rf"(?<![A-Za-z0-9]){re.escape(old)}(?![A-Za-z0-9])", lambda _: new, text)
 
 
 def _list_texts(document: Document) -> list[str]:

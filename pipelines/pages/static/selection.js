@@ -5,6 +5,7 @@ const boxes = () => [...document.querySelectorAll("#correct [name=sample]")];
 function showCount() {
   const count = document.querySelector("#selected");
   const everything = document.querySelector("#everything");
+  if (everything && !boxes().every((box) => box.checked)) everything.checked = false;
   if (count) count.textContent = `${everything?.checked ? everything.dataset.total : boxes().filter((box) => box.checked).length} selected`;
 }
 
@@ -34,7 +35,11 @@ document.addEventListener("click", ({ target, shiftKey }) => {
   anchor = target;
 });
 
-document.addEventListener("change", showCount);
+// "All matches" overrules the boxes, so the two must never disagree.
+document.addEventListener("change", ({ target }) => {
+  if (target.id === "everything") for (const box of boxes()) box.checked = target.checked;
+  showCount();
+});
 
 document.addEventListener("keydown", (event) => {
   const { key, target, ctrlKey, metaKey, altKey } = event;
@@ -43,7 +48,7 @@ document.addEventListener("keydown", (event) => {
     if (boxes().length && moveFocus(key)) event.preventDefault();
     return;
   }
-  const button = [...document.querySelectorAll("[aria-keyshortcuts]")].find((one) => one.ariaKeyShortcuts === key);
+  const button = [...document.querySelectorAll("[aria-keyshortcuts]")].find((one) => one.ariaKeyShortcuts === key.toLowerCase());
   if (!button) return;
   event.preventDefault();
   button.click();
