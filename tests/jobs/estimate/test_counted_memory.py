@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import gc
 import runpy
 from dataclasses import fields, replace
 from itertools import accumulate
@@ -62,6 +63,8 @@ def real_peak(work):
     def skip(*_args, **_kwargs):  # A mock would keep its arguments alive.
         assert dist.get_world_size() == 1
 
+    # Tensors of earlier tests would be subtracted from the peak if they were freed during `work`.
+    gc.collect()
     with (
         patch.multiple(dist, all_reduce=skip, broadcast=skip),
         torch.profiler.profile(activities=[torch.profiler.ProfilerActivity.CPU], profile_memory=True) as seen,
@@ -72,6 +75,14 @@ def real_peak(work):
     assert not collectives, "These collectives must be skipped too, or the peak depends on thread timing."
     changes = [event for event in events if event.name() == "[memory]"]
     return max(accumulate(event.nbytes() for event in sorted(changes, key=lambda event: event.start_ns())))
+
+
+def test_garbage_from_an_earlier_measurement_does_not_lower_the_real_peak():
+    kept = []
+    real_peak(lambda: kept.append(torch.empty(1000)))
+    kept.append(kept)  # Only the garbage collector frees a reference cycle.
+    kept = None
+    assert real_peak(lambda: (gc.collect(), torch.empty(3000))) == 4 * 3000
 
 
 def train_transformer(training):

@@ -22,7 +22,7 @@ from nextscale.jobs.curate.edit.score import score_row
 from nextscale.jobs.curate.edit.settings import EditLimits
 from nextscale.jobs.curate.originals import ShardRows
 from nextscale.jobs.curate.understanding import check, dialogues
-from nextscale.jobs.curate.understanding.settings import Dialogues, DialoguesSettings
+from nextscale.jobs.curate.understanding.settings import Dialogues
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.read import read_records
 from nextscale.jobs.sources.settings import Sources
@@ -190,8 +190,7 @@ def documents_of(family, layout):
                 found += edit_documents.documents(ShardRows(shard, rows), source)
             else:
                 rows = tuple(check._row(one, shard, 10_000) for one in records)
-                limits = DialoguesSettings(source=source, dialogues=Dialogues())
-                found += dialogues._documents(ShardRows(shard, rows), limits)
+                found += dialogues.dialogue_documents(ShardRows(shard, rows), source, Dialogues().max_bytes)
     return [(document.sample_id, document.segments, media) for document, media in found]
 
 
