@@ -48,5 +48,5 @@ def _why_missing(name):
             done = subprocess.run([sys.executable, "-c", code], env=online, capture_output=True, text=True)
             if not done.returncode:
                 return None
-        return done.stderr.strip().splitlines()[-1].partition("Error: ")[2]
+        return f"{name} could not be downloaded (status {done.returncode}): {done.stderr.strip()[-1000:]}"
     return None
