@@ -76,6 +76,9 @@ def cards(home: Snapshot, catalogues: Catalogues, records: Sequence[Record]) -> 
         shown = content[record.row["source"]]
         texts = list(dict.fromkeys(shown.row[name] for name in TEXTS if shown.row.get(name)))
         gone = record.sample_id in home.forgotten
+        # The catalogue has only a dialogue's first question, which is often the same for all records.
+        if not gone and record.made.asset.family in families_with_records("dialogue"):
+            texts = [text for kind, text in segments(home, record) if kind == "text"] or texts
         found.append(Card(record, [], [], True) if gone else Card(record, _pictures(home, shown), texts))
     return found
 

@@ -187,6 +187,8 @@ def test_every_family_can_be_rejected_restored_and_rewritten(families):
             visitor.read(addresses(wall, "/record/")[0])
         last_text = before["video"][chosen["video"][1]][-1]
         assert chosen["video"][1] in visitor.sources("/data/video/interleaved", words=last_text)
+        name = chosen["understanding"][0]
+        assert before["understanding"][name][-1] in visitor.read("/data/understanding/dialogues", source=name)
         assert "1 restored" in visitor.read("/")
         pairs = {row["source"]: row for row in families.catalogue("subject/confirmed").to_pylist()}
         fate = visitor.read(f"/way/{pairs[chosen['subject'][2]]['sample_id']:016x}")
