@@ -8,6 +8,7 @@ import re
 import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, cast, get_args
 
 import yaml
@@ -62,7 +63,7 @@ class Setting:
         """The source's key in the recipe, such as `sources.t2i` or `sources.t2i.parts.mine`."""
         return f"sources.{self.family}" + (f".parts.{self.part}" if self.part else "")
 
-    @property
+    @cached_property
     def root(self) -> Root:
         """The source's absolute folder, which converts between locations and record names."""
         return Root(storage.absolute(self.source.uri).rstrip("/"), self.part)
