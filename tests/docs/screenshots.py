@@ -9,6 +9,8 @@ from tests.pipelines.browser import wait_on_page
 WIDTH = 1280
 
 _SHORTEN = """
+    document.querySelectorAll('wbr').forEach(one => one.remove());  // They split paths into several texts.
+    document.body.normalize();
     const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
     while (texts.nextNode()) texts.currentNode.data = texts.currentNode.data.replaceAll(arguments[0], '…');
 """

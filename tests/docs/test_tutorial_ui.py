@@ -255,7 +255,7 @@ class Visit:
         self.find(".wall a").click()
         sees(self.browser, ["packs/finetune", "favourite", self.other])
         assert len(self.browser.find_elements("css selector", "lineage-graph path")) == 5
-        resize(self.browser, 560)
+        resize(self.browser, 660)
         self.save("record")
         self.go_to_dagster()
         self.press("Lineage", "a")

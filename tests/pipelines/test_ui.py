@@ -141,7 +141,7 @@ def test_a_rejected_picture_is_found_and_kept_by_moving_a_slider(
     sees(browser, ["\n2 records"])
     assert browser.switch_to.active_element.get_attribute("id") == "reason", "the keyboard keeps its place"
     browser.find_element("css selector", ".wall a").click()
-    sees(browser, [f"{MARKUP}.png rejected", "<script>document.title", "t2i/scored"])
+    sees(browser, [f"{MARKUP}.png rejected", "<script>document.title", "filtered blurred"])
     assert browser.execute_script("return [...document.images].every(image => image.naturalWidth)")
     record = browser.current_url
     click(browser, "Adjust this threshold", "a")

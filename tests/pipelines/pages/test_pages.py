@@ -310,7 +310,7 @@ def test_a_record_is_forgotten_and_tensorboard_opens(
     home = traced_home.copied(built, tmp_path)
     with visit(home) as visitor:
         (record,) = addresses(visitor.read("/data/t2i/captioned", source="p04.png"), "/record/")
-        (sample,) = re.findall(r'name="sample" value="(\w+)"', visitor.read(record))
+        (sample,) = re.findall(r'"/forget".*? name="sample" value="(\w+)"', visitor.read(record))
         pages = (record, record.replace("captioned", "scored"), "/data/t2i/captioned?source=p04.png")
         pictures = [one for page in pages for one in addresses(visitor.read(page), "/(?!static)", "src")]
         visitor.post("/forget", data={"sample": sample})
