@@ -7,13 +7,13 @@ must be printed, in that order, and `...` stands for anything.
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 from contextlib import contextmanager
 from pathlib import Path
 
 from tests.forked_workers import warm_python
+from tests.ports import find_free_port
 from tests.waiting import child_process, wait_for_line
 
 ROOT = Path(__file__).parents[2]
@@ -91,8 +91,7 @@ class Reader:
 @contextmanager
 def serving(command, folder, environment=None):
     """Run a `nextscale up` command line on a free port; yield its address."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = find_free_port()
     shell = ["bash", "-c", f"exec {command.strip()} --port {port}"]
     with child_process(
         shell, stop_signal=signal.SIGINT, cwd=folder, env=environment, stdout=subprocess.PIPE

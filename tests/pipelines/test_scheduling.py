@@ -10,7 +10,6 @@ import os
 import random
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -30,6 +29,7 @@ import pytest
 import yaml
 from tests.forked_workers import descendants, warm_python
 from tests.pipelines.inbox import add_images, read_captions, read_documents, read_packs, start_project
+from tests.ports import find_free_port
 from tests.waiting import (
     DEADLINE_SECONDS,
     JOB_DEADLINE_SECONDS,
@@ -150,8 +150,7 @@ class Served:
 @contextmanager
 def serve(home: Path) -> Iterator[Served]:
     """`nextscale up` on a home that has a recipe, until the end of the block."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = find_free_port()
     environment = {k: v for k, v in os.environ.items() if not k.startswith(("NEXTSCALE_", "DAGSTER_"))}
     command = [warm_python(), COMMAND, "up", "--home", str(home), "--port", str(port)]
     with (

@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import os
 import signal
-import socket
 import subprocess
 import sys
 from collections import Counter
@@ -21,6 +20,7 @@ from selenium import webdriver
 from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import click, sees, text_of, wait_on_page
 from tests.platforms import needs_linux
+from tests.ports import find_free_port
 from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line, wait_until
 
 from nextscale.assets.execution.build import asset_key
@@ -29,7 +29,6 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.jobs.encoders.int8 import probe_images
 from nextscale.jobs.scenes.sample import make_sample
-from nextscale.pipelines.cli.up import next_free
 from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import resume
 
@@ -66,8 +65,7 @@ def project(ray_session: None, tmp_path_factory: pytest.TempPathFactory) -> Proj
 @pytest.fixture(scope="module")
 def server(project: Project) -> Iterator[str]:
     """The address of `nextscale up --share` on that home."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = next_free(free.getsockname()[1], 2)
+    port = find_free_port(2)
     command = [str(Path(sys.executable).with_name("nextscale")), "up", "--share", "--port", str(port)]
     environment = os.environ | {"NEXTSCALE_HOME": project.home, "NEXTSCALE_TOKEN": TOKEN}
     with child_process(

@@ -13,11 +13,11 @@ from PIL import Image, ImageDraw
 from selenium.webdriver import ActionChains, Keys
 from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import click, sees, text_of, wait_on_page
+from tests.ports import find_free_port
 from tests.published import SIGLIP
 from tests.waiting import child_process, wait_for_line
 
 from bench.data.hearts_data import write_hearts
-from nextscale.pipelines.cli.up import next_free
 from nextscale.pipelines.workspace.drafting import begin
 
 FIRST = "return document.querySelector('#found .wall a')?.title"
@@ -26,7 +26,7 @@ FIRST = "return document.querySelector('#found .wall a')?.title"
 @pytest.fixture
 def address(tmp_path):
     """The address of `nextscale up` in an empty home."""
-    port = next_free(3600)
+    port = find_free_port()
     command = [str(Path(sys.executable).with_name("nextscale")), "up", "--port", str(port)]
     environment = os.environ | {"NEXTSCALE_HOME": str(tmp_path / "home")}
     with child_process(command, stop_signal=signal.SIGINT, env=environment, stdout=subprocess.PIPE) as up:

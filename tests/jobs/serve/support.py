@@ -7,7 +7,6 @@ import base64
 import io
 import os
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ from typing import Any
 import psutil
 from PIL import Image
 from tests.forked_workers import descendants
+from tests.ports import find_free_port
 from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_line, wait_for_process
 
 from nextscale.jobs.scenes.truth import Clause, Truth
@@ -47,8 +47,7 @@ class Together:
 @contextmanager
 def served(*options: str, log: Any = None) -> Iterator[tuple[str, psutil.Process, list[str]]]:
     """The address of `nextscale serve`, its process, and what it has printed."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = find_free_port()
     command = [str(Path(sys.executable).with_name("nextscale")), "serve", "--model", "builtin", *options]
     # Other tests turn off the metrics, which a shared server publishes.
     ours = ("RAY_ADDRESS", "RAY_enable_metrics_collection", "REPORTER_UPDATE_INTERVAL_MS")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import shlex
 import shutil
@@ -24,12 +23,12 @@ from tests.infra.test_launch import ray_jobs as ray_jobs
 from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import sees
 from tests.pipelines.pages.test_pages import visit
+from tests.ports import find_free_port
 from tests.waiting import child_process, wait_until
 
 from nextscale.infra.manifest import read_manifest
 from nextscale.infra.plugins import trust
 from nextscale.pipelines.cli.main import main
-from nextscale.pipelines.cli.up import next_free
 from nextscale.pipelines.workspace.home import resume
 
 pytestmark = [pytest.mark.chaos, pytest.mark.usefixtures("ray_session")]
@@ -253,7 +252,7 @@ def test_a_score_has_a_slider_that_runs_no_code(browser, folder):
     folder.write(blocks("A filter", "python")[0] + COUNTED)
     folder.run("--recipe", "finetune", "--select", "t2i/filtered", "--set", f"{BLUE}.target=mine.py:blue")
     (folder.path / "calls").unlink()
-    home, port = folder.path / ".nextscale", next_free(20_000 + os.getpid() % 10_000)
+    home, port = folder.path / ".nextscale", find_free_port()
     with visit(home) as visitor:
         server = uvicorn.Server(uvicorn.Config(visitor.app, port=port, log_level="error"))
         (thread := threading.Thread(target=server.run, daemon=True)).start()

@@ -16,14 +16,10 @@ from random import Random
 import psutil
 import pytest
 from tests.forked_workers import VARIABLE
+from tests.ports import find_free_port
 from tests.waiting import DEADLINE_SECONDS, child_process, is_running, wait_for_line, wait_until
 
 COMMAND = str(Path(sys.executable).with_name("nextscale"))
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return int(server.getsockname()[1])
 
 
 def running_below(home: Path) -> list[str]:
@@ -76,13 +72,13 @@ def up(home: Path, port: int) -> contextlib.AbstractContextManager[subprocess.Po
 
 @pytest.mark.integration
 def test_up_serves_and_ends(tmp_path: Path) -> None:
-    port, home = free_port(), tmp_path / "home"
+    port, home = find_free_port(), tmp_path / "home"
     with up(home, port) as process:
         assert wait_for_line(process.stdout, "the first line of `up`").startswith("starting (log: ")
         line = wait_for_line(process.stdout, "the address of `up`")
         assert line == f"nextscale is at http://127.0.0.1:{port} (Ctrl-C to stop)\n"
         assert b"dagster" in read_server_info(port)
-        with up(home, free_port()) as second:
+        with up(home, find_free_port()) as second:
             _, told = second.communicate(timeout=DEADLINE_SECONDS)
             assert second.returncode == 1
             assert told.startswith(f"error: {home}: another `nextscale up` is serving this home ")
@@ -102,7 +98,7 @@ def test_up_serves_and_ends(tmp_path: Path) -> None:
 def test_nothing_is_left_whenever_and_however_up_is_ended(seed: int, tmp_path: Path) -> None:
     """By one signal or several, to `up` or to its supervisor, in each phase of its start and its cleanup."""
     random = Random(seed)
-    port, home = free_port(), tmp_path / "home"
+    port, home = find_free_port(), tmp_path / "home"
     polite = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]
     with up(home, port) as process:
         for what, condition in list(STARTUP.items())[: seed % len(STARTUP) + 1]:
@@ -131,7 +127,7 @@ def test_a_server_that_cannot_start_says_why(tmp_path: Path) -> None:
     home = tmp_path / "home"
     (home / "dagster").mkdir(parents=True)
     (home / "dagster" / "dagster.yaml").write_text("telemetry: [not, a, mapping]\n")
-    command = [COMMAND, "up", "--home", str(home), "--port", str(free_port())]
+    command = [COMMAND, "up", "--home", str(home), "--port", str(find_free_port())]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE_SECONDS)
     assert done.returncode == 1
     assert done.stderr.startswith(f"error: {home / 'dagster' / 'up.log'}: the web server did not start. ")
