@@ -1,9 +1,11 @@
 """The fingerprints of the shipped recipes, for the drop `drop` and the hash `input`.
 
-Run this file at a release to record them. Never write an existing record again with newer code.
+Run this file at a release to record them and the recipes.
+Never write an existing record again with newer code.
 """
 
 import json
+import tarfile
 from pathlib import Path
 
 from tests.shipped_recipes import list_required_settings
@@ -45,3 +47,6 @@ if __name__ == "__main__":
     }
     with record(__version__).open("x", encoding="utf-8") as file:
         file.write(json.dumps(found, indent=1) + "\n")
+    with tarfile.open(Path(__file__).with_name(f"shipped-{__version__}.tar.xz"), "x:xz") as archive:
+        for name in recipes:
+            archive.add(SHIPPED / f"{name}.yaml", f"{name}.yaml")

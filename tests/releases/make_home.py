@@ -4,9 +4,11 @@ The release runs `recipe.yaml`, generates an image, and exports its model if it 
 trains a LoRA on that export as a pinned hub model, and fits `folder` to the images, each in its own home.
 Since 0.3.0, it also runs `photos` with a tiny autoencoder, in a home that has forgotten one image.
 Since 0.4.0, it also trains with passes on a table, labels that model, and leaves a sweep in the home's queue.
+Since 0.5.0, it also runs `unified` on four families, with splits and corrections.
 The project is stored as `<version>.tar.xz` beside this file. Never make an archive again with newer code.
 """
 
+import json
 import os
 import random
 import shutil
@@ -23,9 +25,21 @@ import pytest
 import torch
 from autoencoders import save_autoencoder
 from fastapi.testclient import TestClient
-from old_homes import FITTED, FORGOTTEN_PHOTO, HUB_NAME, PASSES, PHOTOS, PROMPT, QUEUED, TUNED
+from old_homes import (
+    CORRECTIONS,
+    FITTED,
+    FORGOTTEN_PHOTO,
+    HUB_NAME,
+    PASSES,
+    PHOTOS,
+    PROMPT,
+    QUEUED,
+    TUNED,
+    UNIFIED_COMMAND,
+)
 from PIL import Image, ImageDraw
 from stand_in_hub import stand_in_hub
+from tests.unified_inputs import as_options, name_sources, shrink_captioned_steps, write_unified_inputs
 from transformers import Qwen2Config, Qwen2ForCausalLM
 
 from nextscale import __version__
@@ -82,6 +96,21 @@ def write_table() -> None:
     pq.write_table(pa.table(columns), PROJECT / "table/photos.parquet")
 
 
+def write_unified() -> list[str]:
+    """Write the data of `unified`, with its photos in three splits, and return the arguments of its run."""
+    folder = PROJECT / "unified"
+    overrides = write_unified_inputs(folder) | shrink_captioned_steps(folder) | name_sources(folder)
+    for path in sorted((folder / "photos").rglob("*.png")):
+        split = {8: "val", 9: "val", 10: "test", 11: "test"}.get(int(path.stem), "train")
+        os.renames(path, folder / "photos" / split / path.parent.name / path.name)
+    rows = [f"{record},{action},{text}\n" for record, (action, text) in CORRECTIONS.items()]
+    (folder / "corrections.csv").write_text("".join(["record,action,text\n", *rows]))
+    options = [one.replace(str(PROJECT), ".") for one in as_options(overrides)]
+    arguments = ["--home=unified-home", "--recipe=unified", *options]
+    (PROJECT / UNIFIED_COMMAND).write_text(json.dumps(arguments, indent=1))
+    return arguments
+
+
 def queue_sweep(home: str) -> None:
     """Launch a sweep from the web UI, while its queue starts nothing."""
     with pytest.MonkeyPatch.context() as patch, resume(home).open_instance() as instance:
@@ -103,6 +132,7 @@ def main(version: str = __version__, nextscale: str = COMMAND) -> None:
         write_photos()
     if has_passes := has_photos and not version.startswith("0.3."):
         write_table()
+    unified = write_unified() if has_passes and not version.startswith("0.4.") else None
     fix_modification_times()
 
     def call(*arguments: str) -> None:
@@ -136,6 +166,12 @@ def main(version: str = __version__, nextscale: str = COMMAND) -> None:
         call("generate", "roses", "-o", "passes.png", "--home=passes-home")
         call("export", "-o", "passes-exported", "--home=passes-home")
         queue_sweep(str(PROJECT / "passes-home"))
+    if unified:
+        call("run", *unified, "--select=t2i/captioned")
+        call("correct", "unified/corrections.csv", "--apply", "--home=unified-home")
+        call("run", *unified)
+        call("generate", "roses photo", "-o", "unified.png", "--home=unified-home")
+        call("export", "-o", "unified-exported", "--home=unified-home")
     store(version)
 
 

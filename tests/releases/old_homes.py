@@ -9,7 +9,7 @@ from pathlib import Path
 
 from nextscale.pipelines.cli.main import app
 
-RELEASES = ("0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0")
+RELEASES = ("0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
 RECIPE = ("--recipe", "recipe.yaml")
 PROMPT = "a red circle"
 
@@ -59,6 +59,11 @@ PASSES = (
 )
 QUEUED = {"stage": "pretrain", "learning_rate": "1e-3, 3e-3", "name": "queued"}
 """The launch form of a sweep that still waits in the queue of `passes-home`."""
+
+UNIFIED_COMMAND = "unified/arguments.json"
+"""The file of a project that has the arguments with which its release ran `unified`."""
+CORRECTIONS = {"train/roses/0.png": ("reject", ""), "train/tulips/1.png": ("", "a corrected tulip")}
+"""The action and the new text of each corrected photo in `unified-home`."""
 
 
 @cache

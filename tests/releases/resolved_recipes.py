@@ -45,6 +45,7 @@ def run(recipe, *settings, images="few", **options):
 
 
 EDITS, VIDEOS, FLOWERS = "sources.edit.uri=edits", "sources.video.uri=videos", "model.pretrained=flowers-v2"
+EDITED = "sources.edit={kind: scene_edits, count: 40}"
 MANY, CLUSTER = "expected.t2i.count=20000", "launcher=ray_jobs"
 CASES = {
     "photos": [run("photos")],
@@ -116,6 +117,23 @@ CASES = {
     "one-node": [run("one-node", images=None, gpu=True)],
     "paper-7b": [run("paper-7b", images=None, gpu=True)],
 }
+CASES_SINCE_0_5 = {
+    "unified": [run("unified")],
+    "unified, many": [run("unified", MANY)],
+    "unified, edits too": [run("unified", EDITED)],
+    "unified, only edits": [run("unified", EDITED, images=None)],
+    "unified, gpu": [run("unified", gpu=True)],
+    "unified, 256": [run("unified", fit="256")],
+    "unified, off": [run("unified", fit="off")],
+    "unified, workers": [run("unified", "stages.pretrain_large.workers=1")],
+    "unified, cluster": [run("unified", CLUSTER)],
+    "unified, cluster, 256": [run("unified", CLUSTER, fit="256")],
+    "unified, cluster, cuda": [run("unified", CLUSTER, "device=cuda")],
+    "unified, then steps": [run("unified"), run(None, "stages.pretrain_large.steps=77")],
+    "unified, then a gpu": [run("unified"), run("unified", gpu=True)],
+    "unified, then a cluster": [run("unified"), run(None, CLUSTER)],
+    "unified, gpu, then edits": [run("unified", gpu=True), run(None, EDITED, gpu=True)],
+}
 
 
 def record(release):
@@ -170,7 +188,7 @@ def main():
     with TemporaryDirectory() as temporary:
         os.chdir(folder := Path(temporary).resolve())
         write_images(folder)
-        for number, (name, (*earlier, last)) in enumerate(CASES.items()):
+        for number, (name, (*earlier, last)) in enumerate((CASES | CASES_SINCE_0_5).items()):
             home = folder / f"home-{number}"
             for command in earlier:
                 execute(command, home)

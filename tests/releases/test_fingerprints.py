@@ -1,6 +1,7 @@
 """The fingerprints of releases, recorded with their own code for the drop `drop` and the hash `input`."""
 
 import json
+import tarfile
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
@@ -10,6 +11,7 @@ import yaml
 from pydantic import BaseModel, create_model
 from tests.releases.fingerprints import of_asset, of_sources, record
 from tests.releases.old_homes import RELEASES
+from tests.shipped_recipes import list_required_settings
 
 from nextscale.assets.compat.first_release.fingerprints import BEFORE_IT, LATER_STAGE, OldHome
 from nextscale.assets.compat.first_release.settings import settings_of, version_of
@@ -49,11 +51,20 @@ def changed(recipe, recorded):
     return [key for key, value in recorded.items() if value not in found.get(key, ())]
 
 
-@pytest.mark.parametrize(("release", "name"), KEPT)
+@pytest.mark.parametrize(("release", "name"), [one for one in KEPT if one[0] < "0.5.0"])
 def test_shipped_recipes_keep_the_fingerprints_of_a_release(release, name):
     # A recipe that has changed for new homes keeps its released file in `format-2/`.
     folder = SHIPPED / "format-2" if (SHIPPED / "format-2" / f"{name}.yaml").exists() else SHIPPED
     assert changed(read_recipe(str(folder / f"{name}.yaml"), ["format=2"]), RECORDED[release][name]) == []
+
+
+@pytest.mark.parametrize("name", RECORDED["0.5.0"])
+def test_the_recipes_that_a_home_has_stored_keep_their_fingerprints(tmp_path, name):
+    """Since 0.5.0, a home stores the text of a shipped recipe, so the shipped file is free to change."""
+    with tarfile.open(HERE / "shipped-0.5.0.tar.xz") as archive:
+        (tmp_path / "then.yaml").write_bytes(archive.extractfile(f"{name}.yaml").read())
+    path, required = str(tmp_path / "then.yaml"), list_required_settings(name)
+    assert changed(read_recipe(path, required), RECORDED["0.5.0"][name]) == []
 
 
 @pytest.mark.parametrize("name", _WATERMARKED)

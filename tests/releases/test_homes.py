@@ -16,6 +16,7 @@ from fastapi.testclient import TestClient
 from PIL import Image
 from tests.pipelines.pages.test_pages import addresses, visit
 from tests.releases.old_homes import (
+    CORRECTIONS,
     FITTED,
     FORGOTTEN_PHOTO,
     HUB_NAME,
@@ -25,9 +26,11 @@ from tests.releases.old_homes import (
     RECIPE,
     RELEASES,
     TUNED,
+    UNIFIED_COMMAND,
     OldProject,
 )
 
+import nextscale
 from nextscale.assets import packing, t2i, training, understanding
 from nextscale.assets.execution.build import build_assets
 from nextscale.infra import storage
@@ -47,7 +50,7 @@ LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]
 NOBODY = 65534
 MADE_IN = "/var/tmp/project"
 
-KEPT_IMAGES = {"0.1.0": 23, "0.1.1": 23, "0.2.0": 23, "0.3.0": 15, "0.4.0": 15}
+KEPT_IMAGES = {"0.1.0": 23, "0.1.1": 23, "0.2.0": 23, "0.3.0": 15, "0.4.0": 15, "0.5.0": 15}
 """Of the 24 images in each home, one is too small, and from 0.3.0 on the eight squares are `solid`."""
 
 UNRECORDED = ("0.1.0", "0.1.1")
@@ -87,7 +90,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     stored, outputs, kept = old.files(), old.status(), KEPT_IMAGES[old.release]
     outdated = {key for key, one in outputs.items() if one["state"] == "outdated"}
     corrected = {"t2i/scored", "t2i/filtered", "t2i/topics", "edit/mixed", "text/filtered"}
-    assert outdated == (set(outputs) if old.release == "0.1.0" else corrected)
+    assert outdated == {"0.1.0": set(outputs), "0.5.0": set()}.get(old.release, corrected)
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])
@@ -122,6 +125,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     recipe = {
         old.home / "recipes/current.yaml",
         old.home / "recipes/home",
+        old.home / "recipes/layers.json",
         *old.home.glob("raw/*/stamps/*"),
     }  # they name the project's new place, and the new inodes of its files
     assert {path: one for path, one in stored.items() if path not in recipe}.items() <= old.files().items()
@@ -141,6 +145,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
         ("0.2.0", "23 2 2 (32, 32) True"),
         ("0.3.0", "15 {4} (32, 32) True <class 'str'>"),
         ("0.4.0", "trained with passes True 16 photos.parquet (32, 32) {'fresh'}"),
+        ("0.5.0", "6 user 2 1 (32, 32)"),
     ],
 )
 def test_a_program_prints_what_it_printed_with_its_release(open_project, capfd, release, printed):
@@ -150,7 +155,7 @@ def test_a_program_prints_what_it_printed_with_its_release(open_project, capfd, 
     assert capfd.readouterr().out == f"{printed}\n"
 
 
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0"])
+@pytest.mark.parametrize("release", RELEASES[2:])
 def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monkeypatch, tmp_path, release):
     old = open_project(release)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
@@ -164,7 +169,7 @@ def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monk
     assert (config["base_model_name_or_path"], config["revision"]) == (HUB_NAME, commit)
 
 
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0"])
+@pytest.mark.parametrize("release", RELEASES[2:])
 def test_a_home_keeps_its_fit(open_project, release):
     old = open_project(release)
     fit = Path("fitted/recipes/fit.json").read_bytes()
@@ -178,12 +183,13 @@ def assert_only_curation_is_outdated(states):
     assert all(key.startswith("t2i/") for key, state in states.items() if state == "outdated")
 
 
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+@pytest.mark.parametrize("release", RELEASES[3:])
 def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(open_project, release):
     old = open_project(release)
     states = {one["asset"]: one["state"] for one in old.json("status", "--home=photos-home")["assets"]}
-    assert states.pop("t2i/filtered") == "outdated"
-    assert "--set curation.t2i.altered_copies=across_drops" in old("status", "--home=photos-home")
+    if release < "0.5.0":
+        assert states.pop("t2i/filtered") == "outdated"
+        assert "--set curation.t2i.altered_copies=across_drops" in old("status", "--home=photos-home")
     assert_only_curation_is_outdated(states)
     assert all(one["reused"] for one in old.json("run", *PHOTOS)["assets"])
     old("generate", "roses photo", "--home=photos-home", "-o", "now.png")
@@ -199,8 +205,9 @@ def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(ope
     assert "forgotten" not in old("trace", "tulips/00.png", "--home=photos-home")
 
 
-def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project):
-    old = open_project("0.4.0")
+@pytest.mark.parametrize("release", RELEASES[4:])
+def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project, release):
+    old = open_project(release)
     assets = old.json("status", "--home=passes-home")["assets"]
     assert_only_curation_is_outdated({one["asset"]: one["state"] for one in assets})
     for command in (PASSES, ["--home=passes-home"]):
@@ -218,6 +225,24 @@ def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project
         for one in old.json(*prepare_command(home, requests[0]), "--home=passes-home")["assets"]
         if not one["reused"]
     ]
+
+
+def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_project):
+    old, home = open_project("0.5.0"), "--home=unified-home"
+    assert {one["state"] for one in old.json("status", home)["assets"]} == {"fresh"}
+    assert "validation (2 files) is held out, test (2 files) is left out" in old("status", home)
+    for command in (json.loads(Path(UNIFIED_COMMAND).read_text()), [home]):
+        assert [one["asset"] for one in old.json("run", *command)["assets"] if not one["reused"]] == []
+    old("generate", "roses photo", home, "-o", "now.png")
+    assert pixels("now.png") == pixels("unified.png")
+
+    rejected, reworded = CORRECTIONS
+    assert "rejected_by_user" in old("trace", rejected, home)
+    assert "rejected_by_user" not in old("trace", reworded, home)
+    project = nextscale.Project(home="unified-home")
+    assert CORRECTIONS[reworded][1] in project.catalogue("t2i/corrected", ["text"])["text"].to_pylist()
+    keys = ("curation.video.max_asked", "vlm.kind", "stages.pretrain_large.decay")
+    assert [project.recipe(key)[0]["layer"] for key in keys] == ["fit", "user", "file"]
 
 
 def browse_models(home):

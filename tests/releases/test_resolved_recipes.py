@@ -1,10 +1,17 @@
-"""Commands resolve to the recipes that release 0.4.0 recorded for them, in new homes and in its own homes."""
+"""Commands resolve to the recipes that releases recorded for them, in new homes and in their own homes."""
 
 from dataclasses import replace
 
 import pytest
 import yaml
-from tests.releases.resolved_recipes import CASES, Command, execute, read_record, write_images
+from tests.releases.resolved_recipes import (
+    CASES,
+    CASES_SINCE_0_5,
+    Command,
+    execute,
+    read_record,
+    write_images,
+)
 from tests.releases.test_fingerprints import RECORDED, changed
 
 import nextscale
@@ -99,6 +106,14 @@ def test_a_home_that_is_run_again_as_before_keeps_its_recipe(recorded, tmp_path,
     for command in (plain, CASES[name][-1], CASES[name][-1], Command(None, ("seed=0",)), plain):
         assert differing_keys(execute(command, home), case["recipe"]) == []
     assert (home / "recipes/current.yaml").read_text() == case["after"]["recipes/current.yaml"]
+
+
+@pytest.mark.parametrize("name", CASES | CASES_SINCE_0_5)
+def test_a_home_with_stored_layers_keeps_its_recipe(recorded, tmp_path, name):
+    case, (*_, last) = read_record("0.5.0", tmp_path)[name], (CASES | CASES_SINCE_0_5)[name]
+    home = restore(case["after"], tmp_path / case["home"])
+    for command in (Command(None, ()), last):
+        assert differing_keys(execute(command, home), case["recipe"]) == []
 
 
 @pytest.mark.parametrize("name", EARLIER_RECIPES)
