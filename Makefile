@@ -5,45 +5,25 @@ HOME_DIR ?= $(CURDIR)/.nextscale
 STAMP := $(VENV)/.installed
 # A distribution's Python is built with optimisations, pyenv's is not. torch.compile needs its headers.
 SYSTEM_PYTHON := $(patsubst /usr/include/%/Python.h,/usr/bin/%,$(wildcard /usr/include/python3.1[123]/Python.h))
-PYTHON ?= $(or $(lastword $(wildcard $(SYSTEM_PYTHON))),>=3.11,<3.14)
-# Without TORCH, an environment keeps its build of torch: the one last asked for, else the one in torch's version.
-TORCH_TAG := $(patsubst %.dist-info,%,$(word 2,$(subst +, ,$(notdir $(wildcard $(VENV)/lib/*/site-packages/torch-*+*.dist-info)))))
-TORCH_HAD := $(or $(shell cat $(VENV)/.torch 2>/dev/null),$(TORCH_TAG),$(if $(wildcard $(STAMP)),pypi))
-TORCH_BUILD := $(or $(TORCH),$(TORCH_HAD),$(UV_TORCH_BACKEND),pypi)
+# PYTHON on the command line replaces an environment that has another. A variable of the shell does not.
+SETUP := -BEs -m bootstrap --venv '$(VENV)' --torch '$(TORCH)' --torch-if-new '$(UV_TORCH_BACKEND)' \
+  $(if $(filter command,$(origin PYTHON)),--python,--python-if-new) '$(PYTHON)' --prefer $(SYSTEM_PYTHON)
+# uv would apply this variable to the lock, too, and to PyPI's build.
 unexport UV_TORCH_BACKEND
-# The lock describes PyPI's build. Another has other files of the same versions, and its own CUDA libraries.
-TORCH_PACKAGES := ^(torch|torchvision|triton)==
-CUDA_PACKAGES := ^(cuda-(bindings|toolkit)|nvidia-(cu|nccl|nv))
 UV := PATH="$(BIN):$$PATH" uv
-# Into a folder, because distributions let pip change neither the system's packages nor the user's (PEP 668).
-GET_UV := pip install --quiet --upgrade --target $(VENV)/uv uv==0.13.15
-INSTALL := $(UV) pip install --python $(BIN)/python --editable '.[dev]' \
-  $(if $(filter pypi,$(TORCH_BUILD)),--constraint requirements.lock,--constraint $(VENV)/constraints.txt --torch-backend $(TORCH_BUILD))
 
-setup: $(STAMP)  ## create a virtual environment with the versions pinned in requirements.lock; TORCH=cpu, cu126 or pypi: with that build of torch; PYTHON=path: with that interpreter
+setup: $(STAMP)  ## install the versions in requirements.lock; optional: TORCH=cpu, cu126 or pypi, PYTHON=path, VENV=folder
 
+# Any Python from 3.6 on can run bootstrap/, which then chooses the environment's Python.
 $(STAMP): requirements.lock pyproject.toml
-	@# A uv that knows the newest build of torch is recent enough. Otherwise the environment gets its own.
-	@$(UV) pip install --help 2>/dev/null | grep -q cu132 \
-	  || { { $(UV) $(GET_UV) 2>/dev/null || python3 -m $(GET_UV); } && mkdir -p $(BIN) && ln -sf ../uv/bin/uv $(BIN); } \
-	  || { echo "A recent uv could not be installed. Check the network, and install pip (apt install python3-pip)" \
-	    "or uv itself: https://docs.astral.sh/uv" >&2; exit 1; }
-	test -x $(BIN)/python || $(UV) venv --quiet --allow-existing --python '$(PYTHON)' $(VENV)
-	@awk '/^[^ ]/ { skip = /$(CUDA_PACKAGES)/ } /$(TORCH_PACKAGES)/ { sub(/ *\\$$/, ""); print; skip = 1 } !skip' \
-	  requirements.lock > $(VENV)/constraints.txt
-ifneq ($(TORCH_BUILD),$(TORCH_HAD))
-	@$(INSTALL) --quiet --dry-run --reinstall || { echo "TORCH=$(TORCH_BUILD) cannot be installed, so nothing was changed." \
-	  "Check the network, or choose pypi, cpu, cu126, cu130 or cu132: see docs/getting-started.md" >&2; exit 1; }
-	@rm -f $(STAMP)
-	@# uv would keep any build of the right version, and the libraries of CUDA 12 and 13 overwrite each other's files.
-	@$(UV) pip freeze --python $(BIN)/python | awk '/$(TORCH_PACKAGES)|$(CUDA_PACKAGES)/' \
-	  | $(UV) pip uninstall --quiet --python $(BIN)/python --requirements /dev/stdin
-	@echo $(TORCH_BUILD) > $(VENV)/.torch
-endif
-	$(INSTALL) --compile-bytecode
-	@touch $(STAMP)
+	@for python in $(SYSTEM_PYTHON) python3 python3.13 python3.12 python3.11 python '$(PYTHON)'; do \
+	  if "$$python" -BEs -c 'import bootstrap.commands' 2>/dev/null; then exec "$$python" $(SETUP); fi; done; \
+	if command -v uv >/dev/null; then exec uv run --no-project --python '>=3.11,<3.14' python $(SETUP); fi; \
+	echo "No Python was found. Install Python 3.11 to 3.13 (apt install python3-pip), or uv: https://docs.astral.sh/uv" >&2; \
+	exit 1
 
-ifneq ($(TORCH_BUILD),$(TORCH_HAD))
+# The stamp does not count if the environment is broken, or if TORCH or PYTHON asks for a change.
+ifneq ($(shell '$(BIN)/python' $(SETUP) --check 2>/dev/null),current)
 .PHONY: $(STAMP)
 endif
 

@@ -49,6 +49,9 @@ class _Handler(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
 
     def do_CONNECT(self):
+        if status := self.server.refuse(self.path):
+            self.send_error(status)
+            return
         self.send_response(200)
         self.end_headers()
         with self.server.tls.wrap_socket(self.connection, server_side=True) as inside:
@@ -56,6 +59,9 @@ class _Handler(BaseHTTPRequestHandler):
         self.close_connection = True
 
     def do_GET(self):
+        if status := self.server.refuse(self.path):
+            self.send_error(status)
+            return
         *_, index, last = unquote(self.path).rstrip("/").split("/")
         wheels = self.server.indexes.get(index, {})
         files = [file for file in wheels if file.startswith(f"{last.replace('-', '_')}-")]
@@ -95,10 +101,14 @@ def _certify(file):
 
 
 @contextmanager
-def stand_in_indexes(indexes, folder):
-    """Serve wheels by index (`pypi`, `cpu`, ...) and file name; yield the variables for uv and pip."""
+def stand_in_indexes(indexes, folder, refuse):
+    """Serve wheels by index (`pypi`, `cpu`, ...) and file name; yield the variables for uv and pip.
+
+    `refuse` gets the host of each tunnel and the path of each request, and returns an error status or None.
+    """
     with ThreadingHTTPServer(("127.0.0.1", 0), _Handler) as server:
         server.indexes, server.tls = indexes, _certify(folder / "authority.pem")
+        server.refuse = refuse
         server.handle_error = lambda *_: None  # uv hangs up without a word
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:
