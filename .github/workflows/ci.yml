@@ -41,6 +41,23 @@ jobs:
       - uses: actions/checkout@v5
       - run: .ci/run
 
+  pythons:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    env:
+      TORCH: "" # as for a new user, `make setup` chooses the build
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13"]
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+          check-latest: true # the newest patch release, not the one in the runner's image
+      - run: make test PYTHON="$(command -v python)"
+
   macos:
     runs-on: macos-15 # Apple silicon
     timeout-minutes: 45
