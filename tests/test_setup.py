@@ -69,7 +69,8 @@ def installed(tag, cuda):
 @cache
 def folder_of_uv():
     """The program itself: a version manager's shim takes longer than uv does."""
-    command = ["uv", "run", "--offline", "--no-project", "--python", sys.executable, "printenv", "UV"]
+    uv = shutil.which("uv", path=Path(sys.executable).parent) or "uv"  # The machine's own may be too old.
+    command = [uv, "run", "--offline", "--no-project", "--python", sys.executable, "printenv", "UV"]
     return Path(subprocess.check_output(command, text=True).strip()).parent
 
 

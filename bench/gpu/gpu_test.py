@@ -54,7 +54,7 @@ def main() -> None:
         return
     gpus = local_gpus()
     if options.device == "cuda" and not gpus:
-        parser.exit(2, "torch finds no GPU: check nvidia-smi, and that `make setup` ran without TORCH=cpu\n")
+        parser.exit(2, "torch finds no GPU: `nextscale doctor` says why, and what to install\n")
     checks: dict[str, Any] = {}
     for part in options.only:
         print(f"{part} ...", flush=True)
