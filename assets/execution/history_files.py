@@ -30,7 +30,7 @@ def share_history_files() -> None:
 
 
 def _create_database(dialect: sql.Dialect, _record: Any, arguments: list[Any], _options: Any) -> None:
-    if dialect.name == "sqlite" and _find_dagster_folder(file := Path(arguments[0])):
+    if dialect.name == "sqlite" and find_dagster_folder(file := Path(arguments[0])):
         with suppress(OSError):  # Either the file exists, or SQLite is about to report the problem.
             file.touch(exist_ok=False)
 
@@ -41,13 +41,13 @@ def _explain_denied_write(context: sql.engine.ExceptionContext) -> None:
     if code not in (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN) or context.engine is None:
         return
     file = Path(context.engine.url.database or "")
-    if folder := _find_dagster_folder(file):
+    if folder := find_dagster_folder(file):
         for path in (file, *(Path(f"{file}{suffix}") for suffix in SIDE_FILES), file.parent):
             if os.path.exists(path) and not os.access(path, os.W_OK):
                 raise explain_unwritable(path, folder)
 
 
-def _find_dagster_folder(database: Path) -> Path | None:
+def find_dagster_folder(database: Path) -> Path | None:
     """Return the folder of the Dagster instance that a database belongs to, or None for other databases."""
     folders = database.parents[:3] if database.is_absolute() else ()
     return next((folder for folder in folders if os.path.exists(folder / "dagster.yaml")), None)

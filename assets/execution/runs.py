@@ -9,6 +9,7 @@ import dagster as dg
 
 from nextscale.assets.execution.canceling import canceling_on_request
 from nextscale.assets.execution.dagster_internals import with_code_location
+from nextscale.assets.execution.history_connections import reuse_history_connections
 from nextscale.assets.execution.killed import living
 
 LOCATION = "nextscale.pipelines.definitions"
@@ -35,7 +36,11 @@ def execute(
     if parent and parent.remote_job_origin:
         origin = parent.remote_job_origin.repository_origin
         place = origin.code_location_origin.location_name, origin.repository_name
-    with living(instance, run_id), canceling_on_request(instance, run_id, parent):
+    with (
+        reuse_history_connections(),
+        living(instance, run_id),
+        canceling_on_request(instance, run_id, parent),
+    ):
         dg.define_asset_job(name, keys).resolve(graph).execute_in_process(
             _QUIET,
             with_code_location(instance, *place, name),
