@@ -14,6 +14,7 @@ from traceback import walk_tb
 from typing import Literal
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.ray_bytecode import advise_compilation, compile_agent_modules, has_bytecode
 
 _ATTEMPTS = 3
 
@@ -110,6 +111,8 @@ def _start_with_retries(start: Callable[[], object]) -> None:
     A Ray node gives up if its agent takes 15 s to import, as happens on a busy machine. Ray has no setting
     for this timeout.
     """
+    if not has_bytecode():
+        compile_agent_modules()
     for attempt in range(1, _ATTEMPTS + 1):
         try:
             start()
@@ -122,6 +125,7 @@ def _start_with_retries(start: Callable[[], object]) -> None:
             constructor.f_locals["self"].kill_all_processes(check_alive=False, wait=True)
             if attempt == _ATTEMPTS:
                 fix = "Run the command again when the machine is less busy; nothing is lost"
+                fix = fix if has_bytecode() else advise_compilation()
                 raise UserError(f"did not start in {_ATTEMPTS} attempts", "Ray", fix) from error
             print("Ray did not start in time; trying again", file=sys.stderr, flush=True)
 

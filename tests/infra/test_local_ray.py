@@ -101,3 +101,42 @@ def test_a_local_ray_that_does_not_start_is_removed_and_tried_again(failures, pr
     done = subprocess.run([sys.executable, "-c", FAILING_STARTS, failures], capture_output=True, text=True)
     assert done.stdout.split() == printed, done.stderr
     assert ("UserError: Ray: did not start in 3 attempts. Run" in done.stderr) == (failures == "3")
+
+
+@pytest.mark.chaos
+def test_a_failed_start_names_bytecode_that_cannot_be_stored() -> None:
+    without_bytecode = os.environ | {"PYTHONPYCACHEPREFIX": os.devnull}
+    command = [sys.executable, "-c", FAILING_STARTS, "3"]
+    done = subprocess.run(command, env=without_bytecode, capture_output=True, text=True)
+    assert "did not start in 3 attempts. Its modules have no compiled bytecode" in done.stderr
+
+
+START_WITHOUT_BYTECODE = """
+import pathlib, ray, sys
+from nextscale.infra.local_ray import ensure_ray
+
+def list_compiled():
+    return set(pathlib.Path(sys.pycache_prefix).rglob("ray/dashboard/**/*.pyc"))
+
+real = ray.init
+
+def init(**options):
+    global before
+    before = list_compiled()
+    return real(**options)
+
+ray.init = init
+ensure_ray()
+print(len(before), len(list_compiled() - before))
+"""
+
+
+@pytest.mark.chaos
+def test_the_modules_of_rays_agent_are_compiled_before_its_time_limit_begins(tmp_path) -> None:
+    environment = os.environ | {"PYTHONPYCACHEPREFIX": str(tmp_path), "PYTHONDONTWRITEBYTECODE": ""}
+    environment.pop("TESTS_LAUNCHER", None)
+    command = [sys.executable, "-c", START_WITHOUT_BYTECODE]
+    first, second = (subprocess.run(command, env=environment, capture_output=True, text=True) for _ in "12")
+    before, during = map(int, first.stdout.split())
+    assert before > 10 * during, first.stderr
+    assert ["compiling Ray's modules" in one.stderr for one in (first, second)] == [True, False]
