@@ -1,8 +1,8 @@
 """Generate images from fixed prompts, and score them from their pixels if the ground truth is known.
 
-This is the job of `evaluation/<stage>/fixed_prompts`. Each prompt is a work unit, whose samples form one
-batch. The seeds depend only on the prompt and the recipe's seed, so a resumed run generates the same images
-as an uninterrupted one.
+This is the job of `evaluation/<stage>/fixed_prompts`. Each prompt is a work unit. The seeds depend only on
+the prompt and the recipe's seed, and the batches only on the list of prompts, so a resumed run generates the
+same images as an uninterrupted one.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import io
 import math
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain, groupby, islice
@@ -34,7 +34,8 @@ from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings, Prompts
 from nextscale.jobs.generation.device import job_device
-from nextscale.jobs.generation.generator import Generator, sample_seeds
+from nextscale.jobs.generation.generator import Ask, Generator, sample_seeds
+from nextscale.jobs.generation.generator import images as images_of
 from nextscale.jobs.generation.output_files import png_bytes
 from nextscale.jobs.scenes.prompts import chance, evaluated_prompts
 from nextscale.jobs.scenes.truth import Truth
@@ -62,6 +63,12 @@ SHOWN = 24
 
 FOLLOWED, FOLLOWED_SHOWN = 48, 8
 """The maximum numbers of prompts to sample from earlier checkpoints too, and to show on the progress sheet.
+"""
+
+BATCH_TOKENS = 2100
+"""The number of image tokens up to which the samples of several prompts are generated in one batch.
+
+A few small images leave a device waiting for Python. The samples of one prompt are never divided.
 """
 
 Rows = Sequence[dict[str, Any]]
@@ -142,12 +149,13 @@ def _sample(
 ) -> list[Receipt]:
     """Generate and score the prompts that earlier runs did not finish, and return all receipts in order."""
     receipts = output.receipts()
-    if pending := [case for case in cases if case.name not in receipts]:
+    if (done := sum(case.name in receipts for case in cases)) < len(cases):
         generator, samples = _load(spec), spec.settings.evaluation.samples_per_prompt
-        for number, case in enumerate(pending, len(cases) - len(pending) + 1):
-            drawn = _generate_and_score(case, generator, spec, output, case.name, samples)
+        for case, images in _generate(generator, spec, cases, samples, finished=set(receipts)):
+            drawn = _store_and_score(case, images, spec, output, case.name)
             receipts[case.name] = _finish(output, case.name, [drawn])
-            report.progress(number, len(cases), "prompts")
+            done += 1
+            report.progress(done, len(cases), "prompts")
     return [receipts[case.name] for case in cases]
 
 
@@ -167,8 +175,8 @@ def _sample_earlier(
             generator = generator or _load(spec)
             overwrite(generator.transformer, read_checkpoint(checkpoint, step))
             made = [
-                _generate_and_score(case, generator, spec, output, f"{name}/{case.name}", 1, step)
-                for case in cases
+                _store_and_score(case, images, spec, output, f"{name}/{case.name}", step)
+                for case, images in _generate(generator, spec, cases, 1)
             ]
             receipts[name] = _finish(output, name, made)
         found.append(receipts[name])
@@ -189,22 +197,49 @@ def _load(spec: JobSpec[EvaluateSettings]) -> Generator:
     return generator.refining(Refiner.among(spec.inputs, spec.settings.refinement))
 
 
-def _generate_and_score(
-    case: Case,
+def _generate(
     generator: Generator,
+    spec: JobSpec[EvaluateSettings],
+    cases: Sequence[Case],
+    samples: int,
+    finished: Container[str] = (),
+) -> Iterator[tuple[Case, list[Image.Image]]]:
+    """Yield each prompt with its images, except for the prompts whose names are in `finished`.
+
+    A batch affects the rounding of its images, so finished prompts stay in a batch that has unfinished ones.
+    """
+    # A diffusion decoder is conditioned on one caption for the whole batch.
+    size = 1 if generator.diffusion else max(1, BATCH_TOKENS // (samples * generator.schedule.tokens))
+    for start in range(0, len(cases), size):
+        batch = cases[start : start + size]
+        if all(case.name in finished for case in batch):
+            continue
+        asks = [(Ask(case.prompt), sample_seeds(spec.seed, case.prompt, samples)) for case in batch]
+        requests = [
+            generator.request(generator.context(ask), seed, ask.mode, ask.max_text, ask.max_images)
+            for ask, seeds in asks
+            for seed in seeds
+        ]
+        written = generator.complete(requests, spec.settings.evaluation.sampling, batch[0].prompt)
+        for number, case in enumerate(batch):
+            if case.name not in finished:
+                own = written[number * samples : (number + 1) * samples]
+                yield case, [image for parts in own for image in images_of(parts)]
+
+
+def _store_and_score(
+    case: Case,
+    images: Sequence[Image.Image],
     spec: JobSpec[EvaluateSettings],
     output: Output,
     folder: str,
-    samples: int,
     step: int | None = None,
 ) -> list[tuple[FileEntry, dict[str, Any]]]:
-    """Generate and store the images of one prompt. Return each image's file entry and score row."""
+    """Store and score the images of one prompt. Return each image's file entry and score row."""
     sampling = spec.settings.evaluation.sampling
-    seeds = sample_seeds(spec.seed, case.prompt, samples)
+    seeds = sample_seeds(spec.seed, case.prompt, len(images))
     drawn = []
-    for number, (seed, image) in enumerate(
-        zip(seeds, generator.sample(case.prompt, seeds, sampling), strict=True)
-    ):
+    for number, (seed, image) in enumerate(zip(seeds, images, strict=True)):
         path = f"data/{folder}/{number}.png"
         made_by = {"prompt": case.prompt, "seed": seed, "sampling": sampling.model_dump()}
         row = {"prompt": case.prompt, "step": step, "sample": number, "seed": seed, "path": path}
@@ -312,9 +347,8 @@ def _show_scales(
     generator, strips = replace(_load(spec), show_scales=True), []
     # A CPU takes seconds for each image of a published autoencoder, and every scale needs one.
     is_slow = generator.tokenizer.config.autoencoder and generator.runner.uses_fast_kernels
-    for case in cases[:: math.ceil(len(cases) / (2 if is_slow else FOLLOWED_SHOWN))]:
-        seeds = sample_seeds(spec.seed, case.prompt, 1)
-        strip = generator.sample(case.prompt, seeds, spec.settings.evaluation.sampling)
+    shown = cases[:: math.ceil(len(cases) / (2 if is_slow else FOLLOWED_SHOWN))]
+    for case, strip in _generate(generator, spec, shown, 1):
         strips.append(SampleRow(case.prompt, strip, [None] * len(strip)))
     report.picture("scales", output.picture("scales", sample_grid(strips, title="Decoded after each scale")))
 

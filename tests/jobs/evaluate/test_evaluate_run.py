@@ -8,6 +8,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Any, Literal
 
+import numpy as np
 import pyarrow as pa
 import pytest
 import torch
@@ -150,3 +151,18 @@ def test_a_killed_run_ends_with_the_same_bytes_and_another_seed_does_not(
     (tmp_path / "a/data/001-a-dog/1.png").unlink()
     assert evaluate(models, tmp_path / "a", prompts).hash == whole.hash
     assert evaluate(models, tmp_path / "b", prompts, seed=1).hash != whole.hash
+
+
+def test_prompts_that_share_a_batch_get_the_images_that_they_get_alone(
+    models: Models, tmp_path: Path
+) -> None:
+    def read_images(folder: str, prompts: list[str]) -> list[np.ndarray]:
+        evaluate(models, tmp_path / folder, prompts)
+        paths = read_table(str(tmp_path / folder / "data/scores.parquet"))["path"].to_pylist()
+        return [np.asarray(Image.open(tmp_path / folder / path), int) for path in paths]
+
+    prompts = ["a cat", "a dog on a long and winding road"]
+    together = read_images("together", prompts)
+    alone = [image for prompt in prompts for image in read_images(prompt, [prompt])]
+    differences = [[np.abs(one - other).max() <= 1 for other in alone] for one in together]
+    assert np.array_equal(differences, np.eye(4))
