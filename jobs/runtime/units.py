@@ -365,6 +365,7 @@ class _StageActor:
 
     def __init__(self) -> None:
         self._work: Callable[[Unit[Any]], Receipt] | None = None
+        gc.set_threshold(50_000)  # Imports create many objects and little garbage.
 
     def do(self, unit: Unit[Any], job: tuple[Output, Callable[..., Any], tuple[Any, ...]]) -> _Outcome:
         """Run one unit, building the work object first if necessary.
@@ -389,6 +390,8 @@ class _StageActor:
         if self._work is not None:
             self._work = None
             gc.collect()
+            # The objects that remain belong to imported modules. Scanning them after every stage is slow.
+            gc.freeze()
             release_freed_memory()
 
 

@@ -8,6 +8,7 @@ progress and logs reach the calling process through a queue.
 from __future__ import annotations
 
 import os
+import pickle
 import threading
 import time
 from collections import deque
@@ -15,6 +16,7 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import fsspec
@@ -230,8 +232,8 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
             if scaling.num_workers < team.most:
                 config["needs"] = scaling.resources_per_worker
             trainer = TorchTrainer(
-                _run_worker,
-                train_loop_config=config,
+                # With `train_loop_config`, Ray Train's controller would import the loop's modules too.
+                partial(_run_worker, config),
                 torch_config=LoopbackConfig(),
                 scaling_config=scaling,
                 run_config=run_config,
@@ -341,7 +343,10 @@ class _Relay:
             self._oom_kills.append(oom_kills())
             messages = self._listen()
             for message in messages:
-                self._handle_message(*message)
+                if isinstance(message, bytes):
+                    self._handle_message(*pickle.loads(message))
+                else:
+                    self._workers.append(message)
             # Count polls instead of time, because the clock keeps running while a machine is busy or paused.
             polls = 0 if messages else polls + 1
             if polls * _POLL_SECONDS > SILENCE_SECONDS:
@@ -380,17 +385,15 @@ class _Relay:
         fix = "The same command continues from the last checkpoint"
         raise UserError("Ray's processes were stopped", "training", fix)
 
-    def _handle_message(self, first: ActorHandle | str | int | PastMetrics | Samples, *progress: Any) -> None:
-        """Handle one worker message: a new worker's handle, a log line, progress, past metrics or samples."""
+    def _handle_message(self, first: str | int | PastMetrics | Samples, *progress: Any) -> None:
+        """Handle one worker message: a log line, progress, past metrics or samples."""
         if isinstance(first, int):
             self.reached = max(self.reached, first)
             self._here.tell(first, *progress)
         elif isinstance(first, str):
             self._here.log(first)
-        elif isinstance(first, PastMetrics | Samples):
-            self._here.show(first)
         else:
-            self._workers.append(first)
+            self._here.show(first)
 
     def _kill_workers(self) -> None:
         """Kill the hung workers so that `fit` fails. Ray Train itself may be blocked on one of them."""
@@ -417,13 +420,14 @@ def _run_worker(config: dict[str, Any]) -> Ending:
     rank, needs = context.get_world_rank(), config.get("needs", {})
 
     def put(*message: Any) -> None:
+        # The queue's actor would import torch to read a message, so it only gets bytes.
         if rank == 0:
-            queue.put(message)
+            queue.put(pickle.dumps(message))
 
     def has_room() -> bool:
         return _count_fitting_workers(ray.available_resources(), needs) > 0
 
-    queue.put((ray.get_runtime_context().current_actor,))
+    queue.put(ray.get_runtime_context().current_actor)
     stop = StopRequest(config["output"])
     world = World(
         rank, context.get_world_size(), get_device(), put, put, has_room if needs else None, put, stop

@@ -12,7 +12,7 @@ import math
 import random
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
+from functools import lru_cache, partial
 
 from PIL import Image, ImageDraw, ImageFont, ImageOps
 
@@ -262,6 +262,7 @@ def _zoom_scene(scene: Scene, x: float, y: float, old: str, new: str) -> Scene |
     return found if has_room(found) else None
 
 
+@lru_cache(maxsize=256)
 def _fit_font(word: str, size: int) -> ImageFont.FreeTypeFont:
     """Return Pillow's built-in font at the largest size at which the word fits an image of side `size`."""
     face = ImageFont.load_default(_TEXT_HEIGHT * size)
