@@ -80,7 +80,5 @@ lock:  ## update requirements.lock after changing dependencies in pyproject.toml
 	  --generate-hashes --no-emit-index-url --no-annotate --no-header --output-file requirements.lock
 
 record-release: setup  ## at a release: record what later versions must keep; see CONTRIBUTING.md
-	$(BIN)/python tests/releases/fingerprints.py
-	$(BIN)/python tests/releases/interface.py
-	$(BIN)/python tests/releases/resolved_recipes.py
-	PYTHONPATH=tests $(BIN)/python tests/releases/make_home.py
+	for script in fingerprints interface resolved_recipes make_home; do \
+	  PYTHONPATH="$(CURDIR):$(CURDIR)/tests" $(BIN)/python tests/releases/$$script.py || exit 1; done

@@ -13,6 +13,7 @@ LOCK = Path("requirements.lock")
 # The lock describes PyPI's build. Another has other files of the same versions, and its own CUDA libraries.
 _TORCH_PACKAGES = ("torch", "torchvision", "triton")
 _CUDA_PACKAGE = re.compile(r"cuda[-_](bindings|toolkit)|nvidia[-_](cu|nccl|nv)")
+_SOURCE_FOLDERS = ("assets", "infra", "jobs", "model", "pipelines", "src")
 _PROBE_SECONDS = 8
 """How long PyTorch's index may stay silent before it counts as unreachable."""
 
@@ -71,6 +72,8 @@ class Installer:
     def compile_bytecode(self) -> None:
         """Compile every module that has no current bytecode. Without it, Ray may start too slowly."""
         folders = [str(folder) for folder in self._environment.folder.glob("lib/*/site-packages")]
+        # Every worker of a run would compile the checkout again if PYTHONDONTWRITEBYTECODE is set.
+        folders += [folder for folder in _SOURCE_FOLDERS if os.path.isdir(folder)]
         command = [self._environment.python, "-W", "ignore", "-m", "compileall", "-qq", "-j", "0", *folders]
         done = subprocess.run(command, stderr=subprocess.PIPE, errors="replace")
         # The status is also 1, without a message, if a package has a template or a file for another Python.
