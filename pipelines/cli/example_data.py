@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.terminal_text import printable
 
@@ -47,9 +48,8 @@ def example_data(
     - `nextscale example-data ./mine --photos ./holiday`: use your photos, and compute the edits from them
     """
     from nextscale.jobs.example_data.credits import CREDITS
-    from nextscale.jobs.example_data.write import FAMILIES, write_example_data
+    from nextscale.jobs.example_data.write import write_example_data
     from nextscale.jobs.sources.survey.file_types import format_count
-    from nextscale.jobs.sources.survey.setting import set_uri_option
     from nextscale.pipelines.api.views import make_view
 
     supplied = {"photos": photos, "subjects": subjects, "videos": videos}
@@ -72,7 +72,20 @@ def example_data(
         for name, count in result.counts.items():
             print(printable(f"{folder / name}: {format_count(count, _NOUNS[name])}"))
         print(printable(f"{folder / CREDITS}: authors and licences"))
-        options = (set_uri_option(FAMILIES[name], str(folder / name)) for name in result.counts)
-        print("\nto train on this data:\n\nnextscale run --recipe unified", *options)
+        print(f"\nto train on this data:\n\n{_format_commands(folder, result.counts)}")
     if result.failures:
         raise typer.Exit(1)
+
+
+def _format_commands(folder: Path, names: Iterable[str]) -> str:
+    """Format the command that trains on some subfolders, with its short form if that reads just these."""
+    from nextscale.jobs.example_data.write import FAMILIES
+    from nextscale.jobs.sources.survey.reading import format_commands, format_short_command, read_folder
+    from nextscale.jobs.sources.survey.setting import set_uri_option
+
+    written, short = {name: FAMILIES[name] for name in names}, ""
+    with suppress(UserError):
+        if {one.name: one.family for one, _ in read_folder(str(folder)).members} == written:
+            short = format_short_command(str(folder))
+    options = (set_uri_option(family, str(folder / name)) for name, family in written.items())
+    return format_commands(short, f"nextscale run --recipe unified {' '.join(options)}")

@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING, Annotated, Any, get_args
 
 import typer
 
+from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.splits import TRAIN, VALIDATION
 from nextscale.infra.terminal_text import printable
 from nextscale.pipelines.cli.inspect_collection import (
-    UNIFIED_FAMILIES,
     describe_collection,
     describe_records,
     format_collection,
 )
-from nextscale.pipelines.cli.options import JsonOption
+from nextscale.pipelines.cli.options import JsonOption, require_family
 
 if TYPE_CHECKING:
     from nextscale.jobs.sources.survey.collection import Collection
@@ -79,7 +79,7 @@ def inspect(
 
     If the subfolders are datasets of several families, such as photos, edits and videos, the command lists
     each of them, and prints one command that trains on all. With `--family`, `--kind` or `--set`, it always
-    reads the folder as a single dataset.
+    reads the folder as a single dataset. `nextscale run FOLDER` does what this command proposes.
 
     Examples:
 
@@ -89,58 +89,68 @@ def inspect(
     - `nextscale inspect s3://data/tables --kind parquet --set image_column=jpg --set caption_column=alt`
     - `nextscale inspect ./edits --family edit --set 'columns={before: a, after: b, instruction: c}'`
     """
-    from nextscale.jobs.sources.survey.collection import find_collection, find_readable_collection
-    from nextscale.jobs.sources.survey.mapping_advice import advise_mapping
     from nextscale.jobs.sources.survey.proposal import propose
+    from nextscale.jobs.sources.survey.reading import recognise_folder, require_columns
 
-    if family is not None and family not in SOURCE_SPECS:
-        raise UserError(f"there is no family {family!r}", "--family", f"Use {', '.join(SOURCE_SPECS)}")
+    require_family(family)
     overrides = settings or []
     is_mapped = any(re.match(r"(sources\.\w+\.)?columns[.=]", override) for override in overrides)
     configs = [
         found[1] for one in overrides if (found := re.fullmatch(r"(?:sources\.\w+\.)?config=(.*)", one))
     ]
-    may_be_collection = not (family or kind or overrides)
-    try:
+    is_plain = not (kind or overrides)
+    if is_plain and not family:
+        proposal, collection = recognise_folder(uri)
+        if collection:
+            _print_collection(uri, collection, proposal, as_json)
+            return
+        assert proposal is not None
+    else:
         proposal = propose(uri, family, kind or ("table" if is_mapped else None), (configs or [None])[-1])
-    except UserError:
-        if not (may_be_collection and (collection := find_readable_collection(uri, UNIFIED_FAMILIES))):
-            raise
-        _print_collection(collection, None, as_json)
-        return
-    if (
-        may_be_collection
-        and "config" not in proposal.settings
-        and (collection := find_collection(proposal, UNIFIED_FAMILIES))
-    ):
-        _print_collection(collection, proposal, as_json)
-        return
-    if proposal.settings["kind"] == "table" and "columns" not in proposal.settings and not is_mapped:
-        fix = advise_mapping(proposal.tree.files, proposal.family) or "Check the path"
-        raise UserError("no table with known columns found", uri, fix)
-    lines, result = _report_dataset(proposal, overrides)
+    if not is_mapped:
+        require_columns(proposal, uri)
+    is_folder = not proposal.is_file and "tars" not in proposal.settings
+    short = _format_short_command(uri, proposal.folder, family) if is_plain and is_folder else ""
+    lines, result = _report_dataset(proposal, overrides, short)
     print(json.dumps(result) if as_json else "\n".join(lines))
 
 
-def _print_collection(collection: Collection, whole: Proposal | None, as_json: bool) -> None:
+def _format_short_command(uri: str, folder: str, family: str | None = None) -> str:
+    """Format `nextscale run FOLDER` for an inspected URI. A remote folder is named in full, and pinned."""
+    from nextscale.jobs.sources.survey.reading import format_short_command
+
+    short = format_short_command(folder if storage.is_remote(folder) else uri)
+    return f"{short} --family {family}" if short and family else short
+
+
+def _print_collection(uri: str, collection: Collection, whole: Proposal | None, as_json: bool) -> None:
     """Print the report on a folder with several families.
 
     The JSON also has the fields of a single dataset. They describe the proposal for the `whole` folder, or
     the first dataset if the folder cannot be read as one.
     """
+    from nextscale.jobs.sources.survey.reading import format_commands, format_long_command
+
+    command = format_long_command(collection)
     if not as_json:
-        print(*format_collection(collection), sep="\n")
+        commands = format_commands(_format_short_command(uri, collection.folder), command)
+        print(*format_collection(collection), f"\nto train on all of them:\n\n{commands}", sep="\n")
         return
     first = collection.members[0][0].proposal
     try:
         _, result = _report_dataset(whole or first, [])
     except UserError:
         _, result = _report_dataset(first, [])
-    print(json.dumps(result | describe_collection(collection)))
+    print(json.dumps(result | describe_collection(collection, command)))
 
 
-def _report_dataset(proposal: Proposal, overrides: list[str]) -> tuple[list[str], dict[str, Any]]:
-    """Read a sample of a single dataset, and return the report on it as lines of text and as JSON fields."""
+def _report_dataset(
+    proposal: Proposal, overrides: list[str], short_command: str = ""
+) -> tuple[list[str], dict[str, Any]]:
+    """Read a sample of a single dataset, and return the report on it as lines of text and as JSON fields.
+
+    `short_command` is the `nextscale run FOLDER` that reads the dataset in the same way, if there is one.
+    """
     from nextscale.jobs.sources.survey.doubts import list_guesses, list_unused_columns
     from nextscale.jobs.sources.survey.preview import preview
     from nextscale.jobs.sources.survey.scan import scan, tree_of
@@ -165,10 +175,12 @@ def _report_dataset(proposal: Proposal, overrides: list[str]) -> tuple[list[str]
     lines += _format_doubts(guesses, unused)
     if alternatives:
         lines += ["\nthe same files can also be read:", *(f"  {_as_line(one)}" for one in alternatives)]
+    if short_command:
+        lines += _suggest_new_model(proposal, seen, short_command)
     lines.append(f"\nin a recipe:\n\n{recipe}\n\nor to curate it now:\n\n{command}")
     if training:
         lines.append(
-            f"\nor to train on it (for photographs, add --set model.pretrained=flowers-v2):\n\n{training}"
+            f"\nor to fine-tune on it (for photographs, add --set model.pretrained=flowers-v2):\n\n{training}"
         )
     result: dict[str, Any] = {
         "family": setting.family,
@@ -184,6 +196,17 @@ def _report_dataset(proposal: Proposal, overrides: list[str]) -> tuple[list[str]
     }
     commands = {"command": command, "training_command": training}
     return lines, result | asdict(seen) | {"recipe": recipe} | commands
+
+
+def _suggest_new_model(proposal: Proposal, seen: Preview, short_command: str) -> list[str]:
+    """Return the lines with the commands that train a new model on a dataset, if a shipped recipe does."""
+    from nextscale.jobs.sources.survey.reading import format_commands, format_long_command, read_dataset
+
+    try:
+        command = format_long_command(read_dataset(proposal, seen))
+    except UserError:
+        return []
+    return [f"\nto train a new model on it:\n\n{format_commands(short_command, command)}"]
 
 
 def _state_splits(uses: Mapping[str, str]) -> dict[str, list[str]]:

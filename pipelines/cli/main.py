@@ -85,8 +85,8 @@ Examples (each command's `--help` has more):
 - `nextscale demo`: run the whole pipeline on a laptop, from images to a trained model, without downloads
 - `nextscale up`: view the results in a browser
 - `nextscale generate "a red circle" -o circle.png`: generate an image with the trained model
-- `nextscale run --recipe photos --set sources.t2i.uri=./holiday`: train on your own photos
-- `nextscale inspect ./data`: list the kinds of data in a folder, and print the command that trains on all
+- `nextscale run ./data`: train on your own photos, edits, subjects or videos
+- `nextscale inspect ./data`: show what `run` would find in a folder, with some of its records
 - `nextscale run --recipe demo --select group:curation_t2i`: stop after curation
 - `nextscale continue --steps 500`: train the last model for 500 more steps
 - `nextscale export --step best -o my-model`: export the best checkpoint, with a model card

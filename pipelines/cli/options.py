@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.jobs.fingerprints.shipped_models import shipped_models
 
 HomeOption = Annotated[
@@ -77,6 +78,12 @@ StageOption = Annotated[
     str | None,
     typer.Option("--stage", help="Training stage whose model to use. Default: the last trained stage."),
 ]
+
+
+def require_family(family: str | None) -> None:
+    """Raise a `UserError` if the value of `--family` is not a family that has a source."""
+    if family is not None and family not in SOURCE_SPECS:
+        raise UserError(f"there is no family {family!r}", "--family", f"Use {', '.join(SOURCE_SPECS)}")
 
 
 def ask_confirmation(question: str, command: str, as_json: bool = False) -> bool:

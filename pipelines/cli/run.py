@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 import nextscale
+from nextscale.infra.errors import UserError
 from nextscale.pipelines.api.conservation import broken_links as broken_links
 from nextscale.pipelines.cli.compare import _print_comparison
 from nextscale.pipelines.cli.options import (
@@ -19,6 +20,7 @@ from nextscale.pipelines.cli.options import (
     RecipeOption,
     SetOption,
     UnsetOption,
+    require_family,
 )
 
 if TYPE_CHECKING:
@@ -106,8 +108,28 @@ def run(
     unset: UnsetOption = None,
     experiment: ExperimentOption = False,
     adopt: AdoptOption = False,
+    folder: Annotated[
+        str | None,
+        typer.Argument(
+            help="A folder of data, on disk or in a bucket. Its contents choose the recipe and the sources.",
+            metavar="[FOLDER]",
+            show_default=False,
+        ),
+    ] = None,
+    family: Annotated[
+        str | None,
+        typer.Option(
+            "--family",
+            metavar="FAMILY",
+            help="Read the folder as one dataset of this family, such as `t2i` (photos) or `subject`.",
+        ),
+    ] = None,
 ) -> None:
-    """Run a recipe's pipeline, building only the outputs that are missing or stale.
+    """Train on a folder of data, or run a recipe's pipeline. Only missing or stale outputs are built.
+
+    With a folder, the command first prints what it has recognised there, and then does what
+    `nextscale inspect` proposes. Your other options win. A home that reads the folder already continues with
+    its own recipe and settings.
 
     Finished outputs are reused, including those of earlier releases. The home stores the recipe, and `up`,
     `status` and `generate` use it from then on. If the recipe has `variants` or `seeds`, all of them are run
@@ -115,15 +137,25 @@ def run(
 
     Examples:
 
-    - `nextscale run --recipe folder --set sources.t2i.uri=./holiday`
+    - `nextscale run ./data`: train on the photos, edits, subjects, videos and texts in this folder
+    - `nextscale run ./drawings --recipe folder`: the same, with a recipe of your choice
     - `nextscale run --recipe unified --set sources.edit.uri=./edits --set sources.video.uri=./videos`
     - `nextscale run --fit 128`: train on the same images at 128 pixels, instead of the automatic size
     - `nextscale run --recipe my.yaml --select group:curation_t2i --home s3://bucket/project`
-    - `nextscale run --recipe photos --set sources.t2i.uri=./holiday --set stages.pretrain.steps=500`
+    - `nextscale run ./holiday --set stages.pretrain.steps=500`
     - `nextscale run --recipe demo --set stages.sft.learning_rate=1e-4 --name low-rate`
     - `nextscale run --unset stages.pretrain.steps`: go back to the steps of the recipe or its fit
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
     """
+    require_family(family)
+    if folder is not None:
+        from nextscale.pipelines.cli.run_folder import plan_folder_run
+
+        recipe, settings = plan_folder_run(folder, family, recipe, home, settings or [])
+    elif family:
+        raise UserError(
+            "needs a folder", "--family", f"Name one, as in: nextscale run ./data --family {family}"
+        )
     project = nextscale.Project(recipe, home, settings, fit=fit, unset=unset or ())
     _run(
         project,

@@ -16,13 +16,13 @@ from nextscale.jobs.media.images import DecodeError, decode_reduced
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe.fit_section import JoiningFamily
 from nextscale.jobs.sources.settings import Listed, Mix, Sources
-from nextscale.jobs.sources.survey.collection import find_collection, find_readable_collection
 from nextscale.jobs.sources.survey.doubts import list_guesses
 from nextscale.jobs.sources.survey.preview import Example, preview_with_images
-from nextscale.jobs.sources.survey.proposal import Proposal, propose
+from nextscale.jobs.sources.survey.proposal import Proposal
+from nextscale.jobs.sources.survey.reading import UNIFIED_FAMILIES, name_part, recognise_folder
 from nextscale.jobs.sources.survey.scan import scan, tree_of
 from nextscale.jobs.sources.survey.setting import Setting, flow_yaml
-from nextscale.pipelines.cli.inspect_collection import UNIFIED_FAMILIES, _name_part, describe_records
+from nextscale.pipelines.cli.inspect_collection import describe_records
 from nextscale.pipelines.pages.pictures import SMALL
 
 _DESCRIPTIONS = {
@@ -74,15 +74,10 @@ def inspect_path(path: str) -> tuple[list[Dataset], list[str]]:
     uri = os.path.expanduser(path.strip())
     if not storage.is_absolute(uri):
         raise UserError("is not a full path", "path", "Start it with /, ~, s3://, gs://, az:// or hf://")
-    try:
-        proposal = propose(uri, None, None, None)
-    except UserError:
-        if not (collection := find_readable_collection(uri, UNIFIED_FAMILIES)):
-            raise
-    else:
-        collection = None if "config" in proposal.settings else find_collection(proposal, UNIFIED_FAMILIES)
-        if collection is None:
-            return [_read_dataset(proposal, proposal.family, proposal.settings)], []
+    proposal, collection = recognise_folder(uri)
+    if collection is None:
+        assert proposal is not None
+        return [_read_dataset(proposal, proposal.family, proposal.settings)], []
     datasets = [_read_dataset(one.proposal, one.family, one.source) for one, _ in collection.members]
     return datasets, [f"{name}: {reason}" for name, reason in collection.left_out.items()]
 
@@ -166,4 +161,4 @@ def _format_sources(datasets: Sequence[Dataset], current: Recipe | None) -> tupl
 
 def _name_after_folder(uri: str, taken: Container[str]) -> str:
     """Name a part of a mix after its folder, because that name is the class of photos without a subfolder."""
-    return _name_part(uri.rstrip("/").rpartition("/")[2], taken)
+    return name_part(uri.rstrip("/").rpartition("/")[2], taken)

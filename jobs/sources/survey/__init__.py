@@ -14,4 +14,6 @@ with its key in the recipe (`setting.py`). `preview.py` samples a source's recor
 
 A *collection* is a folder whose subfolders are datasets of several families (`collection.py`). Each such
 dataset is a *member* (`members.py`), and `folder_roles.py` interprets the names and sizes of the subfolders.
+`reading.py` chooses the recipe and the settings that train on a folder, and `reading_report.py`
+describes them.
 """

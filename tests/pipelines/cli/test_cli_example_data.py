@@ -37,6 +37,12 @@ def test_the_printed_command_reads_the_data(example_data, in_process, tmp_path, 
     assert (credits.count("your own data"), credits.count("CC BY")) == (3, 0)
 
 
+def test_the_short_form_is_suggested_only_if_it_reads_the_same_data(example_data, tmp_path):
+    assert "\nnextscale run data\n" in example_data().stdout
+    write(tmp_path, {"data/clips/b.mp4": "x"})
+    assert "nextscale run data" not in example_data().stdout
+
+
 def test_a_family_that_fails_is_one_line_and_is_not_in_the_command(example_data, tmp_path):
     done = example_data("--videos=s")
     assert done.returncode == 1
