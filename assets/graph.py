@@ -18,6 +18,7 @@ from nextscale.assets import (
     fetch,
     in_context,
     metrics,
+    overview,
     packing,
     reinforcement,
     replay,
@@ -96,6 +97,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         *tokens.used_assets(recipe, final),
         *extracted,
         *(corrections.add_corrected_input(recipe, one) for one in (*stages, *reinforced)),
+        *overview.assets(recipe, extracted),
     ]
 
 

@@ -63,10 +63,13 @@ def purge(home: str, places: Sequence[Place], ids: Collection[int]) -> tuple[lis
             continue
         touched[place.folder] = place
         _remove_previews(place)
-    # The evaluation of families copies the images and texts of its examples, and is quick to build again.
-    for place in (one for one in touched.values() if one.asset.job.endswith("families.run:run")):
+    # These evaluations copy the images and texts of their examples, and are quick to build again.
+    for place in (
+        one for one in touched.values() if one.asset.job.endswith(("families.run:run", "overview.run:run"))
+    ):
         storage.remove(place.folder)
-    evaluations = [f"evals/{stage}/families" for stage in storage.list_folders(storage.join(home, "evals"))]
+    stages = storage.list_folders(storage.join(home, "evals"))
+    evaluations = [f"evals/{stage}/{name}" for stage in stages for name in ("families", "overview")]
     remove_unfinished(home, "curated", "tokens", *evaluations)
     # The entries in this cache are named by a hash of their pixels, so they cannot be looked up by id.
     storage.remove(storage.join(home, "cache", "latents-1"))

@@ -19,6 +19,7 @@ from nextscale.jobs.estimate.activations import Learner, tokenizer_inference_byt
 from nextscale.jobs.estimate.loads import Load, Need, Setup, largest_schedule
 from nextscale.jobs.estimate.training_memory import count_transformer_parameters
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluationSettings
+from nextscale.jobs.evaluate.overview.settings import OverviewSettings
 from nextscale.jobs.evaluate.settings import EvaluateSettings, InContextSettings, MetricsSettings, Sampling
 from nextscale.jobs.extract.codes import batch_size
 from nextscale.jobs.extract.settings import Tokens, TokensSettings
@@ -63,7 +64,7 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
             yield _generation(
                 setup, settings.level, own.samples_per_prompt, own.sampling, settings.refinement
             )
-        case MetricsSettings() | FamilyEvaluationSettings() | CompareSettings():
+        case MetricsSettings() | FamilyEvaluationSettings() | OverviewSettings() | CompareSettings():
             yield _generation_with_judges(setup, settings)
         case InContextSettings():
             assert recipe.curation.edit is not None
@@ -115,8 +116,10 @@ def rows_per_image(sampling: Sampling) -> int:
 
 
 def _generation_with_judges(
-    setup: Setup, settings: MetricsSettings | FamilyEvaluationSettings | CompareSettings
+    setup: Setup, settings: MetricsSettings | FamilyEvaluationSettings | OverviewSettings | CompareSettings
 ) -> Load:
+    if isinstance(settings, OverviewSettings):  # It generates one image at a time, and has no judge.
+        return _generation(setup, settings.level, 1, settings.sampling, None)
     if isinstance(settings, CompareSettings):
         level, images = settings.training.level, min(COMPARED_AT_ONCE, settings.samples)
     else:

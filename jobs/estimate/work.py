@@ -164,6 +164,7 @@ def work_of(
         "evaluate.metrics_job": flow.metrics,
         "evaluate.in_context": flow.in_context,
         "evaluate.families.run": flow.families,
+        "evaluate.overview.run": flow.overview,
         "benchmarks.draw": flow.benchmark,
         "benchmarks.editcanvas.make": lambda step: Work(step, answers=2 * step.settings.size),
         "benchmarks.prompts": Work,
@@ -454,6 +455,11 @@ class _Flow:
         drawn = {one.family for one in stage.portions.values()} - {"understanding", *TEXT_ONLY}
         work = self._generation_work(step, len(drawn) * step.settings.family_evaluation.examples, stage.level)
         return replace(work, threads=step.settings.family_evaluation.threads, note="not included: the losses")
+
+    def overview(self, step: Step) -> Work:
+        images = len(step.settings.packs.keys() - {"understanding", *TEXT_ONLY})
+        work = self._generation_work(step, images, self._recipe.training(step.key.split("/")[1]).level)
+        return replace(work, threads=1)
 
     def metrics(self, step: Step) -> Work:
         settings, images = step.settings.metrics, self._kept["t2i/captioned"].count

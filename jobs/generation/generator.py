@@ -323,6 +323,13 @@ class Generator:
                 parts.append(TextPart(self.text.encode(LINE_BREAK), loss=False))
         return tuple(parts)
 
+    def encode_parts(self, parts: Written) -> tuple[Part, ...]:
+        """Encode texts and images as a context without chat markers, such as the beginning of an answer."""
+        return tuple(
+            TextPart(self.text.encode(one), loss=False) if isinstance(one, str) else self._encode_image(one)
+            for one in parts
+        )
+
     @explain_not_finite()
     def _encode_image(self, image: Image.Image) -> ImagePart:
         """Encode an input image to codes, using the level's schedule with the nearest aspect ratio."""

@@ -160,6 +160,8 @@ class Recipe(Section):
     """
     family_evaluation: FamilyEvaluation | None = Field(default=None, exclude_if=is_none)
     """The evaluation of every family on its held-out documents, after the last stage; null: none."""
+    overview: bool = Field(default=False, exclude_if=lambda is_on: not is_on)
+    """Whether the run ends with one image that shows a record of each family, and the model's result."""
     benchmarks: Benchmarks = Field(default={})
     """Benchmarks to run, by a name of your choice: docs/benchmarks.md."""
     card: Card | None = Field(default=None, exclude_if=is_none)
@@ -235,6 +237,8 @@ class Recipe(Section):
             raise ValueError("benchmarks.metrics: this name is reserved for the section `metrics`")
         if self.family_evaluation and "families" in self.benchmarks:
             raise ValueError("benchmarks.families: this name is reserved for the section `family_evaluation`")
+        if self.overview and "overview" in self.benchmarks:
+            raise ValueError("benchmarks.overview: this name is reserved for the key `overview`")
         if self.metrics and (unknown := sorted(set(self.metrics.stages or ()) - set(self.trainings))):
             raise ValueError(f"metrics names stage {unknown[0]!r}; stages are {self.trainings}")
         return self

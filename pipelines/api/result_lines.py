@@ -84,6 +84,8 @@ def _describe_contents(result: StageResult) -> str:
         return _describe_untrained_tokenizer(metadata)
     if kind == "evaluation" and "families" in metadata:
         return f"measured {format_count(counts.kept, 'held-out document')}"
+    if kind == "evaluation" and "records" in metadata:
+        return f"generated {format_count(counts.kept, 'result')}, one for each family"
     if verb := _EVALUATION_VERBS.get(result.asset.rpartition("/")[2]):
         return f"{verb} {format_count(counts.kept, 'image')}"
     return "" if counts.total else "finished"

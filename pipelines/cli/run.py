@@ -214,7 +214,7 @@ def _run(
 
         if verbose:
             _print_everything(made)
-        print_summary(made, time.monotonic() - began)
+        print_summary(made, time.monotonic() - began, verbose)
     made.require_whole()
 
 

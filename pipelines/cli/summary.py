@@ -2,27 +2,24 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, get_args
+from typing import TYPE_CHECKING
 
 from rich.markup import escape
 
 from nextscale.assets.graph import job_assets
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import read_manifest
 from nextscale.infra.terminal_text import printable
 from nextscale.pipelines.api.console import (
-    COUNTS,
     make_console,
     start_table,
     title,
 )
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
+from nextscale.pipelines.cli.summary_counts import print_counts
 from nextscale.pipelines.cli.summary_model import TrainingSummary, last_trained, tokenizer_lines
 from nextscale.pipelines.cli.summary_rewards import reward_lines
 from nextscale.pipelines.workspace.fit_finetune import has_placeholder
-from nextscale.pipelines.workspace.flows import Origin, describe_forgotten, find_flows
 
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset
@@ -34,29 +31,31 @@ _VLM_LIMITS = {
 }
 
 
-def print_summary(made: RunResult, seconds: float) -> None:
+def print_summary(made: RunResult, seconds: float, verbose: bool = False) -> None:
     """Print a run's summary: its duration, record counts, model, warnings and suggested next commands.
 
-    The counts and metrics are left out if the run changed nothing.
+    The counts and metrics are left out if the run changed nothing. `verbose` always gives them in full.
     """
     assets = {asset.key: asset for asset in job_assets(made.recipe)}
     trained = last_trained(made)
     # A reused output has a nonzero time if it was checked again, which means that the user has returned to
     # earlier settings.
-    is_news = made.made_by_others > 0 or any(one.seconds or not one.reused for one in made.outputs)
+    is_news = verbose or made.made_by_others > 0 or any(one.seconds or not one.reused for one in made.outputs)
     print(_headline(made, seconds))
     if is_news and not made.broken:
-        _print_counts(made, assets)
+        print_counts(made, assets.values(), verbose)
     for line in _list_not_asked(made) if is_news else ():
         print(line)
-    for line in _results(made, trained, is_news):
+    gap = "\n" if is_news and trained else ""
+    print(gap, end="")
+    for line in _results(made, trained, is_news, verbose):
         print(printable(line))
     if is_news and trained and made.recipe.has_several_runs:
         _print_variants(made, trained.stage)
     for line in made.warnings:
         print(f"warning: {line}")
     if not made.broken:
-        print("next:")
+        print(f"{gap}next:")
         for why, arguments in _next_steps(made, assets, trained):
             print(f"  {why + ':':<16}{command(made.home, *arguments)}")
 
@@ -84,39 +83,6 @@ def _duration(seconds: float) -> str:
     return f"{minutes} min {rest} s" if minutes else f"{rest} s"
 
 
-def _print_counts(made: RunResult, assets: Mapping[str, JobAsset]) -> None:
-    """Print the counts of each flow of records over all partitions, and then every rejection reason."""
-    counts = defaultdict[str, Counts](Counts)
-    for one in made.outputs:
-        counts[one.asset] += one.counts
-    rows = [
-        (flow, *found)
-        for flow in find_flows(assets.values())
-        if (found := flow.tally(counts)) and not (flow.family == "t2i" and has_placeholder(made.recipe))
-    ]
-    if not rows:
-        return
-    rows.sort(key=lambda row: get_args(Origin).index(row[0].origin))
-    rare = [
-        name for name in ("restored", "forgotten", "pending") if any(getattr(row[2], name) for row in rows)
-    ]
-    table, origin = start_table(("source",), (*COUNTS, *rare), ("unit", "up to")), "source"
-    for flow, last, tally in rows:
-        if flow.origin != origin:
-            table.add_row(origin := flow.origin, style="bold")
-        numbers = [tally.total, tally.kept, sum(tally.rejected.values()), tally.errored]
-        numbers += [getattr(tally, name) for name in rare]
-        table.add_row(flow.family, *(f"{number:,}" for number in numbers), flow.unit, last)
-    console = make_console()
-    console.print(table)
-    for flow, _, tally in rows:
-        if tally.rejected:
-            name = flow.family if flow.origin == "source" else f"{flow.origin} {flow.family}"
-            console.print(escape(printable(f"rejected {name} {flow.unit}: {tally.describe_reasons()}")))
-    if forgotten := describe_forgotten(made.home):
-        console.print(escape(printable(forgotten)))
-
-
 def _list_not_asked(made: RunResult) -> Iterator[str]:
     """Yield a line for each stage in which a limit has kept records from the VLM."""
     from nextscale.jobs.curate.asked_limit import NOT_ASKED
@@ -127,15 +93,22 @@ def _list_not_asked(made: RunResult) -> Iterator[str]:
             yield f"the VLM left out {count:,} {noun}, to save time. For more texts, raise {setting}"
 
 
-def _results(made: RunResult, trained: TrainingSummary | None, with_figures: bool) -> Iterator[str]:
+def _results(
+    made: RunResult, trained: TrainingSummary | None, with_figures: bool, verbose: bool
+) -> Iterator[str]:
     """Yield the summary's lines on the trained model and its samples, or else on the run's last output."""
     if trained:
         first = " (baseline, first seed)" if made.recipe.has_several_runs else ""
         yield f"model: {trained.name}{first}"
-        yield from (f"  {line}" for line in (trained.figures() if with_figures else ()))
-        if samples := trained.samples():
+        yield from (f"  {line}" for line in (trained.figures(verbose) if with_figures else ()))
+        overview = trained.find_overview()
+        if (samples := trained.samples()) and (verbose or not overview):
             yield f"samples: {shorten_path(samples)}"
         yield from reward_lines(made, trained.prompt())
+        if overview:
+            yield from [""] * with_figures
+            yield "a curated record and the model's result, for each kind of data:"
+            yield f"  {shorten_path(overview)}"
     elif made.outputs:
         yield from tokenizer_lines(made.outputs) if with_figures else ()
         last = made.outputs[-1]
@@ -187,6 +160,8 @@ def _next_steps(
     elif any(one.asset == "t2i/captioned" for one in made.outputs) and not has_placeholder(made.recipe):
         yield "export data", ["export-dataset", "-o", "dataset"]
     yield "web UI", ["up"]
+    if made.recipe.name == "demo":
+        yield "your own data", ["run", "./data"]
     left = assets.keys() - {one.asset for one in made.outputs}
     # Only unpartitioned assets count: a partitioned asset with an empty source never has an output.
     if any(assets[key].partitioning == "none" for key in left):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -22,17 +23,25 @@ _TASKS = {
 _MAX_PROMPT = 100
 
 
-def describe_families(folder: str) -> str:
-    """Return a line for each family with its held-out loss, followed by its control, scores and sheet."""
+def describe_families(folder: str, verbose: bool = False) -> str:
+    """Return a line for each family with its held-out loss, and a line with the folder of the sheets.
+
+    With `verbose`, each family is followed by its control, its scores and its sheet.
+    """
     families, sheets = read_manifest(folder).metadata["families"], Output(folder).pictures()
     lines = ["held-out loss, from the start to now"] if families else []
     for family in (one for one in FAMILIES if one in families):
         own = families[family]
-        lines.append(
-            f"  {family}: {own['loss_at_start']:.2f} to {own['loss']:.2f} ({own['documents']:,} held out)"
-        )
-        lines += [f"    {line}" for line in _describe_inputs(own)]
-        lines += [f"    examples: {shorten_path(sheets[family])}"] if family in sheets else []
+        line = f"  {family}: {own['loss_at_start']:.2f} to {own['loss']:.2f} ({own['documents']:,} held out)"
+        if verbose:
+            lines += [line, *(f"    {one}" for one in _describe_inputs(own))]
+            lines += [f"    examples: {shorten_path(sheets[family])}"] if family in sheets else []
+        elif "shuffled_inputs" in own:
+            lines.append(f"{line}; {'uses' if _uses_input(own) else 'may ignore'} its input image")
+        else:
+            lines.append(line)
+    if sheets and not verbose:
+        lines.append(f"  examples: {shorten_path(posixpath.dirname(min(sheets.values())))}")
     return "\n".join(lines)
 
 
@@ -53,10 +62,14 @@ def list_task_commands(folder: str) -> Iterator[tuple[str, list[str]]]:
         yield label, [*arguments, *(["-o", "out.png"] if row["target_path"] else ["--text"])]
 
 
+def _uses_input(figures: Mapping[str, Any]) -> bool:
+    """Return whether the loss of a family's targets is clearly higher with shuffled input images."""
+    return bool(figures.get("shuffled_gain_interval", (0, 0))[0] > 0)
+
+
 def _describe_inputs(figures: Mapping[str, Any]) -> Iterator[str]:
     if "shuffled_inputs" in figures:
-        low, _ = figures.get("shuffled_gain_interval", (0, 0))
-        verdict = "" if low > 0 else "; not clearly higher, so the model may ignore its input"
+        verdict = "" if _uses_input(figures) else "; not clearly higher, so the model may ignore its input"
         losses = f"{figures['own_inputs']:.2f}, and {figures['shuffled_inputs']:.2f} with shuffled inputs"
         yield f"loss of the target: {losses}{verdict}"
     scores = [

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from nextscale.infra import storage
 from nextscale.infra.manifest import Output, read_manifest, read_table
+from nextscale.jobs.evaluate.overview.settings import OVERVIEW
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.api.first_samples import sample_grid_of
 from nextscale.pipelines.api.result_lines import describe_training, format_count
@@ -50,7 +51,7 @@ class TrainingSummary:
         """The model's name, in the form that `--model` accepts."""
         return name_of(self.folder)
 
-    def figures(self) -> Iterator[str]:
+    def figures(self, verbose: bool = False) -> Iterator[str]:
         """Yield a line on the training's steps and losses, then lines with each evaluation's scores."""
         metadata = read_manifest(self.folder).metadata
         caution = _describe_held_out(self.packs) if "loss/held_out" in metadata["last"] else ""
@@ -60,7 +61,7 @@ class TrainingSummary:
             if kind in self.recipe.benchmarks:
                 text = _benchmark(result.folder)
             elif kind == _FAMILIES:
-                text = describe_families(result.folder)
+                text = describe_families(result.folder, verbose)
             else:
                 text = {_FIXED: _accuracy, "metrics": _metrics}.get(kind, lambda _: "")(figures)
             if text:
@@ -70,6 +71,11 @@ class TrainingSummary:
         """Return the URI of a grid of images generated for the fixed prompts, or None."""
         fixed = self.evaluations.get(_FIXED)
         return sample_grid_of(fixed.folder) if fixed else None
+
+    def find_overview(self) -> str | None:
+        """Return the URI of the image with a record and a result of each family, or None."""
+        result = self.evaluations.get(OVERVIEW)
+        return Output(result.folder).pictures().get(OVERVIEW) if result else None
 
     def list_task_commands(self) -> Iterator[tuple[str, list[str]]]:
         """Yield a label and a `generate` command for each evaluated task besides text-to-image.

@@ -246,3 +246,6 @@ evaluation:
 # Benchmarks, run after the same stages as the evaluation. For GenEval, DPG, WISE and the others, see docs/benchmarks.md.
 benchmarks:
   scenes: {kind: scenes, limit: 8, samples: 2}   # GenEval's protocol on scenes; 8 prompts of each kind
+
+# The run ends with one image: a record of each family, and the trained model's result for it.
+overview: true

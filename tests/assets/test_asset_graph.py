@@ -92,7 +92,7 @@ def test_inputs_come_first(project: Project) -> None:
 def test_stages_are_the_recipes(project: Project) -> None:
     stage = project.recipe.stages["pretrain_256"]
     stages = {"first": stage, "second": stage}
-    recipe = project.recipe.model_copy(update={"stages": stages, "benchmarks": {}})
+    recipe = project.recipe.model_copy(update={"stages": stages, "benchmarks": {}, "overview": False})
     recipe = recipe.model_copy(update={"evaluation": recipe.evaluation.model_copy(update={"stages": []})})
     graph = {asset.key: asset for asset in job_assets(recipe)}
     assert graph["training/second"].inputs == ("packs/second", "tokenizer/joint", "training/first")
@@ -232,6 +232,7 @@ def test_no_stage_holds_out_what_an_earlier_one_trains_on() -> None:
         (
             "training/sft+",
             {"training/rl", "evaluation/rl/fixed_prompts", "training/sft", "evaluation/sft/fixed_prompts"}
+            | {"evaluation/rl/overview"}
             | {f"{kind}/{stage}/scenes" for kind in ("pictures", "evaluation") for stage in ("sft", "rl")},
         ),
     ],

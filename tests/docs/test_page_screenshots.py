@@ -1,4 +1,4 @@
-"""The screenshots of docs/pages.md, from the finished home of `nextscale demo` that `DEMO_HOME` names."""
+"""The screenshots of docs/pages.md and the demo's overview, from the finished demo home in `DEMO_HOME`."""
 
 import os
 import shlex
@@ -6,15 +6,29 @@ import sys
 from pathlib import Path
 
 import pytest
+from PIL import Image
 from tests.docs.screenshots import resize, screenshot
 from tests.docs.tutorial import images_folder, serving
 from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import click, sees
 
+import nextscale
+from nextscale.infra.manifest import Output, read_manifest
+
 pytestmark = [
     pytest.mark.chaos,
     pytest.mark.skipif("DEMO_HOME" not in os.environ, reason="needs DEMO_HOME"),
 ]
+
+
+def test_overview_of_the_demo(tmp_path):
+    statuses = nextscale.Project(home=os.environ["DEMO_HOME"]).status()
+    (folder,) = (one.folder for one in statuses if one.asset == "evaluation/rl/overview")
+    assert len(read_manifest(folder).metadata["records"]) == 7
+    image = Image.open(Output(folder).pictures()["overview"]).convert("RGB")
+    image.quantize(method=Image.Quantize.MAXCOVERAGE, kmeans=3, dither=Image.Dither.NONE).save(
+        images_folder(tmp_path) / "demo-overview.png", optimize=True
+    )
 
 
 def test_pages_of_the_demo(browser, tmp_path):

@@ -73,6 +73,7 @@ def whole(inputs, ray_session):
             "curation.t2i.captions.max_asked": 3,
             "curation.video.max_asked": 1,
             "reinforcement.workers": 1,
+            "overview": True,
         }
         done = run(folder / "home", overrides | shrink_captioned_steps(folder) | name_sources(folder) | own)
     return folder / "home", done, server.seen
@@ -115,6 +116,21 @@ def test_no_evaluated_example_was_trained_on(whole):
         reasons = {f"{row['sample_id']:016x}": row["reason"] for row in rows}
         assert {reasons[one] for one in evaluated} == {"held_out"}
         assert None in reasons.values()
+
+
+def test_the_summary_has_one_row_for_each_family_and_names_the_overview(whole):
+    home, done, _ = whole
+    rows = re.findall(r"(?m)^(\w+) +(\d+) +(\d+) +(\d+) +(\d+) ", done.stdout)
+    assert sorted(family for family, *_ in rows) == sorted({*FOLDERS, "understanding"})
+    assert all(int(total) == sum(map(int, parts)) for _, total, *parts in rows)
+    (image,) = home.glob("evals/rl/overview/*/pictures/*")
+    assert f"  {image.relative_to(home.parent)}\n" in done.stdout
+    shown = read_manifest(str(image.parents[1])).metadata["records"]
+    losses = pq.read_table(evaluation_of(home)[0] / "data/losses.parquet").to_pylist()
+    first = {one: min(row["example"] for row in losses if row["family"] == one) for one, *_ in rows}
+    assert shown == {family: {"sample_id": name, "held_out": True} for family, name in first.items()}
+    details = call(home, "run", "--verbose").stdout
+    assert ("copying the input" in details, "copying the input" in done.stdout) == (True, False)
 
 
 def test_each_suggested_command_generates(whole):
@@ -161,6 +177,7 @@ def test_a_purge_removes_the_evaluations_copies_of_a_record(whole, tmp_path):
     purged = call(home, "forget", example["example"], "--purge", "--yes")
     assert purged.returncode == 0, purged.stderr
     assert not folder.exists()
+    assert not list(home.glob("evals/rl/overview/*/*"))
 
 
 @pytest.mark.parametrize(

@@ -23,7 +23,7 @@ from nextscale.jobs.formats.token_readers import Reader
 from nextscale.model.transformer.layout import ImagePart, Part
 
 _MAX_TRAINING_PACKS = 256
-"""The number of training packs that are searched for other input images, if no held-out document has any."""
+"""The number of training packs that are searched for an example, if no held-out document will do."""
 
 
 @dataclass(frozen=True)
@@ -83,6 +83,14 @@ def read_held_out(packs: str, limit: int) -> dict[str, list[Example]]:
         for family in FAMILIES
         if found[family]
     }
+
+
+def find_trained_example(packs: str, family: str) -> Example | None:
+    """Return the first example of a family in a stage's first training packs, or None if they have none."""
+    return next(
+        (one for one in _iter_examples(packs, "data/packs-", _MAX_TRAINING_PACKS) if one.family == family),
+        None,
+    )
 
 
 def choose_other_inputs(examples: Sequence[Example], packs: str) -> list[Example | None]:

@@ -1,0 +1,26 @@
+"""Define the settings of the job that the recipe's key `overview` adds."""
+
+from __future__ import annotations
+
+from nextscale.infra.families import Family
+from nextscale.infra.section import Section
+from nextscale.jobs.evaluate.settings import Sampling
+from nextscale.jobs.tokenizer.settings import Level
+
+OVERVIEW = "overview"
+"""The last part of the asset's key, and the name of its image."""
+
+
+class OverviewSettings(Section):
+    """The settings of the job `evaluation/<stage>/overview`.
+
+    Its inputs are `training/<stage>`, `tokenizer/decoder`, and the packs and datasets that are named here.
+    """
+
+    sampling: Sampling
+    level: Level
+    text_tokenizer: str
+    packs: dict[Family, str]
+    """For each family, the key of the packs of the last stage that trains on it."""
+    datasets: dict[Family, list[str]]
+    """The keys of each family's curated datasets."""

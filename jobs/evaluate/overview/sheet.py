@@ -1,0 +1,94 @@
+"""Lay out the overview: a column for each family, with the prompt, the record's target and the result."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from PIL import Image, ImageDraw
+
+from nextscale.jobs.charts.sheets import _wrap, paste_framed
+from nextscale.jobs.charts.style import BLUE, INK, LINES, MUTED, PAPER, encode_picture, font
+from nextscale.jobs.generation.output_files import Written
+
+_TITLES = {"t2i": "text-to-image", "in_context": "in-context edit"}
+_ROWS = (("curated record:", "prompt"), ("curated record:", "target"), ("trained model:", "result"))
+_NOTE = (
+    "The first record of each kind and the first seed, not a selection. Text is decoded greedily, and cut "
+    "off if it is long. The model has {:,.1f} million parameters."
+)
+
+_CELL, _WIDTH, _PITCH, _SIDE, _MARGIN, _PAD = 128, 152, 166, 118, 16, 10
+_TEXT_SIZE, _LINE_HEIGHT, _HEADER, _FOOTER = 13, 16, 46, 28
+_LINES_ALONE, _LINES_WITH_IMAGE = 10, 6
+_RESULT_PAPER = "#eef4fb"
+
+
+@dataclass(frozen=True)
+class Column:
+    """A family's record, split into a prompt and a target, and the model's result for that prompt."""
+
+    family: str
+    is_held_out: bool
+    prompt: Written
+    target: Written
+    result: Written
+
+
+@dataclass(frozen=True)
+class _Cell:
+    """The last image of some parts, and their texts as wrapped lines."""
+
+    image: Image.Image | None
+    lines: Sequence[str]
+
+    @property
+    def height(self) -> int:
+        return (_CELL + 4 if self.image else 0) + _LINE_HEIGHT * len(self.lines)
+
+
+def draw_overview(columns: Sequence[Column], parameters: int) -> bytes:
+    """Encode the sheet with a column for each family. `parameters` is the size of the model."""
+    rows = [[_build_cell(getattr(one, name)) for one in columns] for _, name in _ROWS]
+    heights = [max([2 * _LINE_HEIGHT, *(cell.height for cell in row)]) + 2 * _PAD for row in rows]
+    left, note = _MARGIN + _SIDE, _NOTE.format(parameters / 1e6)
+    width = max(left + _PITCH * len(columns), round(font(12).getlength(note)) + 2 * _MARGIN)
+    sheet = Image.new("RGB", (width, _MARGIN + _HEADER + sum(heights) + _FOOTER), PAPER)
+    pen, y = ImageDraw.Draw(sheet), _MARGIN + _HEADER
+    for number, column in enumerate(columns):
+        x = left + number * _PITCH
+        pen.text((x, _MARGIN - 2), _TITLES.get(column.family, column.family), INK, font(18))
+        pen.text((x, _MARGIN + 22), "held out" if column.is_held_out else "not held out", MUTED, font(12))
+    for (origin, name), row, height in zip(_ROWS, rows, heights, strict=True):
+        if name == "result":
+            pen.rectangle((0, y, width, y + height), _RESULT_PAPER)
+        pen.line((0, y, width, y), LINES)
+        pen.text((_MARGIN, y + _PAD), origin, MUTED, font(_TEXT_SIZE))
+        pen.text((_MARGIN, y + _PAD + _LINE_HEIGHT), name, BLUE if name == "result" else INK, font(18))
+        for number, cell in enumerate(row):
+            _draw_cell(sheet, cell, left + number * _PITCH, y + _PAD)
+        y += height
+    pen.text((_MARGIN, y + 7), note, MUTED, font(12))
+    return encode_picture(sheet)
+
+
+def _build_cell(parts: Written) -> _Cell:
+    images = [one for one in parts if not isinstance(one, str)]
+    text = " / ".join(one.strip() for one in parts if isinstance(one, str) and one.strip())
+    if len(images) > 1:
+        text = f"(the last of {len(images)} images) {text}"
+    elif not (images or text):
+        text = "(nothing)"
+    lines = _wrap(text, font(_TEXT_SIZE, text), _WIDTH, _LINES_WITH_IMAGE if images else _LINES_ALONE)
+    return _Cell(images[-1] if images else None, lines)
+
+
+def _draw_cell(sheet: Image.Image, cell: _Cell, x: int, y: int) -> None:
+    if cell.image:
+        # Small images are enlarged without smoothing, so that their pixels stay as the model made them.
+        is_small = max(cell.image.size) < _CELL
+        paste_framed(sheet, cell.image, x, y, _CELL, Image.Resampling.NEAREST if is_small else None)
+        y += _CELL + 4
+    pen, face = ImageDraw.Draw(sheet), font(_TEXT_SIZE, "".join(cell.lines))
+    for number, line in enumerate(cell.lines):
+        pen.text((x, y + number * _LINE_HEIGHT), line, INK, face)
