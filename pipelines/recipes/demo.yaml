@@ -110,6 +110,7 @@ tokenizer:
   preset: scenes
   level: demo
   workers: 1            # 1 trains in the run's own process
+  threads: 2            # affects rounding, so the recipe sets it, and not the machine
   batch_size: 8
   checkpoint_every: 200 # a killed run continues from the last checkpoint
   losses:
@@ -120,6 +121,7 @@ tokenizer:
     start_from: builtin/semantic
     steps: 15
     batch_size: 64
+    threads: 2
     learning_rate: 2e-4
     warmup_steps: 5
     side: 64
@@ -142,6 +144,7 @@ tokenizer:
 # Token extraction. For some inputs, one of the few nearest codes is sampled instead of taking the nearest.
 # The targets of later scales compensate for the error, so that the model learns to correct its own mistakes.
 tokens:
+  batch_size: 32        # images this small encode three times as fast in batches
   self_correction:
     # The paper samples 60% of the tokens from the 50 nearest of 32,768 codes, and trains on billions of
     # images. Such tokens make prediction harder, so this short run uses few of them.
@@ -166,6 +169,7 @@ stages:
     steps: 20
     packs_per_step: 2   # in total, over all workers
     workers: 1          # trains in the run's own process; starting workers would take longer than these steps
+    threads: 2
     learning_rate: 1e-4
     warmup_steps: 5
     packing: &packing
@@ -176,6 +180,7 @@ stages:
     steps: 40
     packs_per_step: 2
     workers: 1
+    threads: 2
     learning_rate: 2e-4
     warmup_steps: 10
     packing: *packing
@@ -200,6 +205,7 @@ stages:
     steps: 20
     packs_per_step: 2
     workers: 1
+    threads: 2
     select:
       t2i: {min_aesthetic: 5}
     learning_rate: 1e-4
@@ -211,6 +217,7 @@ stages:
     steps: 40
     packs_per_step: 2
     workers: 1
+    threads: 2
     mixture:
       t2i: 0.9
       understanding: 0.05
@@ -227,6 +234,7 @@ reinforcement:
   level: demo
   steps: 8
   prompts_per_step: 4
+  threads: 2
   scales: 4             # trains an adapter for only the first four scales, which decide the layout
   learning_rate: 3e-4
   sampling: {guidance: 1, temperature: 0.8, final_temperature: 0.1}
