@@ -7,9 +7,14 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from http.client import HTTPException
+from ssl import SSLCertVerificationError
 from typing import TYPE_CHECKING, Any, TypeVar
+from urllib.error import HTTPError
+from urllib.request import urlopen
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.local_ray import _require_answer
 
 if TYPE_CHECKING:
     from ray.job_submission import JobSubmissionClient
@@ -31,7 +36,35 @@ FIRST_WAIT_SECONDS = 1.0
 STOP_SECONDS = 120.0
 """The maximum time in seconds to wait for a cancelled job to end."""
 
+ANSWER_SECONDS = 10.0
+"""The time in seconds that `require_answer` waits for a server."""
+
+_NO_SERVER = "no Ray job server answers"
+_NO_SERVER_FIX = "Start Ray there with its dashboard, or correct ray_address in the recipe"
 _STATUS = re.compile(r"Request failed with status code (\d+)")
+
+
+def require_answer(address: str) -> None:
+    """Raise a `UserError` within seconds if no Ray job server answers at an address.
+
+    Ray's client has no time limit, so it would wait for minutes for a host behind a firewall.
+    """
+    if not address.startswith(("http://", "https://")):  # Ray asks such a cluster for its job server's URL.
+        try:
+            return _require_answer(address)
+        except UserError as error:
+            raise UserError(_NO_SERVER, address, _NO_SERVER_FIX) from error
+    try:
+        urlopen(f"{address.rstrip('/')}/api/version", timeout=ANSWER_SECONDS).close()
+    except HTTPError as error:
+        error.close()
+        # `connect` handles any other status, such as that for a missing token.
+        if error.code == 404:
+            raise UserError(_NO_SERVER, address, _NO_SERVER_FIX) from error
+    except (OSError, HTTPException, ValueError) as error:
+        # Ray's client may trust other certificates than urllib does.
+        if not isinstance(getattr(error, "reason", None), SSLCertVerificationError):
+            raise UserError(_NO_SERVER, address, _NO_SERVER_FIX) from error
 
 
 def connect(address: str) -> JobSubmissionClient:
@@ -58,8 +91,7 @@ def connect(address: str) -> JobSubmissionClient:
             fix = "Set RAY_AUTH_TOKEN to the cluster's token"
             raise UserError("the job server does not accept our token", address, fix) from error
         except ConnectionError as error:
-            fix = "Start Ray there with its dashboard, or correct ray_address in the recipe"
-            raise UserError("no Ray job server answers", address, fix) from error
+            raise UserError(_NO_SERVER, address, _NO_SERVER_FIX) from error
 
     return retry_with_backoff(attempt, address)
 

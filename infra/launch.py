@@ -31,12 +31,19 @@ from nextscale.infra.gpu_memory import call_and_release_gpu_memory
 from nextscale.infra.job import JobSpec, load_job
 from nextscale.infra.job_server import FINAL as FINAL
 from nextscale.infra.job_server import MISSING as MISSING
-from nextscale.infra.local_ray import ensure_ray
-from nextscale.infra.machines import Machine, on_every_node, this_machine, this_node
+from nextscale.infra.local_ray import capacity, ensure_ray
+from nextscale.infra.machines import Machine, local_gpus, on_every_node, this_machine, this_node
 from nextscale.infra.manifest import Manifest, find_manifest
 from nextscale.infra.messages import deliver
 from nextscale.infra.out_of_memory import CHECK_VARIABLE
-from nextscale.infra.preflight import MARK, VERSION_VARIABLE, Cluster, own_version, require_healthy
+from nextscale.infra.preflight import (
+    MARK,
+    VERSION_VARIABLE,
+    Cluster,
+    own_version,
+    parse_report,
+    require_healthy,
+)
 from nextscale.infra.reporter import Reporter
 
 if TYPE_CHECKING:
@@ -57,6 +64,9 @@ class Launcher(Protocol):
 
     def machines(self, home: str) -> list[Machine]:
         """Return the machines that are running now, excluding any that an autoscaler could still start."""
+
+    def count_gpus(self, home: str) -> int:
+        """Return the number of GPUs that jobs can get, including any that an autoscaler could still start."""
 
 
 class InProcessLauncher:
@@ -81,6 +91,13 @@ class InProcessLauncher:
             return [this_machine()]
         ensure_ray()
         return on_every_node(this_node)
+
+    def count_gpus(self, home: str) -> int:  # noqa: ARG002
+        """Return the number of GPUs of this machine or, if RAY_ADDRESS is set, of that Ray cluster."""
+        if not os.environ.get("RAY_ADDRESS"):
+            return len(local_gpus())
+        ensure_ray()
+        return int(capacity("GPU"))
 
 
 @contextmanager
@@ -169,6 +186,10 @@ class RayJobsLauncher:
         """
         return [node.machine for node in _preflight(self.address, home).nodes if node.machine]
 
+    def count_gpus(self, home: str) -> int:
+        """Return the number of GPUs that the Ray cluster has or can add, from the same reports."""
+        return int(_preflight(self.address, home).gpus)
+
     def _start(self, client: JobSubmissionClient, job: str, spec: JobSpec[Any], report: Reporter) -> str:
         """Submit the job unless an attempt is still running, and return the submission id of the attempt.
 
@@ -208,24 +229,35 @@ def submission_id(spec: JobSpec[Any]) -> str:
 
 @cache
 def _preflight(address: str, home: str) -> Cluster:
-    client, name, asked = server.connect(address), f"preflight-{secrets.token_hex(6)}", time.time()
-    storage.publish_bytes(probe := storage.join(home, "cache", name), b".")
+    server.connect(address)  # Nothing is written to the home for a cluster that cannot be reached.
+    probe, asked = storage.join(home, "cache", f"preflight-{secrets.token_hex(6)}"), time.time()
+    storage.publish_bytes(probe, b".")
     try:
-        _submit(client, name, entrypoint=_entrypoint("nextscale.infra.preflight", probe))
-        while server.state(client, name) not in FINAL | {MISSING}:
-            time.sleep(0.3)
+        cluster = run_preflight(address, probe)
     finally:
         storage.tidy(probe)
+    for node in cluster.nodes:
+        require_healthy(node, asked, time.time())
+    return cluster
+
+
+def run_preflight(address: str, probe: str, weights_url: str = "") -> Cluster:
+    """Run the preflight job on a job server, and return its report. `describe_node` describes the arguments.
+
+    Raises:
+        UserError: the server cannot be reached, or its nodes cannot run this version of nextscale.
+    """
+    client, name = server.connect(address), f"preflight-{secrets.token_hex(6)}"
+    _submit(client, name, entrypoint=_entrypoint("nextscale.infra.preflight", probe, weights_url))
+    while server.state(client, name) not in FINAL | {MISSING}:
+        time.sleep(0.3)
     said = server.retry_with_backoff(
         lambda: client.get_job_logs(name).strip() or str(client.get_job_info(name).message), address
     )
     if MARK not in said:
         fix = f"Every node needs {own_version()}; for more: ray job logs {name}"
         raise UserError(f"cannot run nextscale ({said.splitlines()[-1][:300]})", address, fix)
-    cluster = Cluster.model_validate_json(said.partition(MARK)[2].splitlines()[0])
-    for node in cluster.nodes:
-        require_healthy(node, asked, time.time())
-    return cluster
+    return parse_report(said)
 
 
 def _submit(client: JobSubmissionClient, name: str, **options: Any) -> None:

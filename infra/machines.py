@@ -6,6 +6,7 @@ subprocess, so that its caller neither imports torch nor initialises CUDA.
 
 from __future__ import annotations
 
+import os
 import re
 import socket
 import subprocess
@@ -81,6 +82,11 @@ def local_gpus() -> list[Gpu]:
     return _GPUS.validate_json(done.stdout.splitlines()[-1])
 
 
+def count_cores() -> int:
+    """Return the number of CPU cores that this process may use."""
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
 def gpu_problem(gpus: Sequence[Gpu]) -> SetupProblem | None:
     """Return why torch cannot use a GPU of this machine, or None. `gpus` is the result of `local_gpus`."""
     for gpu in gpus:
@@ -118,6 +124,15 @@ def this_machine() -> Machine:
     )
 
 
+def read_node_resources() -> dict[str, float]:
+    """Return the resources, such as `CPU` and `GPU`, that the node of this Ray task offers to Ray."""
+    import ray
+
+    node = ray.get_runtime_context().get_node_id()
+    [resources] = (one["Resources"] for one in ray.nodes() if one["NodeID"] == node)
+    return dict(resources)
+
+
 def this_node() -> Machine:
     """Inspect the Ray node that this task runs on, counting only the GPUs that the node offers to Ray.
 
@@ -125,8 +140,7 @@ def this_node() -> Machine:
     """
     import ray
 
-    node = ray.get_runtime_context().get_node_id()
-    [offered] = (one["Resources"].get("GPU", 0) for one in ray.nodes() if one["NodeID"] == node)
+    offered = read_node_resources().get("GPU", 0)
     machine = this_machine()
     machine.address, machine.gpus = ray.util.get_node_ip_address(), machine.gpus[: int(offered)]
     if not offered:

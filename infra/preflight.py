@@ -2,7 +2,8 @@
 
 The launcher submits `python -m nextscale.infra.preflight FILE` as a Ray job, which prints a report from every
 node. It then checks each report with `require_healthy`. On nodes that join later, `require_version` checks
-that they have the launcher's software versions.
+that they have the launcher's software versions. `cluster_survey.py` runs the same program without a file, to
+fit a recipe to the cluster.
 """
 
 from __future__ import annotations
@@ -23,9 +24,10 @@ from pydantic import BaseModel
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.local_ray import capacity
-from nextscale.infra.machines import Machine, on_every_node, this_node
+from nextscale.infra.local_ray import capacity, ensure_ray
+from nextscale.infra.machines import Machine, count_cores, on_every_node, read_node_resources, this_node
 from nextscale.infra.manifest import digest
+from nextscale.infra.torch_weights import can_get_weights
 
 VERSION_VARIABLE = "NEXTSCALE_VERSION"
 MARK = "NEXTSCALE_CLUSTER "
@@ -37,6 +39,9 @@ Heartbeats of liveness files expire after two minutes, and S3 refuses requests w
 """
 
 MIN_FREE_BYTES = 1 << 30
+
+_HEAD_RESOURCE = "node:__internal_head__"
+"""The resource with which Ray marks the head node."""
 
 _SAME_VERSION_FIX = "Install the same commit, with requirements.lock, on every machine"
 
@@ -52,13 +57,21 @@ class Node(BaseModel):
     storage_error: str
     machine: Machine | None = None
     """The node's memory, GPUs and network, or None if its GPUs cannot be listed."""
+    gpus: float = 0
+    """The number of GPUs that the node offers to Ray."""
+    cores: int = 1
+    """The number of cores that the node offers to Ray. For a node that offers none, all of its cores."""
+    is_head: bool = False
+    lacks_weights: bool = False
+    """Whether the node cannot get the file of weights that it was asked about."""
 
 
 class Cluster(BaseModel):
-    """The reports of all nodes of a cluster, and the number of GPUs that it has or can add by autoscaling."""
+    """The reports of all nodes of a cluster, and the GPUs and cores that it has or can add by autoscaling."""
 
     nodes: list[Node]
     gpus: float
+    cpus: float = 0
 
 
 @cache
@@ -86,6 +99,18 @@ def _compare(found: str, wanted: str, where: str) -> None:
         raise UserError(f"has {' and '.join(differences)}", f"node {where}", _SAME_VERSION_FIX)
 
 
+def parse_report(output: str) -> Cluster:
+    """Find the cluster's report in the output of this module's program, which must contain `MARK`.
+
+    Raises:
+        UserError: a node has other software versions than this process.
+    """
+    cluster = Cluster.model_validate_json(output.partition(MARK)[2].splitlines()[0])
+    for node in cluster.nodes:
+        _compare(node.version, own_version(), node.address)
+    return cluster
+
+
 def require_healthy(node: Node, asked: float, answered: float) -> None:
     """Check a node's report, and raise an error if jobs would fail on that node.
 
@@ -107,23 +132,17 @@ def require_healthy(node: Node, asked: float, answered: float) -> None:
         raise UserError(f"cannot use the home: {node.storage_error}", where)
 
 
-def describe_node(probe: str) -> str:
+def describe_node(probe: str, weights_url: str = "") -> str:
     """Inspect the Ray node that this task runs on, and return its `Node` report as JSON.
 
-    `probe` is the URI of a file that the launcher has written to the home, to test that the node sees it.
+    Args:
+        probe: the URI of a file that the launcher has written to the home, to test that the node sees it.
+            With "", the home is not tested.
+        weights_url: the URL of a file of weights, to test that the node can get it.
     """
     import ray
 
-    error, own = "", f"{probe}-{secrets.token_hex(4)}"
-    try:
-        if not storage.exists(probe):
-            raise UserError(
-                "it does not see the same files", fix="Use a bucket, or a folder that all nodes share"
-            )
-        storage.publish_bytes(own, b".")
-        storage.remove(own)
-    except Exception as failure:
-        error = str(failure)
+    resources = read_node_resources()
     try:
         machine = this_node()
     except UserError:  # A GPU driver that hangs must not block work that needs no GPU.
@@ -134,23 +153,43 @@ def describe_node(probe: str) -> str:
         version=own_version(),
         time=time.time(),
         free_bytes={folder: shutil.disk_usage(folder).free for folder in folders},
-        storage_error=error,
+        storage_error=_find_storage_error(probe) if probe else "",
         machine=machine,
+        gpus=resources.get("GPU", 0),
+        cores=int(resources.get("CPU", 0)) or count_cores(),
+        is_head=_HEAD_RESOURCE in resources,
+        lacks_weights=bool(weights_url) and not can_get_weights(weights_url),
     ).model_dump_json()
 
 
-def describe_cluster(probe: str) -> Cluster:
+def _find_storage_error(probe: str) -> str:
+    """Return why this node cannot see the file `probe` or write next to it, or "" if it can."""
+    own = f"{probe}-{secrets.token_hex(4)}"
+    try:
+        if not storage.exists(probe):
+            raise UserError(
+                "it does not see the same files", fix="Use a bucket, or a folder that all nodes share"
+            )
+        storage.publish_bytes(own, b".")
+        storage.remove(own)
+    except Exception as failure:
+        return str(failure)
+    return ""
+
+
+def describe_cluster(probe: str, weights_url: str = "") -> Cluster:
     """Collect the report of every node in the Ray cluster, skipping nodes that are shutting down."""
     import ray
 
-    ray.init(logging_level="error")
-    return Cluster(
-        nodes=list(map(Node.model_validate_json, on_every_node(describe_node, probe))), gpus=capacity("GPU")
-    )
+    if not ray.is_initialized():
+        ray.init(logging_level="error")
+    nodes = list(map(Node.model_validate_json, on_every_node(describe_node, probe, weights_url)))
+    return Cluster(nodes=nodes, gpus=capacity("GPU"), cpus=capacity("CPU"))
 
 
 if __name__ == "__main__":
     # Import the module so that each node runs its own code. Ray would send a copy of `__main__`'s code.
     from nextscale.infra import preflight
 
-    print(MARK + preflight.describe_cluster(sys.argv[1]).model_dump_json())
+    ensure_ray()
+    print(MARK + preflight.describe_cluster(*sys.argv[1:]).model_dump_json())

@@ -14,7 +14,10 @@ from nextscale.infra.safe_yaml import convert_unquoted
 from nextscale.infra.section import Section
 
 THREADS = "$threads"
-"""A rule's placeholder for the number of threads that suits a small training on this machine."""
+"""A rule's placeholder for the number of threads that suits a small training on the smallest machine."""
+
+GPUS = "$gpus"
+"""A rule's placeholder for the number of GPUs of all machines together."""
 
 JoiningFamily = Literal["edit", "subject", "understanding", "video"]
 """The families that `fit.sources` can add to a training."""
@@ -32,12 +35,19 @@ def _parse_settings(settings: Any) -> Any:
 
 
 class FitConditions(Section):
-    """The conditions of a rule, which must all hold. On a cluster, the size and the device are unknown."""
+    """The conditions of a rule, which must all hold."""
 
     pixels: list[Side] | None = None
     """The chosen image size must be one of these."""
     device: Literal["cpu", "cuda"] | None = None
     """The trainings must run on this device."""
+    cluster: bool | None = None
+    """Whether a cluster (`launcher: ray_jobs` or `RAY_ADDRESS`) must run the jobs, or must not."""
+    remote_gpus: bool = False
+    """If true, the rule applies only to a cluster whose GPUs a job must ask for with `device: cuda`.
+
+    That holds if an autoscaler has yet to start some of them, or if the job server's head node has none.
+    """
     cpu_bf16: bool = False
     """Whether the jobs must run on this machine's CPU, and that CPU must have native bf16 instructions."""
     min_images: int | None = Field(default=None, ge=1)
@@ -55,7 +65,12 @@ class FitRule(Section):
     assumes: list[str] = Field(default=[])
     """The dotted keys from which the rule's values are derived. If you change one, the rule is left out."""
     values: Annotated[dict[str, JsonValue], BeforeValidator(_parse_settings)]
-    """The settings, by the dotted keys of `--set`. `$threads` stands for the number of cores, up to four."""
+    """The settings, by the dotted keys of `--set`.
+
+    `$threads` stands for the number of cores, up to four, and `$gpus` for the number of GPUs. If `$gpus` is
+    the `workers` of a stage, of `tokenizer` or of `reinforcement`, the fit also splits that training's batch
+    among the GPUs.
+    """
 
 
 class FittedSource(Section):
@@ -97,10 +112,15 @@ class FitSection(Section):
     They need `mixture`, and apply only to a source that is set and is a plain folder or a folder of edits.
     """
 
+    @property
+    def has_choices(self) -> bool:
+        """Whether a new home makes choices that it then keeps: an image size, or the rules that apply."""
+        return bool(self.pixels or self.rules)
+
     @model_validator(mode="after")
     def _check(self) -> Self:
-        if self.rules and not self.pixels:
-            raise ValueError("rules need `pixels`, the image sizes to choose from")
+        if not self.pixels and any(rule.when.pixels for rule in self.rules.values()):
+            raise ValueError("rules for an image size need `pixels`, the image sizes to choose from")
         if self.pixels and self.max_cpu_pixels and self.max_cpu_pixels < min(self.pixels):
             raise ValueError("max_cpu_pixels is below every size in `pixels`")
         if self.mixture and self.sources:

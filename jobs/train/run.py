@@ -129,6 +129,11 @@ def run(
         # Up to release 0.4.0, trainings read views in another order. Their checkpoints keep that order.
         origins = (task.origin, *task.earlier_origins)
         task = replace(task, origin=digest([task.origin, "spread views"]), earlier_origins=origins)
+        if packs < (busy := min(stage.workers, stage.packs_per_step)):
+            report.log(
+                f"warning: the data fills fewer packs ({packs}) than there are workers ({busy}), so every "
+                f"step repeats documents. Add data, or lower workers and packs_per_step of stages.{name}"
+            )
         if stage.steps * stage.packs_per_step >= LONG_PACKS:
             release_idle_workers()
         advice = partial(for_stage, name, stage)

@@ -116,6 +116,7 @@ def build(
     Raises:
         UserError: a run failed. A failure of any run but the first is raised only after all runs were tried.
     """
+    workspace.require_final_fit()
     first, *others = runs_of(workspace.recipe, workspace.home)
     shared = _SharedData(adopts=adopts)
     if not others:
@@ -187,10 +188,20 @@ def _check_needs(project: Project, assets: Sequence[JobAsset]) -> None:
     # Check the GPUs before the models, which take minutes to download.
     for line in check_gpu_setup_of(project, assets):
         print(line, file=sys.stderr, flush=True)
-    for line in check_models_of(project, assets, runs=True):
+    for line in _check_gpu_use(project, assets) + check_models_of(project, assets, runs=True):
         print(f"warning: {line}", file=sys.stderr, flush=True)
     for line in check_gpus_of(project, assets) + (check_cpu_precision(project.recipe) if assets else []):
         print(line, file=sys.stderr, flush=True)
+
+
+def _check_gpu_use(project: Project, assets: Sequence[JobAsset]) -> list[str]:
+    """Return warnings about the settings with which the assets leave GPUs or workers without work."""
+    from nextscale.jobs.preflight.gpu_use import describe_gpu_use
+
+    keys, gpus = {asset.key for asset in assets if asset.is_training or asset.group == "tokens"}, 0
+    with suppress(UserError):  # A broken driver must not stop a run that needs no GPU.
+        gpus = project.launcher.count_gpus(project.home) if keys else 0
+    return describe_gpu_use(project.recipe, keys, gpus)
 
 
 def _keep_matching_terms(recipe: Recipe, selection: str | None) -> str | None:

@@ -71,7 +71,7 @@ class Project:
         # Validate the recipe now, unless its overrides may depend on an image size, which takes time to
         # choose.
         if self._recipe and not start_draft(self.home, self._recipe, self._overrides).fit_section.pixels:
-            draft_with_fit(self.home, self._recipe, self._overrides)
+            draft_with_fit(self.home, self._recipe, self._overrides, has_gpu=False)
 
     def __repr__(self) -> str:
         return f"nextscale.Project({self._recipe!r}, home={self.home!r})"

@@ -9,6 +9,7 @@ import json
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -55,7 +56,7 @@ def plan(
         typer.Option(
             min=0,
             help="Number of GPUs to plan for. Default: as many as the recipe needs or this machine has, "
-            "whichever is more.",
+            "whichever is more. For a cluster, as many as the recipe was fitted to.",
         ),
     ] = None,
     cpus: Annotated[
@@ -97,8 +98,8 @@ def plan(
     To plan for data that you do not have yet, use the recipe's `expected` section. If a shipped recipe is
     given no image folder, 100,000 images are assumed.
 
-    With `--card` or `--gpus`, the recipes `photos` and `folder` get the resolution, model and steps that a
-    run on that hardware would choose.
+    With `--card` or `--gpus`, a recipe with a fit gets the resolution, model, steps and workers that a run on
+    that hardware would choose.
 
     With `variants` or `seeds`, the first table covers the first run, and a second table shows the extra cost
     of each further run.
@@ -118,7 +119,8 @@ def plan(
     if named and gpus == 0:
         raise UserError("cannot be combined with --gpus 0", "--card", "Leave one of them out")
     has_gpu = None if named is None and gpus is None else gpus != 0
-    workspace, guesses = _draft_workspace(home, recipe, settings or [], fit, has_gpu)
+    workspace, guesses = _draft_workspace(home, recipe, settings or [], fit, has_gpu, gpus)
+    gpus = _count_fitted_gpus(workspace) if gpus is None else gpus
     with Console(stderr=True).status("listing the sources and timing the networks"):
         from nextscale.jobs.estimate.hours import Cluster, assume_tflops, estimate
         from nextscale.jobs.estimate.rates import RATES, Rates
@@ -162,24 +164,33 @@ def plan(
 
 
 def _draft_workspace(
-    home: str | None, recipe: str | None, settings: list[str], fit: str | None, has_gpu: bool | None = None
+    home: str | None,
+    recipe: str | None,
+    settings: list[str],
+    fit: str | None,
+    has_gpu: bool | None = None,
+    gpus: int | None = None,
 ) -> tuple[Workspace, list[str]]:
     """Return the workspace to plan, and a list of warnings.
 
     If a shipped recipe is given no images, the workspace assumes `ASSUMED_IMAGES`, and a warning says so.
-    `has_gpu` is whether the planned machine has a GPU, or None to plan for this machine.
+    `has_gpu` is whether the planned machine has a GPU, or None to plan for the machines that will run the
+    recipe. `gpus` is the number of its GPUs.
     """
     from nextscale.pipelines.workspace.drafting import start_draft
     from nextscale.pipelines.workspace.fit import draft_with_fit
 
-    workspace, warnings = draft_with_fit(home, recipe, settings, fit, has_gpu=has_gpu, explains=True), []
+    read = partial(draft_with_fit, home, recipe, asked=fit, has_gpu=has_gpu, gpus=gpus, explains=True)
+    workspace, warnings = read(settings), []
     if folder := _missing_example_folder(recipe, workspace.recipe):
         settings = [*settings, f"expected.t2i.count={ASSUMED_IMAGES}"]
-        workspace = draft_with_fit(home, recipe, settings, fit, has_gpu=has_gpu, explains=True)
+        workspace = read(settings)
         warnings.append(
             f"there is no {folder}, so this is an estimate for {ASSUMED_IMAGES:,} images. "
             "For yours: --set sources.t2i.uri=FOLDER, or --set expected.t2i.count=NUMBER"
         )
+    if workspace.fit_problem:
+        warnings.append(f"{workspace.fit_problem}. To plan without the cluster, add --gpus NUMBER")
     if has_gpu and workspace.recipe.device == "cpu":
         warnings.append("the recipe sets device: cpu, so no training uses the GPU. Add --set device=auto")
     elif (
@@ -193,6 +204,11 @@ def _draft_workspace(
             "To plan the size and steps that suit this hardware, add --fit auto"
         )
     return workspace, warnings
+
+
+def _count_fitted_gpus(workspace: Workspace) -> int | None:
+    """Return the number of GPUs of the cluster that a recipe was fitted to, or None if there are none."""
+    return (workspace.fit.gpus or None) if workspace.fit and workspace.recipe.runs_on_cluster else None
 
 
 def _missing_example_folder(name: str | None, recipe: Recipe) -> str | None:

@@ -66,9 +66,16 @@ evaluation:
   prompts: captions     # a sample of your captions
   samples_per_prompt: 4
 
-fit:                    # adapts the values above to the model and the sources: docs/recipes.md
+fit:                    # adapts the values above to the model, the sources and the GPUs: docs/recipes.md
   recommendations: true # the model's finetune.json, if it has one
   pad: true             # pad images with a plain background, instead of cropping them
+  rules:
+    gpu:                # one worker for each GPU, among which the fit splits the batch
+      when: {device: cuda}
+      values: {tokens.device: cuda, stages.finetune.workers: $gpus}
+    remote_gpus:        # `auto` would not start a cluster's GPU nodes, or would evaluate on its head node's CPU
+      when: {remote_gpus: true}
+      values: {device: cuda}
   sources:              # you chose this data too, so less is rejected than by the defaults for web data
     edit:
       beside_images: true   # the other families join only if there are no captioned images

@@ -11,8 +11,8 @@
 # For photographs, photos.yaml gives far better images.
 #
 # The sections above `fit` are the paper's pipeline at 256 pixels, which is slow on a CPU. `fit` adapts them to your
-# images and your machine: on a CPU, it chooses 64 pixels and a training of minutes. `--fit off` skips it, and so
-# does a cluster. See docs/recipes.md.
+# images and your machine or cluster: on a CPU, it chooses 64 pixels and a training of minutes, and with GPUs, it uses
+# all of them. `--fit off` skips it. See docs/recipes.md.
 
 format: 3        # selects the defaults; keep this line in a copy, so that later releases use the same ones
 name: folder
@@ -258,10 +258,22 @@ fit:
       when: {pixels: *any}
       assumes: [model.pretrained, stages.pretrain_256.start_from, stages.alignment.min_workers]
       values: {stages.alignment.steps: 1, stages.alignment.workers: 1}
-    workers:            # a step on a few small images is too short to split between processes
+    workers:            # on a CPU, a step on a few small images is too short to split between processes
       when: {pixels: [32, 64]}
       assumes: [model.pretrained, stages.pretrain_256.workers, stages.pretrain_256.min_workers]
       values: {stages.pretrain_256.workers: 1, stages.pretrain_256.packs_per_step: 1, stages.pretrain_256.threads: $threads}
+    gpu:                # one worker for each GPU, among which the fit splits each batch
+      when: {device: cuda}
+      values:
+        tokens.device: cuda
+        tokenizer.workers: $gpus
+        stages.alignment.workers: $gpus
+        stages.pretrain_256.workers: $gpus
+        stages.alignment.packing.min_balance: 0      # a small folder cannot fill many packs equally
+        stages.pretrain_256.packing.min_balance: 0
+    remote_gpus:        # `auto` would not start a cluster's GPU nodes, or would evaluate on its head node's CPU
+      when: {remote_gpus: true}
+      values: {device: cuda}
     held_out:           # distances from real images need a few dozen that were not trained on
       when: {pixels: *any}
       values: {stages.alignment.packing.held_out: 0.12, stages.pretrain_256.packing.held_out: 0.12}

@@ -6,7 +6,7 @@
 # No tokenizer is trained: a published autoencoder gets a multi-scale codebook. See docs/photos.md; demo.yaml
 # explains each section.
 #
-# The section `fit` at the end adapts the other values to your machine and photos: see docs/recipes.md.
+# The section `fit` at the end adapts the other values to your photos, and to your machine or cluster: see docs/recipes.md.
 
 format: 3
 name: photos
@@ -53,7 +53,7 @@ stages:
   pretrain:
     level: photo
     mixture: {t2i: 0.87, understanding: 0.13}
-    steps: 3000           # on a cluster; the fit sets the steps on a single machine
+    steps: 3000           # on a cluster of CPUs; elsewhere the fit sets the steps
     packs_per_step: 1
     workers: 1
     optimizer: muon
@@ -82,9 +82,12 @@ fit:
         levels.photo.schedule: [1, 2, 3, 4, 6, 8, 16, 32]
         curation.t2i.filters.min_side: 128
         curation.t2i.main_subject.min_side: 224
-    gpu:
+    gpu:                # one worker for each GPU, among which the fit splits the batch
       when: {device: cuda}
-      values: {tokens.device: cuda}
+      values: {tokens.device: cuda, stages.pretrain.workers: $gpus}
+    remote_gpus:        # `auto` would not start a cluster's GPU nodes, or would evaluate on its head node's CPU
+      when: {remote_gpus: true}
+      values: {device: cuda}
     transformer:
       when: {device: cuda}
       assumes: [model.pretrained]   # the rule is left out if you change this key
@@ -96,7 +99,7 @@ fit:
         stages.pretrain.checkpoint_every: 1000
         stages.pretrain.packing.max_tokens: 32768
     cpu:                # two cores take about half an hour for these photos and steps
-      when: {device: cpu}
+      when: {device: cpu, cluster: false}
       values:
         curation.t2i.main_subject.max_images: 400   # the most typical ones
         stages.pretrain.steps: 1400
@@ -105,12 +108,12 @@ fit:
       assumes: [stages.pretrain.workers]
       values: {stages.pretrain.threads: $threads}
     many_photos:
-      when: {device: cpu, min_images: 201}
+      when: {device: cpu, cluster: false, min_images: 201}
       values:
         tokens.views.flip: false                # a mirror image takes as long to encode as another photo
         stages.pretrain.packing.held_out: 0.1   # the Fréchet distance, precision and recall need 32 photos
     shortlist:          # look at all photos coarsely, and in full only at three times as many as are kept
-      when: {device: cpu, min_images: 2000}
+      when: {device: cpu, cluster: false, min_images: 2000}
       values: {curation.t2i.main_subject.shortlist: 3}
     bf16:               # only with instructions for it: emulated bf16 is slower than fp32
       when: {cpu_bf16: true}

@@ -7,8 +7,8 @@
 # Any subset of these sources will do, and so will `sources.understanding` and `sources.text`. See
 # docs/tutorials/unified.md; demo.yaml explains each section.
 #
-# The values here suit a cluster. The section `fit` at the end adapts them to a single machine, and sets the
-# mixture from the sources: see docs/recipes.md.
+# The values here suit a cluster of CPUs. The section `fit` at the end adapts them to GPUs or to a single CPU
+# machine, and sets the mixture from the sources: see docs/recipes.md.
 
 format: 3
 name: unified
@@ -160,6 +160,12 @@ fit:
     gpu:
       when: {device: cuda}
       values: {tokens.device: cuda, metrics.samples: 100, reinforcement.compare.samples: 256, family_evaluation.examples: 32}
+    workers:           # one for each GPU, among which the fit splits each batch
+      when: {device: cuda}
+      values: {stages.pretrain_small.workers: $gpus, stages.pretrain_large.workers: $gpus, reinforcement.workers: $gpus}
+    remote_gpus:       # `auto` would not start a cluster's GPU nodes, or would evaluate on its head node's CPU
+      when: {remote_gpus: true}
+      values: {device: cuda}
     transformer:
       when: {device: cuda}
       assumes: [model.pretrained]   # the rule is left out if you change this key
@@ -175,7 +181,7 @@ fit:
         stages.pretrain_large.checkpoint_every: 1000
         stages.pretrain_large.packing.max_tokens: 16384
     cpu:               # two cores take under an hour for a few hundred records of each family
-      when: {device: cpu}
+      when: {device: cpu, cluster: false}
       values:
         curation.t2i.main_subject.max_images: 400   # the most typical ones
         curation.t2i.captions.max_asked: 32
@@ -191,7 +197,7 @@ fit:
       assumes: [reinforcement.workers]
       values: {reinforcement.threads: $threads}
     shortlist:         # look at all photos coarsely, and in full only at three times as many as are kept
-      when: {device: cpu, min_images: 2000}
+      when: {device: cpu, cluster: false, min_images: 2000}
       values: {curation.t2i.main_subject.shortlist: 3}
     bf16:              # only with instructions for it: emulated bf16 is slower than fp32
       when: {cpu_bf16: true}

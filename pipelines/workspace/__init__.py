@@ -10,7 +10,7 @@ The package uses these terms:
   copy of the latest recipe.
 - A *recipe* is the YAML config file of a project. A *shipped* recipe or model comes with the package.
 - A *layer* is one source of a recipe's values: its file, the base model, the fit, or the user's settings.
-- A *fit* is the layer that adapts a recipe to the user's images and machine, as its section `fit` asks.
+- A *fit* is the layer that adapts a recipe to the user's images and machines, as its section `fit` asks.
 - An *experiment* is a run whose settings the home does not store, unless the user *adopts* them.
 - A *variant* is an ablation: a named set of overrides in a recipe. The *baseline* is the recipe without them,
   and a *run* is the baseline or a variant with one seed (`variants.py`).

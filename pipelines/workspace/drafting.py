@@ -58,7 +58,7 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
         UserError: the recipe cannot be read or is invalid.
     """
     started = start_draft(home, recipe, overrides or ())
-    if started.is_named and started.fit_section.pixels:
+    if started.is_named and started.fit_section.has_choices:
         # A later run with the fit would otherwise train again.
         unfitted = {started.fit_key: Fit(pixels=None, reason="this home began without a fit")}
         started = started.with_known(fits=unfitted | started.known.fits)
@@ -137,7 +137,10 @@ def finish_draft(started: Draft) -> Workspace:
     """
     finished, recipe = keep_earlier_defaults(started, started.resolve(warns=True))
     trust_named_plugins(finished, recipe)
-    return Workspace(finished.home, recipe, finished.layers.fit, layers=_record_layers(finished, recipe))
+    layers = _record_layers(finished, recipe)
+    return Workspace(
+        finished.home, recipe, finished.layers.fit, layers=layers, fit_problem=started.fit_problem
+    )
 
 
 def _start_from_file(home: str, recipe: str, stored: Workspace | None, known: HomeLayers) -> Draft:

@@ -1,6 +1,6 @@
 """Read a recipe as a run does: with the layers that its `fit` section asks for.
 
-The *fit* adapts a recipe to the home's images, machine and base model. Its image size and rules are chosen
+The *fit* adapts a recipe to the home's images, machines and base model. Its image size and rules are chosen
 once and stored in the home, so new images, another machine or a later release do not change them.
 """
 
@@ -10,6 +10,7 @@ import math
 from collections.abc import Sequence
 from dataclasses import replace
 
+from nextscale.assets.home.history.fit import Fit
 from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.precision import advise_fp32, cpu_has_bf16
@@ -34,16 +35,21 @@ def draft_with_fit(
     has_gpu: bool | None = None,
     unset: Sequence[str] = (),
     explains: bool = False,
+    gpus: int | None = None,
 ) -> Workspace:
     """Load a recipe with all its layers. As with `draft`, the recipe is not stored.
 
     The home's stored fit is used, and a new home gets a new fit. `start_draft` describes the other arguments.
+    If a new fit is for a cluster that cannot be inspected, the workspace has a `fit_problem`, and refuses to
+    store its recipe.
 
     Args:
         asked: the value of `--fit`. If it is given, a new fit replaces the stored one.
         downloads: whether a model that a rule needs may be downloaded to check that it is available.
-        has_gpu: whether a new fit is for a machine with a GPU. By default, it is for this machine.
+        has_gpu: whether a new fit is for a machine with a GPU. By default, it is for the machines that
+            will run the recipe.
         explains: whether to fill in the workspace's `notes`, which resolves the recipe once per override.
+        gpus: the number of GPUs that a new fit is for, together with `has_gpu`.
 
     Raises:
         UserError: the recipe is invalid, or `--fit` conflicts with the recipe or with a setting.
@@ -51,7 +57,7 @@ def draft_with_fit(
     if recipe is None and not (overrides or asked or unset):
         return _reopen(resume(home))
     started = start_draft(home, recipe, overrides or (), unset)
-    fitted = apply_fit(started, asked, downloads, has_gpu)
+    fitted = apply_fit(started, asked, downloads, has_gpu, gpus)
     workspace = finish_draft(fitted)
     is_new = fitted.is_named or asked or fitted.layers.fit != started.layers.fit
     note = describe_fit(fitted, workspace.recipe) if is_new else ""
@@ -62,21 +68,25 @@ def draft_with_fit(
 
 
 def apply_fit(
-    draft: Draft, asked: str | None = None, downloads: bool = False, has_gpu: bool | None = None
+    draft: Draft,
+    asked: str | None = None,
+    downloads: bool = False,
+    has_gpu: bool | None = None,
+    gpus: int | None = None,
 ) -> Draft:
     """Add the layers of the fit and the base model to a draft. `draft_with_fit` describes the arguments."""
-    if asked and not draft.fit_section.pixels:
+    section = draft.fit_section
+    if asked and not (section.pixels or (section.rules and asked in ("auto", "off"))):
         what = "only a recipe with `fit.pixels` can be fitted to an image size"
         raise UserError(what, "--fit", "Leave it out, or add --recipe photos or --recipe folder")
     draft = adapt_to_sources_and_model(draft)
-    if not draft.fit_section.pixels:
+    if not section.has_choices:
         return keep_earlier_reading(draft.with_layers(fit=None))
     if asked or draft.is_named or draft.fit_key != _find_stored_key(draft):
         fit = None if asked else draft.known.fits.get(draft.fit_key)
-        fit = fit or choose_fit(draft, asked or "auto", downloads, has_gpu)
-        draft = draft.with_layers(fit=fit).with_known(fits=draft.known.fits | {draft.fit_key: fit})
+        draft = draft.with_fit(fit) if fit else choose_fit(draft, asked or "auto", downloads, has_gpu, gpus)
         _require_stages(draft)
-    if not asked and draft.stored and draft.stored.recipe.sources.video is None:
+    if not (asked or draft.fit_problem) and draft.stored and draft.stored.recipe.sources.video is None:
         draft = add_rules_for_videos(draft)
     if asked not in (None, "off") and (key := draft.find_changed(draft.fit_section.assumes)):
         raise UserError(f"cannot be combined with {key}", "--fit", f"Leave one out, or add --unset {key}")
@@ -84,12 +94,16 @@ def apply_fit(
 
 
 def describe_fit(draft: Draft, recipe: Recipe) -> str:
-    """Return the message that says which image size a recipe was fitted to and why, or "" if it has none."""
+    """Return the message that says what a recipe was fitted to and why, or "" if it has no fit."""
+    if draft.fit_problem:
+        return "fit: provisional, because the cluster's machines are not known. A run would not start"
     fit, section = draft.layers.fit, draft.fit_section
     if fit is None:
         return ""
     if fit.parts and (key := draft.find_changed(section.assumes)):
         return f"fit: off, since you set {key}, from which its values are derived"
+    if not section.pixels:
+        return f"fit: {fit.reason}. To change it: --fit auto or off{_describe_growth(draft, fit)}"
     sides = {math.isqrt(level.pixels) for level in recipe.levels.values()}
     # With several aspect ratios, the largest image has a little more than the square's pixels.
     is_kept = fit.pixels is None or any(fit.pixels <= side < 1.2 * fit.pixels for side in sides)
@@ -98,6 +112,7 @@ def describe_fit(draft: Draft, recipe: Recipe) -> str:
     note = (
         f"fit: {size}; {fit.reason}. To change it: --fit {', '.join(map(str, section.pixels))}, auto or off"
     )
+    note += _describe_growth(draft, fit)
     fitted = {key for values in fit.parts.values() for key in values}
     if keys := [key for key in recipe.list_bf16_keys() if key in fitted and cpu_has_bf16()]:
         note += f"\nfit: bf16, since the CPU has instructions for it. To change it: {advise_fp32(keys)}"
@@ -112,6 +127,22 @@ def describe_fit(draft: Draft, recipe: Recipe) -> str:
     if recipe.tokenizer.is_frozen:
         return note
     return f"{note}\nfor photographs, --recipe photos gives far better images"
+
+
+def _describe_growth(draft: Draft, fit: Fit) -> str:
+    """Return a further line of the fit's message if batches had to grow for the GPUs, and otherwise ""."""
+    applied = {key for name, values in fit.parts.items() if name not in draft.left_out for key in values}
+    grown = [
+        f"{key.rpartition('.')[0]} {factor:.3g}x"
+        for key, factor in fit.growth.items()
+        if key in applied and not draft.find_changed([key])
+    ]
+    if not grown:
+        return ""
+    return (
+        f"\nfit: to give every worker the same work, batches are larger than on one GPU: {', '.join(grown)}. "
+        "The steps and learning rates are the same, so a training sees more data"
+    )
 
 
 def _find_stored_key(draft: Draft) -> str:

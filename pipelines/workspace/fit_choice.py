@@ -1,34 +1,39 @@
-"""Choose a new fit: measure the images and the machine, and select the rules of the recipe that apply."""
+"""Choose a new fit: measure the images, and select the recipe's rules that suit them and the machines."""
 
 from __future__ import annotations
 
-import os
-import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import cache
 from typing import Any
 
 from nextscale.assets.home.history.fit import Fit
 from nextscale.infra.errors import UserError
-from nextscale.infra.gpu_presence import may_have_gpu
-from nextscale.infra.precision import cpu_has_bf16
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.fit_section import THREADS, FitConditions, FitRule, FitSection
+from nextscale.jobs.recipe.batch_split import split_batch
+from nextscale.jobs.recipe.fit_section import GPUS, THREADS, FitConditions, FitRule, FitSection
+from nextscale.jobs.recipe.merge import flatten
+from nextscale.pipelines.workspace.fit_machines import Machines, find_machines, find_raft_url, lacks_raft
 from nextscale.pipelines.workspace.recipe_draft import Draft
 
 _MAX_TOO_SMALL_FRACTION = 0.2
 """The largest fraction of the images that may be too small for the chosen size."""
 _MAX_THREADS = 4
 """The maximum number of threads per training. Networks of this size gain little from more."""
+_MIN_REPORTED_GROWTH = 1.01
+"""The factor from which a batch counts as grown. Less comes from rounding the length of its packs."""
 
 
-def choose_fit(draft: Draft, asked: str, downloads: bool, has_gpu: bool | None) -> Fit:
-    """Choose the image size, and select the rules of a draft's `fit` section whose conditions hold.
+def choose_fit(
+    draft: Draft, asked: str, downloads: bool, has_gpu: bool | None, gpus: int | None = None
+) -> Draft:
+    """Choose the image size and the rules whose conditions hold, and return the draft with this fit.
+
+    If a cluster cannot be inspected, the fit has only the rules that hold on any cluster, and the draft's
+    `fit_problem` says why. `draft_with_fit` describes the other arguments.
 
     Args:
         asked: the value of `--fit`: `auto`, `off`, or a size in pixels.
-        downloads: whether a model that a rule needs may be downloaded to check that it is available.
-        has_gpu: whether the machine has a GPU, or None to find out.
 
     Raises:
         UserError: `asked` is not one of these values, or the recipe is invalid.
@@ -37,40 +42,38 @@ def choose_fit(draft: Draft, asked: str, downloads: bool, has_gpu: bool | None) 
     if asked not in (known := ["auto", "off", *map(str, section.pixels)]):
         raise UserError(f"no such value: {asked!r}", "--fit", f"Use one of {', '.join(known)}")
     if asked == "off":
-        return Fit(pixels=None, reason="you asked for the recipe as it is written")
+        return draft.with_fit(Fit(pixels=None, reason="you asked for the recipe as it is written"))
     recipe = _resolve_provisionally(draft)
-    pixels, device, reason = None, None, "the machines of a cluster are not known here"
-    if asked != "auto" or recipe.launcher == "in_process":
-        is_gpu = has_gpu if has_gpu is not None and recipe.device == "auto" else uses_gpu(recipe)
-        device = "cuda" if is_gpu else "cpu"
-        pixels, reason = (
-            _size(recipe, section, is_gpu) if asked == "auto" else (int(asked), "you asked for it")
-        )
+    machines = find_machines(recipe, has_gpu, gpus)
+    pixels, reason = _size(recipe, section, machines) if asked == "auto" else (int(asked), "you asked for it")
     count, parts = cache(lambda: count_images(recipe)), {}
-    has_bf16 = device == "cpu" and not recipe.runs_on_cluster and cpu_has_bf16()
     for name, rule in section.rules.items():
         when = rule.when
-        if not _suits_machine(when, pixels, device, has_bf16):
+        if not _suits_machines(when, pixels, machines):
             continue
         if when.min_images and count() < when.min_images:
             continue
-        if when.raft_unavailable and not _lacks_raft(recipe):
+        if when.raft_unavailable and not lacks_raft(recipe, machines):
             continue
         if when.model and not _is_available(when.model, downloads):
             reason += f"; {when.model} cannot be downloaded, so the rule `{name}` is left out"
-        else:
-            parts[name] = _fill_in_threads(rule)
-    return Fit(pixels=pixels, reason=reason, parts=parts)
+        elif (values := _fill_in_threads(rule, machines)) or not rule.values:
+            parts[name] = values
+    fit = _fill_in_gpus(draft, Fit(pixels=pixels, reason=reason, parts=parts, gpus=machines.gpus))
+    return replace(draft.with_fit(fit), fit_problem=machines.problem)
 
 
 def add_rules_for_videos(draft: Draft) -> Draft:
     """Add the rules on RAFT's weights to a stored fit, which could not test them before there were videos."""
     fit, rules = draft.layers.fit, draft.fit_section.rules
-    own = {name: _fill_in_threads(rule) for name, rule in rules.items() if rule.when.raft_unavailable}
-    if not (own and fit and fit.pixels and _lacks_raft(draft.resolve())):
+    own = {name: rule for name, rule in rules.items() if rule.when.raft_unavailable}
+    if not (own and fit and fit.pixels and find_raft_url(recipe := draft.resolve())):
         return draft
-    fit = fit.model_copy(update={"parts": fit.parts | own})
-    return draft.with_layers(fit=fit).with_known(fits=draft.known.fits | {draft.fit_key: fit})
+    machines = find_machines(recipe)
+    if not lacks_raft(recipe, machines):
+        return replace(draft, fit_problem=machines.problem)
+    parts = {name: _fill_in_threads(rule, machines) for name, rule in own.items()}
+    return draft.with_fit(_fill_in_gpus(draft, fit.model_copy(update={"parts": fit.parts | parts})))
 
 
 def _resolve_provisionally(draft: Draft) -> Recipe:
@@ -78,6 +81,7 @@ def _resolve_provisionally(draft: Draft) -> Recipe:
 
     A setting may be valid only together with the fit's values, so each size is tried if it fails without.
     """
+    draft, cpu = _drop_min_workers(draft), Machines("cpu")
     try:
         return draft.with_layers(fit=None).resolve()
     except UserError as error:
@@ -85,7 +89,7 @@ def _resolve_provisionally(draft: Draft) -> Recipe:
     rules = draft.fit_section.rules.items()
     for pixels in draft.fit_section.pixels:
         parts = {
-            name: _fill_in_threads(one) for name, one in rules if _suits_machine(one.when, pixels, "cpu")
+            name: _fill_in_threads(one, cpu) for name, one in rules if _suits_machines(one.when, pixels, cpu)
         }
         try:
             return draft.with_layers(fit=Fit(pixels=pixels, reason="", parts=parts)).resolve()
@@ -94,21 +98,66 @@ def _resolve_provisionally(draft: Draft) -> Recipe:
     raise failure
 
 
-def _suits_machine(
-    when: FitConditions, pixels: int | None, device: str | None, has_bf16: bool = False
-) -> bool:
-    suits_size = when.pixels is None or pixels in when.pixels
-    return suits_size and when.device in (None, device) and (has_bf16 or not when.cpu_bf16)
+def _drop_min_workers(draft: Draft) -> Draft:
+    """Return a draft without the user's `min_workers`, which may be valid only with the fit's workers."""
+    earlier, new = (
+        [one for one in settings if not one.key.endswith(".min_workers")]
+        for settings in (draft.layers.settings, draft.given)
+    )
+    return replace(draft.with_layers(settings=earlier), given=new)
 
 
-def _fill_in_threads(rule: FitRule) -> dict[str, Any]:
-    return {key: min(cores(), _MAX_THREADS) if one == THREADS else one for key, one in rule.values.items()}
+def _suits_machines(when: FitConditions, pixels: int | None, machines: Machines) -> bool:
+    return (
+        (when.pixels is None or pixels in when.pixels)
+        and when.device in (None, machines.device)
+        and when.cluster in (None, machines.is_cluster)
+        and (machines.has_remote_gpus or not when.remote_gpus)
+        and (machines.has_bf16 or not when.cpu_bf16)
+    )
 
 
-def _size(recipe: Recipe, section: FitSection, has_gpu: bool) -> tuple[int, str]:
-    """Return the largest image size that suits the machine and most of the images, and the reason for it."""
+def _fill_in_threads(rule: FitRule, machines: Machines) -> dict[str, Any]:
+    """Return a rule's values with a number for `$threads`. If no GPU is known, `$gpus` is left out."""
+    threads = min(machines.cores, _MAX_THREADS)
+    values = {key: one for key, one in rule.values.items() if machines.gpus or one != GPUS}
+    return {key: threads if one == THREADS else one for key, one in values.items()}
+
+
+def _fill_in_gpus(draft: Draft, fit: Fit) -> Fit:
+    """Replace `$gpus` in a fit, and split the batch of each training whose workers it sets.
+
+    The batches that are split are those of the recipe with the rest of the fit and the user's settings.
+    """
+    places = [(name, key) for name, part in fit.parts.items() for key, one in part.items() if one == GPUS]
+    if not places:
+        return fit
+    parts = {name: {key: one for key, one in part.items() if one != GPUS} for name, part in fit.parts.items()}
+    unsplit = _drop_min_workers(draft).with_layers(fit=fit.model_copy(update={"parts": parts}))
+    try:
+        recipe = unsplit.resolve()
+    except UserError:  # Resolving the finished draft reports the problem, if it remains.
+        recipe = None
+    own = {key for one in (*draft.layers.settings, *draft.given) for key, _ in flatten(one.value, one.key)}
+    growth = dict(fit.growth)
+    for name, key in places:
+        training = key.removesuffix(".workers")
+        split = recipe and training != key and split_batch(recipe, training, fit.gpus, own.__contains__)
+        parts[name] = parts[name] | (split.values if split else {key: fit.gpus})
+        if split and split.growth >= _MIN_REPORTED_GROWTH:
+            growth[split.batch_key] = split.growth
+    return fit.model_copy(update={"parts": parts, "growth": growth})
+
+
+def _size(recipe: Recipe, section: FitSection, machines: Machines) -> tuple[int | None, str]:
+    """Return the largest image size that suits the machines and most of the images, and the reason for it."""
+    if machines.device is None:
+        return None, "the machines of the cluster are not known"
+    has_gpu = machines.device == "cuda"
+    if not section.pixels:
+        return None, _describe_gpus(machines) if has_gpu else "the trainings run on CPUs"
     on_a_cpu = section.max_cpu_pixels or max(section.pixels)
-    machine = "there is a GPU" if has_gpu else f"a CPU is fast enough only up to {on_a_cpu} pixels"
+    machine = _describe_gpus(machines) if has_gpu else f"a CPU is fast enough only up to {on_a_cpu} pixels"
     sizes = sorted(size for size in section.pixels if has_gpu or size <= on_a_cpu)
     if not (sides := _sides(recipe)):
         return sizes[-1], machine + ", and the sizes of the images are not known yet" * bool(
@@ -121,17 +170,15 @@ def _size(recipe: Recipe, section: FitSection, has_gpu: bool) -> tuple[int, str]
     return size, f"{machine}, and {images}{larger}"
 
 
-def uses_gpu(recipe: Recipe) -> bool:
-    """Return whether the recipe's trainings will run on a GPU of this machine."""
-    return recipe.device == "cuda" or (recipe.device == "auto" and _has_gpu())
-
-
-def _has_gpu() -> bool:
-    if "torch" not in sys.modules and not may_have_gpu():  # A run that only curates never needs torch.
-        return False
-    import torch
-
-    return torch.cuda.is_available()
+def _describe_gpus(machines: Machines) -> str:
+    if not machines.gpus:
+        return "device is cuda"
+    count = "a GPU" if machines.gpus == 1 else f"{machines.gpus:,} GPUs"
+    return (
+        f"the cluster has {count}"
+        if machines.is_cluster
+        else f"there {'is' if machines.gpus == 1 else 'are'} {count}"
+    )
 
 
 def _sides(recipe: Recipe) -> Sequence[int]:
@@ -169,18 +216,3 @@ def _is_available(model: str, weights: bool) -> bool:
     except UnavailableError:
         return False
     return True
-
-
-def _lacks_raft(recipe: Recipe) -> bool:
-    """Return whether a recipe's videos need RAFT's published weights, and this machine cannot get them."""
-    flow = recipe.curation.video.flow
-    if recipe.runs_on_cluster or recipe.sources.video is None or flow.kind != "raft" or flow.weights:
-        return False
-    from nextscale.jobs.curate.video.raft_weights import has_published_weights
-
-    return not has_published_weights(flow)
-
-
-def cores() -> int:
-    """Return the number of CPU cores that this process may use."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1

@@ -71,6 +71,8 @@ class Workspace:
     """The layers to store with the recipe, or None to leave the home's layers as they are."""
     notes: tuple[str, ...] = ()
     """Messages for the user about settings that change other values, or that have no effect."""
+    fit_problem: UserError | None = field(default=None, compare=False, repr=False)
+    """The reason why the cluster that the recipe was fitted for is unknown, or None if the fit is final."""
 
     def __post_init__(self) -> None:
         # The corrections decide which assets there are, so every reader of the recipe needs them.
@@ -206,12 +208,18 @@ class Workspace:
             (path for path in (nearest_existing(folder), *files) if not os.access(path, os.W_OK)), None
         )
 
+    def require_final_fit(self) -> None:
+        """Raise a `UserError` if the recipe was fitted for an unknown cluster, and so can only be shown."""
+        if self.fit_problem:
+            raise self.fit_problem
+
     def keep_recipe(self) -> None:
         """Store the recipe in the home: `up`, `status` and `generate` use it from now on.
 
         Raises:
-            UserError: the home is not writable.
+            UserError: the home is not writable, or the recipe was fitted for an unknown cluster.
         """
+        self.require_final_fit()
         self.remember_outputs()
         if self.layers is None:
             self._trust_what_was_added()

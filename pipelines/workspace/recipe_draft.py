@@ -14,8 +14,10 @@ from typing import Any
 
 from pydantic import BaseModel
 
+from nextscale.assets.home.history.fit import Fit
 from nextscale.assets.home.history.layers import HomeLayers, Layers
 from nextscale.infra import yaml_model
+from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import digest
 from nextscale.jobs.models.finetune_defaults import FILE as FINETUNE_FILE
 from nextscale.jobs.recipe import Recipe
@@ -66,6 +68,8 @@ class Draft:
     """Whether the command names the recipe, so that the draft starts from its file."""
     is_own_file: bool = False
     """Whether the recipe is a file of the user that this command has read."""
+    fit_problem: UserError | None = None
+    """The reason why the fit's cluster is unknown. A draft with this problem can be shown, but not stored."""
 
     def with_layers(self, **changes: Any) -> Draft:
         """Return the draft with some fields of its `layers` replaced."""
@@ -74,6 +78,12 @@ class Draft:
     def with_known(self, **changes: Any) -> Draft:
         """Return the draft with some fields of `known` replaced."""
         return replace(self, known=self.known.model_copy(update=changes))
+
+    def with_fit(self, fit: Fit) -> Draft:
+        """Return the draft with a fit, which the home will keep for the recipe's `fit` section."""
+        # A recipe without image sizes is not called fitted if none of its rules holds.
+        layer = fit if self.fit_section.pixels or fit.parts else None
+        return self.with_layers(fit=layer).with_known(fits=self.known.fits | {self.fit_key: fit})
 
     @cached_property
     def written(self) -> Values:

@@ -56,7 +56,7 @@ def explain_recipe(
     draft = apply_fit(start_draft(home, recipe, overrides, unset), asked)
     workspace = finish_draft(draft)
     notes = [*describe_fit(draft, workspace.recipe).splitlines(), *describe_settings(draft, workspace.recipe)]
-    notes += _describe_edition(draft)
+    notes += _describe_edition(draft) + [f"warning: {draft.fit_problem}"] * bool(draft.fit_problem)
     settings = draft.layers.with_settings(draft.given).settings
     return RecipeReport(workspace, list_values(draft, workspace.recipe, key), notes, settings)
 
@@ -84,8 +84,9 @@ def write_short_recipe(workspace: Workspace, path: Path) -> None:
     """Write `format_recipe_file` to a file.
 
     Raises:
-        UserError: the path exists with another content.
+        UserError: the path exists with another content, or the recipe was fitted for an unknown cluster.
     """
+    workspace.require_final_fit()
     data = format_recipe_file(workspace).encode()
     if path.exists() and not (path.is_file() and path.read_bytes() == data):
         raise UserError("exists already", str(path), "Choose another name, or remove it")

@@ -50,19 +50,18 @@ def estimate_seconds(workspace: Workspace, keys: Collection[str]) -> dict[str, f
     """
     import torch
 
-    from nextscale.infra.machines import local_gpus
+    from nextscale.infra.machines import count_cores, local_gpus
     from nextscale.jobs.estimate.gpu_cards import weakest_card
     from nextscale.jobs.estimate.hours import Cluster, assume_tflops, estimate
     from nextscale.jobs.estimate.rates import RATES, Rates
     from nextscale.jobs.fingerprints.pins import apply_pins
-    from nextscale.pipelines.workspace.fit_choice import cores
 
-    if workspace.recipe.launcher != "in_process":  # The cluster's size is not known here.
+    if workspace.recipe.runs_on_cluster:  # The cluster's size is not known here.
         return None
     rates = Rates.model_validate_json(RATES.read_text())
     try:
         gpus = local_gpus() if torch.cuda.device_count() else []
-        here = Cluster(cores(), len(gpus), assume_tflops(weakest_card(gpus) if gpus else None))
+        here = Cluster(count_cores(), len(gpus), assume_tflops(weakest_card(gpus) if gpus else None))
         works = recipe_work(apply_pins(workspace.home, workspace.recipe), rates, workspace.home)
         return {one.step.key: estimate(one, here, rates).seconds for one in works if one.step.key in keys}
     # The cause may be a source that this run does not read. The run reports its own problems.

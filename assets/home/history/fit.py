@@ -5,9 +5,10 @@ A home stores its fits with the other layers of its recipe (`layers.py`).
 
 from __future__ import annotations
 
+from operator import not_
 from typing import Any
 
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 
 
 class Fit(BaseModel):
@@ -18,3 +19,7 @@ class Fit(BaseModel):
     reason: str
     parts: dict[str, dict[str, Any]] = {}
     """The recipe values of each rule, by the rule's name and the dotted key."""
+    gpus: int = Field(default=0, exclude_if=not_)
+    """The number of GPUs for which the values were chosen, or 0 if there were none or it is unknown."""
+    growth: dict[str, float] = Field(default={}, exclude_if=not_)
+    """The factor by which each batch grew to give every GPU work, by the dotted key of its size."""

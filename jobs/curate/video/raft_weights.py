@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import re
-from http.client import HTTPException
 from pathlib import Path
-from urllib.request import Request, urlopen
 
-import torch
-from huggingface_hub import is_offline_mode
 from safetensors import SafetensorError
 from safetensors.torch import load_file
 from torchvision.models import optical_flow
@@ -19,8 +15,6 @@ from nextscale.jobs.models.state_dicts import StateDict, load_weights
 from nextscale.model.git_lfs import explain_lfs_pointers
 
 SETTING = "curation.video.flow.weights"
-
-_PROBE_SECONDS = 10
 
 _RENAMES = (
     (r"^fnet\.", "feature_encoder."),
@@ -64,24 +58,8 @@ def load_raft(method: RaftFlow) -> optical_flow.RAFT:
     return model.eval()
 
 
-def has_published_weights(method: RaftFlow) -> bool:
-    """Return whether torchvision's weights are in torch's cache, or their server offers them.
-
-    Nothing is downloaded. With `HF_HUB_OFFLINE`, only the cache counts.
-    """
-    url = _published_url(method)
-    if Path(torch.hub.get_dir(), "checkpoints", url.rpartition("/")[2]).is_file():
-        return True
-    if is_offline_mode():
-        return False
-    try:
-        with urlopen(Request(url, method="HEAD"), timeout=_PROBE_SECONDS):
-            return True
-    except (OSError, HTTPException):
-        return False
-
-
-def _published_url(method: RaftFlow) -> str:
+def find_published_url(method: RaftFlow) -> str:
+    """Return the URL of the weights that torchvision publishes for a size of RAFT."""
     # Avoid `DEFAULT`, which could refer to other weights in another version of torchvision.
     small, large = optical_flow.Raft_Small_Weights.C_T_V2, optical_flow.Raft_Large_Weights.C_T_SKHT_V2
     return str((small if method.model == "small" else large).url)
@@ -99,7 +77,7 @@ def _read_weights(method: RaftFlow) -> StateDict:
     """Load RAFT's state dict from a local file, or download the weights that torchvision publishes."""
     fix = f"Set {SETTING} to a file with the weights of raft_{method.model}, or use `kind: dis`"
     if method.weights is None or Path(method.weights).suffix != ".safetensors":
-        return load_weights(method.weights, _published_url(method), SETTING, fix)
+        return load_weights(method.weights, find_published_url(method), SETTING, fix)
     try:
         with explain_lfs_pointers(method.weights):
             return load_file(method.weights)

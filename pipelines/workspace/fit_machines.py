@@ -1,0 +1,117 @@
+"""Find the GPUs and cores of the machines that will run a recipe: this machine, or the nodes of a cluster."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import dataclass
+from typing import Literal
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.gpu_presence import may_have_gpu
+from nextscale.infra.machines import count_cores
+from nextscale.infra.precision import cpu_has_bf16
+from nextscale.jobs.recipe import Recipe
+
+
+@dataclass(frozen=True)
+class Machines:
+    """The properties of the machines on which the rules of a fit depend."""
+
+    device: Literal["cpu", "cuda"] | None
+    """The device of the trainings, or None if it is unknown."""
+    gpus: int = 0
+    """The number of GPUs, with those that an autoscaler can add. It is 0 if it is unknown."""
+    cores: int = 1
+    """The number of cores of the smallest machine."""
+    is_cluster: bool = False
+    has_remote_gpus: bool = False
+    """Whether a job gets the GPUs only if it asks for them with `device: cuda`."""
+    has_bf16: bool = False
+    lacks_raft: bool = False
+    """Whether a node of a job server cannot get RAFT's weights, which the recipe needs."""
+    problem: UserError | None = None
+    """The reason why a cluster's machines are unknown. A fit for unknown machines must not be stored."""
+
+
+def find_machines(recipe: Recipe, has_gpu: bool | None = None, gpus: int | None = None) -> Machines:
+    """Describe the machines that will run a recipe. An unreachable cluster raises no error.
+
+    Args:
+        has_gpu: whether imagined machines have a GPU. If it is given, no cluster is asked.
+        gpus: the number of GPUs of the imagined machines. Default: this machine's, and at least one.
+    """
+    if recipe.runs_on_cluster and has_gpu is None:
+        try:
+            return _survey_cluster(recipe)
+        except UserError as error:
+            return Machines(
+                None if recipe.device == "auto" else recipe.device, is_cluster=True, problem=error
+            )
+    if recipe.device == "cpu" or has_gpu is False:
+        gpus = 0
+    else:
+        gpus = gpus or _count_local_gpus() or int(bool(has_gpu))
+    device, is_cluster = _choose_device(recipe, gpus), recipe.runs_on_cluster
+    # A cluster never gets bf16 on CPUs, because a node that joins later may only emulate it.
+    has_bf16 = device == "cpu" and not is_cluster and cpu_has_bf16()
+    return Machines(device, gpus, count_cores(), is_cluster, has_bf16=has_bf16)
+
+
+def lacks_raft(recipe: Recipe, machines: Machines) -> bool:
+    """Return whether a recipe's videos need RAFT's published weights, and its machines cannot get them.
+
+    With `RAY_ADDRESS`, this machine answers for the cluster, because the run loads the weights here first.
+    """
+    if recipe.launcher != "in_process":
+        return machines.lacks_raft
+    from nextscale.infra.torch_weights import can_get_weights
+
+    return bool(url := find_raft_url(recipe)) and not can_get_weights(url)
+
+
+def find_raft_url(recipe: Recipe) -> str:
+    """Return the URL of RAFT's published weights if a recipe needs them, and otherwise ""."""
+    flow = recipe.curation.video.flow
+    if recipe.sources.video is None or flow.kind != "raft" or flow.weights:
+        return ""
+    from nextscale.jobs.curate.video.raft_weights import find_published_url
+
+    return find_published_url(flow)
+
+
+def _survey_cluster(recipe: Recipe) -> Machines:
+    from nextscale.infra.cluster_survey import survey_job_server, survey_ray_address
+
+    submits_jobs = recipe.launcher == "ray_jobs"
+    cluster = (
+        survey_job_server(recipe.ray_address, find_raft_url(recipe)) if submits_jobs else survey_ray_address()
+    )
+    if recipe.device == "auto" and not (cluster.cpus or cluster.gpus):
+        what = "the cluster has no workers yet, so it is not known whether they will have GPUs"
+        fix = "Set NEXTSCALE_MAX_CPUS and NEXTSCALE_MAX_GPUS on its nodes, or start its workers"
+        raise UserError(what, recipe.ray_address if submits_jobs else "RAY_ADDRESS", fix)
+    gpus = 0 if recipe.device == "cpu" else int(cluster.gpus)
+    # The job server runs a job that asks for no GPU on the head node.
+    starts_without_gpu = submits_jobs and not any(node.gpus for node in cluster.nodes if node.is_head)
+    are_on_demand = gpus > sum(node.gpus for node in cluster.nodes)
+    return Machines(
+        _choose_device(recipe, gpus),
+        gpus,
+        min((node.cores for node in cluster.nodes), default=1),
+        is_cluster=True,
+        has_remote_gpus=bool(gpus) and (starts_without_gpu or are_on_demand),
+        lacks_raft=any(node.lacks_weights for node in cluster.nodes),
+    )
+
+
+def _choose_device(recipe: Recipe, gpus: int) -> Literal["cpu", "cuda"]:
+    return "cuda" if gpus or recipe.device == "cuda" else "cpu"
+
+
+def _count_local_gpus() -> int:
+    """Return the number of GPUs that torch can use on this machine, respecting CUDA_VISIBLE_DEVICES."""
+    if "torch" not in sys.modules and not may_have_gpu():  # A run that only curates never needs torch.
+        return 0
+    import torch
+
+    return max(1, torch.cuda.device_count()) if torch.cuda.is_available() else 0
