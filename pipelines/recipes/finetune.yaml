@@ -70,7 +70,7 @@ fit:                    # adapts the values above to the model, the sources and 
   recommendations: true # the model's finetune.json, if it has one
   pad: true             # pad images with a plain background, instead of cropping them
   rules:
-    gpu:                # one worker for each GPU, among which the fit splits the batch
+    all_gpus:           # one worker for each GPU, among which the fit splits the batch
       when: {device: cuda}
       values: {tokens.device: cuda, stages.finetune.workers: $gpus}
     remote_gpus:        # `auto` would not start a cluster's GPU nodes, or would evaluate on its head node's CPU

@@ -262,7 +262,7 @@ fit:
       when: {pixels: [32, 64]}
       assumes: [model.pretrained, stages.pretrain_256.workers, stages.pretrain_256.min_workers]
       values: {stages.pretrain_256.workers: 1, stages.pretrain_256.packs_per_step: 1, stages.pretrain_256.threads: $threads}
-    gpu:                # one worker for each GPU, among which the fit splits each batch
+    all_gpus:           # one worker for each GPU, among which the fit splits each batch
       when: {device: cuda}
       values:
         tokens.device: cuda

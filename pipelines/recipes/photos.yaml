@@ -82,9 +82,9 @@ fit:
         levels.photo.schedule: [1, 2, 3, 4, 6, 8, 16, 32]
         curation.t2i.filters.min_side: 128
         curation.t2i.main_subject.min_side: 224
-    gpu:                # one worker for each GPU, among which the fit splits the batch
+    gpu:
       when: {device: cuda}
-      values: {tokens.device: cuda, stages.pretrain.workers: $gpus}
+      values: {tokens.device: cuda}
     remote_gpus:        # `auto` would not start a cluster's GPU nodes, or would evaluate on its head node's CPU
       when: {remote_gpus: true}
       values: {device: cuda}
@@ -98,6 +98,9 @@ fit:
         stages.pretrain.warmup_steps: 200
         stages.pretrain.checkpoint_every: 1000
         stages.pretrain.packing.max_tokens: 32768
+    all_gpus:           # one worker for each GPU, among which the fit splits the batch
+      when: {device: cuda}
+      values: {stages.pretrain.workers: $gpus}
     cpu:                # two cores take about half an hour for these photos and steps
       when: {device: cpu, cluster: false}
       values:

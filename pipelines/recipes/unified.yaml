@@ -160,9 +160,6 @@ fit:
     gpu:
       when: {device: cuda}
       values: {tokens.device: cuda, metrics.samples: 100, reinforcement.compare.samples: 256, family_evaluation.examples: 32}
-    workers:           # one for each GPU, among which the fit splits each batch
-      when: {device: cuda}
-      values: {stages.pretrain_small.workers: $gpus, stages.pretrain_large.workers: $gpus, reinforcement.workers: $gpus}
     remote_gpus:       # `auto` would not start a cluster's GPU nodes, or would evaluate on its head node's CPU
       when: {remote_gpus: true}
       values: {device: cuda}
@@ -180,6 +177,9 @@ fit:
         stages.pretrain_large.learning_rate: 4e-3
         stages.pretrain_large.checkpoint_every: 1000
         stages.pretrain_large.packing.max_tokens: 16384
+    all_gpus:          # one worker for each GPU, among which the fit splits each batch
+      when: {device: cuda}
+      values: {stages.pretrain_small.workers: $gpus, stages.pretrain_large.workers: $gpus, reinforcement.workers: $gpus}
     cpu:               # two cores take under an hour for a few hundred records of each family
       when: {device: cpu, cluster: false}
       values:

@@ -18,7 +18,7 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.compat.earlier_commands import keep_earlier_reading
 from nextscale.pipelines.workspace.anchoring import anchor_recipe
 from nextscale.pipelines.workspace.drafting import finish_draft, open_layers, start_draft
-from nextscale.pipelines.workspace.fit_choice import add_rules_for_videos, choose_fit
+from nextscale.pipelines.workspace.fit_choice import add_rules_for_videos, choose_fit, find_kept_fit
 from nextscale.pipelines.workspace.fit_finetune import adapt_to_sources_and_model
 from nextscale.pipelines.workspace.fit_mixture import describe_mixture
 from nextscale.pipelines.workspace.home import Workspace, resume
@@ -44,7 +44,7 @@ def draft_with_fit(
     store its recipe.
 
     Args:
-        asked: the value of `--fit`. If it is given, a new fit replaces the stored one.
+        asked: the value of `--fit`. A new fit then replaces the stored one, except as in `find_kept_fit`.
         downloads: whether a model that a rule needs may be downloaded to check that it is available.
         has_gpu: whether a new fit is for a machine with a GPU. By default, it is for the machines that
             will run the recipe.
@@ -82,11 +82,13 @@ def apply_fit(
     draft = adapt_to_sources_and_model(draft)
     if not section.has_choices:
         return keep_earlier_reading(draft.with_layers(fit=None))
+    is_kept = True
     if asked or draft.is_named or draft.fit_key != _find_stored_key(draft):
-        fit = None if asked else draft.known.fits.get(draft.fit_key)
+        fit = find_kept_fit(draft, asked)
         draft = draft.with_fit(fit) if fit else choose_fit(draft, asked or "auto", downloads, has_gpu, gpus)
+        is_kept = fit is not None
         _require_stages(draft)
-    if not (asked or draft.fit_problem) and draft.stored and draft.stored.recipe.sources.video is None:
+    if is_kept and draft.stored and draft.stored.recipe.sources.video is None:
         draft = add_rules_for_videos(draft)
     if asked not in (None, "off") and (key := draft.find_changed(draft.fit_section.assumes)):
         raise UserError(f"cannot be combined with {key}", "--fit", f"Leave one out, or add --unset {key}")

@@ -20,6 +20,8 @@ _MAX_TOO_SMALL_FRACTION = 0.2
 """The largest fraction of the images that may be too small for the chosen size."""
 _MAX_THREADS = 4
 """The maximum number of threads per training. Networks of this size gain little from more."""
+_ASKED = "you asked for it"
+"""The reason of a fit whose size `--fit` has named."""
 _MIN_REPORTED_GROWTH = 1.01
 """The factor from which a batch counts as grown. Less comes from rounding the length of its packs."""
 
@@ -45,7 +47,7 @@ def choose_fit(
         return draft.with_fit(Fit(pixels=None, reason="you asked for the recipe as it is written"))
     recipe = _resolve_provisionally(draft)
     machines = find_machines(recipe, has_gpu, gpus)
-    pixels, reason = _size(recipe, section, machines) if asked == "auto" else (int(asked), "you asked for it")
+    pixels, reason = _size(recipe, section, machines) if asked == "auto" else (int(asked), _ASKED)
     count, parts = cache(lambda: count_images(recipe)), {}
     for name, rule in section.rules.items():
         when = rule.when
@@ -59,8 +61,24 @@ def choose_fit(
             reason += f"; {when.model} cannot be downloaded, so the rule `{name}` is left out"
         elif (values := _fill_in_threads(rule, machines)) or not rule.values:
             parts[name] = values
-    fit = _fill_in_gpus(draft, Fit(pixels=pixels, reason=reason, parts=parts, gpus=machines.gpus))
-    return replace(draft.with_fit(fit), fit_problem=machines.problem)
+    fit = Fit(pixels=pixels, reason=reason, parts=parts, on_cluster=machines.is_cluster, gpus=machines.gpus)
+    return replace(draft.with_fit(_fill_in_gpus(draft, fit)), fit_problem=machines.problem)
+
+
+def find_kept_fit(draft: Draft, asked: str | None) -> Fit | None:
+    """Return the home's fit for a draft, or None if it has none or `--fit` asks for another one.
+
+    A command with `--fit SIZE` that is repeated on a cluster keeps its fit. Otherwise a node that has left or
+    joined would change the batches, and so restart the trainings.
+    """
+    fit = draft.known.fits.get(draft.fit_key)
+    if not (asked and fit):
+        return fit
+    is_repeated = str(fit.pixels) == asked and fit.reason.startswith(_ASKED) and fit.on_cluster is not False
+    if not (is_repeated and draft.stored and draft.stored.recipe.runs_on_cluster):
+        return None
+    before, now = draft.stored.recipe, draft.with_fit(fit).resolve()
+    return fit if (before.launcher, before.device) == (now.launcher, now.device) else None
 
 
 def add_rules_for_videos(draft: Draft) -> Draft:
@@ -128,6 +146,7 @@ def _fill_in_gpus(draft: Draft, fit: Fit) -> Fit:
     """Replace `$gpus` in a fit, and split the batch of each training whose workers it sets.
 
     The batches that are split are those of the recipe with the rest of the fit and the user's settings.
+    A split keeps the values of the user and of later rules, which would override it.
     """
     places = [(name, key) for name, part in fit.parts.items() for key, one in part.items() if one == GPUS]
     if not places:
@@ -142,7 +161,12 @@ def _fill_in_gpus(draft: Draft, fit: Fit) -> Fit:
     growth = dict(fit.growth)
     for name, key in places:
         training = key.removesuffix(".workers")
-        split = recipe and training != key and split_batch(recipe, training, fit.gpus, own.__contains__)
+        fixed = own.union(*list(parts.values())[list(parts).index(name) + 1 :])
+        split = (
+            split_batch(recipe, training, fit.gpus, fixed.__contains__)
+            if recipe and training != key
+            else None
+        )
         parts[name] = parts[name] | (split.values if split else {key: fit.gpus})
         if split and split.growth >= _MIN_REPORTED_GROWTH:
             growth[split.batch_key] = split.growth

@@ -10,6 +10,8 @@ from typing import Any
 
 from pydantic import BaseModel, Field
 
+from nextscale.infra.section import is_none
+
 
 class Fit(BaseModel):
     """The rules of a recipe's `fit` section whose conditions held, and the image size that was chosen."""
@@ -19,6 +21,8 @@ class Fit(BaseModel):
     reason: str
     parts: dict[str, dict[str, Any]] = {}
     """The recipe values of each rule, by the rule's name and the dotted key."""
+    on_cluster: bool | None = Field(default=None, exclude_if=is_none)
+    """Whether the values were chosen for a cluster, or None if that was not recorded."""
     gpus: int = Field(default=0, exclude_if=not_)
     """The number of GPUs for which the values were chosen, or 0 if there were none or it is unknown."""
     growth: dict[str, float] = Field(default={}, exclude_if=not_)

@@ -244,7 +244,7 @@ def test_the_size_follows_the_machine_and_the_photos(monkeypatch, tmp_path, has_
 )
 def test_a_new_home_gets_passes_and_crops(photos, tmp_path, settings, asked, passes, max_images):
     recipe = draft_with_fit(
-        str(tmp_path / "home"), "photos", ["sources.t2i.uri=photos", *settings], asked
+        str(tmp_path / "home"), "photos", ["sources.t2i.uri=photos", *settings], asked, has_gpu=False
     ).recipe
     assert recipe.model.passes == passes
     assert recipe.curation.t2i.main_subject.crop

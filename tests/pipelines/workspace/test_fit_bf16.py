@@ -2,7 +2,9 @@
 
 import pytest
 import torch
+from tests.ports import find_free_port
 from tests.pretend_gpu_machine import write_photos_inputs
+from tests.ray_clusters import name_unreachable_cluster
 
 import nextscale
 from nextscale.assets.execution.cpu_check import check_cpu_precision
@@ -69,14 +71,16 @@ def test_the_drivers_cpu_does_not_choose_for_a_cluster_or_a_gpu(use_cpu, tmp_pat
     use_cpu(AMX)
     fitted = start(tmp_path / "laptop").recipe
     assert fitted.list_bf16_keys() == KEYS
-    later = start(tmp_path / "laptop", "launcher=ray_jobs", recipe=None)
+    cluster = name_unreachable_cluster()
+    later = start(tmp_path / "laptop", *cluster, recipe=None)
     others = [
-        start(tmp_path / "jobs", "launcher=ray_jobs", asked="128"),
+        draft_with_fit(str(tmp_path / "jobs"), "photos", cluster, "128", has_gpu=False),
         start(tmp_path / "gpu", "device=cuda"),
         start(tmp_path / "off", asked="off"),
     ]
-    monkeypatch.setenv("RAY_ADDRESS", "auto")
-    for workspace in (later, *others, draft_with_fit(str(tmp_path / "address"), "photos", [])):
+    monkeypatch.setenv("RAY_ADDRESS", f"127.0.0.1:{find_free_port()}")
+    others.append(draft_with_fit(str(tmp_path / "address"), "photos", [], has_gpu=False))
+    for workspace in (later, *others):
         assert not workspace.recipe.list_bf16_keys()
     assert "on any node" in check_cpu_precision(fitted)[0]
 

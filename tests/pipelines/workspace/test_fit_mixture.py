@@ -10,8 +10,7 @@ from tests.waiting import wait_for_thread
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.curate.video import raft_weights
-from nextscale.jobs.curate.video.settings import RaftFlow
+from nextscale.infra.torch_weights import can_get_weights
 from nextscale.pipelines.workspace.fit import draft_with_fit
 
 FAMILIES = ("t2i", "edit", "subject", "video", "text", "understanding")
@@ -53,7 +52,7 @@ def test_any_subset_is_trained_on_and_evaluated_without_other_settings(draft, fa
 
 def test_the_stages_grow_in_resolution_and_use_deepspeed(draft):
     for has_gpu, sides in ((False, [64, 128]), (True, [128, 256])):
-        recipe = draft(["edit"], has_gpu=has_gpu).recipe
+        recipe = draft(["edit"], has_gpu=has_gpu, gpus=2).recipe
         stages = recipe.stages.values()
         assert [recipe.levels[one.level].pixels for one in stages] == [side**2 for side in sides]
         assert {(one.workers, one.optimizer, one.packing.packer) for one in stages} == {
@@ -102,17 +101,15 @@ def test_dis_replaces_raft_only_if_its_weights_are_missing(draft, tmp_path):
 
 def test_raft_is_available_if_its_server_has_the_file(tmp_path, monkeypatch):
     monkeypatch.setenv("TORCH_HOME", str(tmp_path / "torch"))
-    monkeypatch.setattr(raft_weights, "is_offline_mode", lambda: False)
+    monkeypatch.setattr("huggingface_hub.is_offline_mode", lambda: False)
     with ThreadingHTTPServer(
         ("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)
     ) as server:
-        monkeypatch.setattr(
-            raft_weights, "_published_url", lambda _: f"http://127.0.0.1:{server.server_port}/r.pth"
-        )
+        url = f"http://127.0.0.1:{server.server_port}/r.pth"
         (thread := threading.Thread(target=server.serve_forever, args=(0.01,))).start()
-        answers = [raft_weights.has_published_weights(RaftFlow())]
+        answers = [can_get_weights(url)]
         (tmp_path / "r.pth").touch()
-        answers.append(raft_weights.has_published_weights(RaftFlow()))
+        answers.append(can_get_weights(url))
         server.shutdown()
         wait_for_thread(thread, "the server")
     assert answers == [False, True]
