@@ -19,6 +19,8 @@ from PIL import Image
 
 from nextscale import __version__
 from nextscale.assets.home.history.recipes import archive, recipe_bytes
+from nextscale.infra import cluster_survey
+from nextscale.infra.preflight import Cluster, Node
 from nextscale.model import hub
 from nextscale.pipelines.workspace.drafting import SHIPPED, begin
 from nextscale.pipelines.workspace.fit import draft_with_fit
@@ -33,7 +35,8 @@ class Command:
     recipe: str | None
     settings: tuple[str, ...]
     fit: str | None = None
-    gpu: bool = False
+    gpu: int = 0
+    """The number of GPUs of the machine, and of the cluster."""
     offline: bool = False
     unfitted: bool = False
     """Whether the recipe is stored without a fit, as releases before 0.2.0 did."""
@@ -153,14 +156,19 @@ def write_images(folder):
 
 @contextmanager
 def machine(command):
-    """Two cores, the command's GPU and hub, and homes that record their recipes without Dagster."""
+    """Two cores, the command's GPUs and hub, and homes that record their recipes without Dagster."""
 
     def local_folder(name, weights=True):
         if command.offline or name.startswith("we/"):
             raise hub.UnreachableError("offline", "Connect")
 
+    report = {"address": "head", "version": "", "time": 0, "free_bytes": {}, "storage_error": ""}
+    head = Node(**report, gpus=int(command.gpu), cores=2, is_head=True)
+    cluster = Cluster(nodes=[head], gpus=head.gpus, cpus=head.cores)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(torch.cuda, "is_available", lambda: command.gpu)
+        patch.setattr(torch.cuda, "is_available", lambda: bool(command.gpu))
+        patch.setattr(torch.cuda, "device_count", lambda: int(command.gpu))
+        patch.setattr(cluster_survey, "survey_job_server", lambda *_: cluster)
         patch.setattr(os, "sched_getaffinity", lambda _: {0, 1}, raising=False)
         patch.setattr(hub, "local_folder", local_folder)
         patch.setattr(Workspace, "remember_outputs", lambda self: None)

@@ -7,6 +7,7 @@ import yaml
 from tests.releases.resolved_recipes import (
     CASES,
     CASES_SINCE_0_5,
+    CLUSTER,
     Command,
     execute,
     read_record,
@@ -27,6 +28,25 @@ pytestmark = pytest.mark.integration
 QUALITY = "model.passes curation.t2i.main_subject"
 ON_A_CPU = "stages.pretrain.steps stages.pretrain.threads"
 FOLDER_MODEL = "model tokens.self_correction stages evaluation"
+FOLDER_ON_A_GPU = (
+    "tokens.device stages.pretrain_256.workers "
+    "stages.alignment.packing.min_balance stages.pretrain_256.packing.min_balance"
+)
+UNIFIED_ON_A_GPU = "stages.pretrain_small.workers stages.pretrain_large.workers"
+FITTED_TO_THE_MACHINES = {
+    # A training has one worker for each GPU, and tokens are extracted there.
+    "folder, gpu": FOLDER_ON_A_GPU,
+    "folder, gpu, many": FOLDER_ON_A_GPU,
+    "unified, gpu": UNIFIED_ON_A_GPU,
+    # A cluster gets the rules for its nodes, but not the limits of a single CPU machine.
+    "photos, cluster": "stages.pretrain.threads",
+    "folder, cluster": f"{FOLDER_MODEL} levels tokenizer curation",
+    "unified, cluster": "reinforcement.threads",
+    "unified, cluster, 256": "curation metrics reinforcement stages tokens.views.flip",
+    "unified, cluster, cuda": "curation family_evaluation levels metrics model reinforcement stages tokens.device",
+}
+"""The keys and sections in which a new home differs on purpose from one of 0.5.0."""
+
 CORRECTED = {
     # Passes and cropping are in the file.
     "photos, off": QUALITY,
@@ -87,6 +107,7 @@ def test_a_command_gives_the_recorded_recipe(recorded, tmp_path, name):
     case = recorded[name]
     recipe = execute(CASES[name][-1], restore(case["before"], tmp_path / case["home"]))
     corrected = [*CORRECTED.get(name, "").split(), *["format"] * (not case["before"])]
+    corrected += FITTED_TO_THE_MACHINES.get(name, "").split()
     defaulted = () if case["before"] else DEFAULTS_OF_FORMAT_3
     sections = {
         next((one for one in corrected if is_within(key, one)), key)
@@ -112,8 +133,35 @@ def test_a_home_that_is_run_again_as_before_keeps_its_recipe(recorded, tmp_path,
 def test_a_home_with_stored_layers_keeps_its_recipe(recorded, tmp_path, name):
     case, (*_, last) = read_record("0.5.0", tmp_path)[name], (CASES | CASES_SINCE_0_5)[name]
     home = restore(case["after"], tmp_path / case["home"])
-    for command in (Command(None, ()), last):
+    # Until 0.5.0, no fit depended on the number of GPUs, or on those of a cluster.
+    has_gpus = last.gpu or CLUSTER in last.settings or not last.fit
+    for command in (Command(None, ()), last, replace(last, gpu=8 if has_gpus else 0)):
         assert differing_keys(execute(command, home), case["recipe"]) == []
+
+
+@pytest.mark.parametrize("name", [name for name, one in (CASES | CASES_SINCE_0_5).items() if len(one) == 1])
+def test_a_new_home_differs_from_one_of_0_5_only_on_gpus_and_clusters(recorded, tmp_path, name):
+    case, (command,) = read_record("0.5.0", tmp_path)[name], (CASES | CASES_SINCE_0_5)[name]
+    changed_keys = differing_keys(execute(command, tmp_path / case["home"]), case["recipe"])
+    expected = FITTED_TO_THE_MACHINES.get(name, "").split()
+    assert {next((one for one in expected if is_within(key, one)), key) for key in changed_keys} == set(
+        expected
+    )
+
+
+@pytest.mark.parametrize(
+    ("name", "key"),
+    [
+        ("finetune", "stages.finetune.workers"),
+        ("folder, gpu", "tokenizer.workers"),
+        ("photos, cluster", "stages.pretrain.workers"),
+    ],
+)
+def test_an_earlier_home_keeps_its_recipe_on_eight_gpus(recorded, tmp_path, name, key):
+    case, (command,) = recorded[name], CASES[name]
+    home = restore(case["after"], tmp_path / case["home"])
+    assert differing_keys(execute(replace(command, gpu=8), home), case["recipe"]) == []
+    assert key in differing_keys(execute(replace(command, gpu=8), tmp_path / "new"), case["recipe"])
 
 
 @pytest.mark.parametrize("name", EARLIER_RECIPES)

@@ -144,7 +144,7 @@ def test_a_value_comes_from_the_last_layer_that_sets_it(tmp_path):
     text = (SHIPPED / "finetune.yaml").read_text()
     line = text.splitlines().index("    steps: 250") + 1
     rule = f"  pixels: [128]\n  rules:\n    mine: {{values: {{{key}: 33}}}}\n"
-    (tmp_path / "mine.yaml").write_text(text + rule)
+    (tmp_path / "mine.yaml").write_text(text.replace("  rules:\n", rule))
     for recipe, settings, expected in [
         ("finetune", [], (250, f"finetune.yaml:{line}")),
         ("finetune", [FLOWERS], (400, "base model flowers-v2/finetune.json")),
