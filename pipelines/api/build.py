@@ -188,7 +188,9 @@ def _check_needs(project: Project, assets: Sequence[JobAsset]) -> None:
     # Check the GPUs before the models, which take minutes to download.
     for line in check_gpu_setup_of(project, assets):
         print(line, file=sys.stderr, flush=True)
-    for line in _check_gpu_use(project, assets) + check_models_of(project, assets, runs=True):
+    for line in _check_gpu_use(project, assets):
+        print(f"warning: {line}", file=sys.stderr, flush=True)
+    for line in check_models_of(project, assets, runs=True):
         print(f"warning: {line}", file=sys.stderr, flush=True)
     for line in check_gpus_of(project, assets) + (check_cpu_precision(project.recipe) if assets else []):
         print(line, file=sys.stderr, flush=True)

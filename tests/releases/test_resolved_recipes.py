@@ -43,7 +43,8 @@ FITTED_TO_THE_MACHINES = {
     "folder, cluster": f"{FOLDER_MODEL} levels tokenizer curation",
     "unified, cluster": "reinforcement.threads",
     "unified, cluster, 256": "curation metrics reinforcement stages tokens.views.flip",
-    "unified, cluster, cuda": "curation family_evaluation levels metrics model reinforcement stages tokens.device",
+    "unified, cluster, cuda": "curation family_evaluation levels metrics model reinforcement stages "
+    "tokens.device",
 }
 """The keys and sections in which a new home differs on purpose from one of 0.5.0."""
 
