@@ -12,6 +12,8 @@ from tests.ray_clusters import LOOPBACK, loopback_cluster, name_unreachable_clus
 import nextscale
 from nextscale.infra import job_server
 from nextscale.infra.errors import UserError
+from nextscale.pipelines.project import project_from_environment
+from nextscale.pipelines.workspace.drafting import SHIPPED
 from nextscale.pipelines.workspace.fit import draft_with_fit
 
 SOURCE = "sources.t2i.uri=photos"
@@ -84,10 +86,15 @@ def test_nothing_is_stored_for_an_unreachable_cluster(in_process, unreachable, t
     assert [path.name for path in tmp_path.iterdir()] == ["photos"]
 
 
-def test_servers_and_dagster_cannot_store_that_fit_either(unreachable, tmp_path):
+def test_dagster_loads_that_recipe_but_no_step_stores_it(unreachable, tmp_path, monkeypatch):
     settings, message = unreachable
+    own = "".join(f"{one.replace('=', ': ')}\n" for one in settings)
+    (tmp_path / "mine.yaml").write_text((SHIPPED / "photos.yaml").read_text() + own)
+    monkeypatch.setenv("NEXTSCALE_RECIPE", "mine.yaml")
+    monkeypatch.setenv("NEXTSCALE_HOME", str(tmp_path / "home"))
+    project = project_from_environment()
     with pytest.raises(UserError, match=message):
-        draft_with_fit("home", "finetune", [SOURCE, *settings]).keep_recipe()
+        project.around_step().__enter__()
     assert not (tmp_path / "home").exists()
 
 
