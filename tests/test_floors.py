@@ -36,6 +36,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.fingerprints",
         "jobs.media.images",
         "jobs.media.words",
+        "jobs.preflight.gpu_use",
         "jobs.preflight.memory",
         "jobs.preflight.model_checks",
         "jobs.recipe",

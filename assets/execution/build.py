@@ -33,7 +33,7 @@ from nextscale.assets.execution.before_training import (
     with_previews,
 )
 from nextscale.assets.execution.canceling import mark_canceling
-from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
+from nextscale.assets.execution.gpu_setup import check_gpu_setup_of, check_gpu_use_of
 from nextscale.assets.execution.memory_check import check_gpus_of, fit_spec_to_gpus
 from nextscale.assets.execution.metadata import output_metadata, page_description
 from nextscale.assets.execution.model_check import check_models_of
@@ -292,6 +292,8 @@ def _check_remaining_steps(
     remaining = [one for one in assets if project.namespace.key(one.key) in keys]
     for line in check_gpu_setup_of(project, remaining):
         report.log(line)
+    for line in check_gpu_use_of(project, remaining):
+        report.log(f"warning: {line}")
     check_models_of(project, remaining, runs=True)
     check_plugins_of(project, remaining)
     # `_prepare_job` checks the training's own memory, with the settings that were given at launch.

@@ -1,9 +1,10 @@
-"""This module checks the GPU drivers, torch build and compilers on the machines that will run jobs."""
+"""This module checks the GPU software of the machines that will run jobs, and whether all GPUs get work."""
 
 from __future__ import annotations
 
 import socket
 from collections.abc import Sequence
+from contextlib import suppress
 
 from nextscale.assets.execution.memory_check import machines_of
 from nextscale.assets.home.project import Project
@@ -12,7 +13,16 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.gpu_setup import SetupProblem
 from nextscale.infra.machines import old_gpu_problem
 from nextscale.infra.out_of_memory import raise_unless_check_is_off
+from nextscale.jobs.preflight.gpu_use import describe_gpu_use
 from nextscale.jobs.recipe import Recipe
+
+
+def check_gpu_use_of(project: Project, assets: Sequence[JobAsset]) -> list[str]:
+    """Return warnings about the settings with which the assets leave GPUs or workers without work."""
+    keys, gpus = {asset.key for asset in assets if asset.is_training or asset.group == "tokens"}, 0
+    with suppress(UserError):  # A broken driver must not stop a run that needs no GPU.
+        gpus = project.launcher.count_gpus(project.home) if keys else 0
+    return describe_gpu_use(project.recipe, keys, gpus)
 
 
 def check_gpu_setup_of(project: Project, assets: Sequence[JobAsset]) -> list[str]:

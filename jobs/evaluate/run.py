@@ -35,7 +35,7 @@ from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings, Prompts
 from nextscale.jobs.generation.device import job_device
 from nextscale.jobs.generation.generator import Ask, Generator, sample_seeds
-from nextscale.jobs.generation.generator import images as images_of
+from nextscale.jobs.generation.output_files import images as images_of
 from nextscale.jobs.generation.output_files import png_bytes
 from nextscale.jobs.scenes.prompts import chance, evaluated_prompts
 from nextscale.jobs.scenes.truth import Truth

@@ -10,7 +10,7 @@ from itertools import chain
 from typing import Literal
 
 from nextscale.assets.execution.cpu_check import check_cpu_precision
-from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
+from nextscale.assets.execution.gpu_setup import check_gpu_setup_of, check_gpu_use_of
 from nextscale.assets.execution.memory_check import check_gpus_of
 from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.execution.plugin_check import check_plugins_of
@@ -188,22 +188,12 @@ def _check_needs(project: Project, assets: Sequence[JobAsset]) -> None:
     # Check the GPUs before the models, which take minutes to download.
     for line in check_gpu_setup_of(project, assets):
         print(line, file=sys.stderr, flush=True)
-    for line in _check_gpu_use(project, assets):
+    for line in check_gpu_use_of(project, assets):
         print(f"warning: {line}", file=sys.stderr, flush=True)
     for line in check_models_of(project, assets, runs=True):
         print(f"warning: {line}", file=sys.stderr, flush=True)
     for line in check_gpus_of(project, assets) + (check_cpu_precision(project.recipe) if assets else []):
         print(line, file=sys.stderr, flush=True)
-
-
-def _check_gpu_use(project: Project, assets: Sequence[JobAsset]) -> list[str]:
-    """Return warnings about the settings with which the assets leave GPUs or workers without work."""
-    from nextscale.jobs.preflight.gpu_use import describe_gpu_use
-
-    keys, gpus = {asset.key for asset in assets if asset.is_training or asset.group == "tokens"}, 0
-    with suppress(UserError):  # A broken driver must not stop a run that needs no GPU.
-        gpus = project.launcher.count_gpus(project.home) if keys else 0
-    return describe_gpu_use(project.recipe, keys, gpus)
 
 
 def _keep_matching_terms(recipe: Recipe, selection: str | None) -> str | None:

@@ -172,9 +172,17 @@ def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monk
 @pytest.mark.parametrize("release", RELEASES[2:])
 def test_a_home_keeps_its_fit(open_project, release):
     old = open_project(release)
-    fit = Path("fitted/recipes/fit.json").read_bytes()
+
+    def read_fit():
+        if release < "0.5.0":
+            return Path("fitted/recipes/fit.json").read_bytes()
+        fits = json.loads(Path("fitted/recipes/layers.json").read_text())["fits"]
+        return [(one["pixels"], one["reason"], one["parts"]) for one in fits.values()]
+
+    fit = read_fit()
     assert all(one["reused"] for one in old.json("run", *FITTED)["assets"])
-    assert Path("fitted/recipes/fit.json").read_bytes() == fit
+    assert fit
+    assert read_fit() == fit
     assert resume("fitted").recipe.levels["256"].cell == 8
 
 
