@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from nextscale.jobs.sources.places import roots
-from nextscale.jobs.sources.settings import Drawn, Listed, Mix, Source
+from nextscale.jobs.sources.settings import Drawn, Listed, Mix, Source, WebDatasetSource
 
 _CORRECTED = (
     "storage errors are not mistaken for corrupt data, and more file, table and caption formats are read "
@@ -21,6 +21,7 @@ _IMAGE_CORRECTIONS = (
 PADDING_CORRECTION = "the bars of images that were padded to a square, as by img2dataset, are removed"
 _FOLDER_CORRECTION = f"{PADDING_CORRECTION}, and parallel lists of images and captions are read"
 BARS_CORRECTION = "bars are removed at any aspect ratio, and a detector's file of boxes is no caption"
+_TAR_CORRECTION = "a tar that is cut short or has a damaged header is reported on every release of Python"
 
 
 def reader_version_fields(
@@ -44,7 +45,12 @@ def reader_version_fields(
 def image_version_fields(source: Source) -> dict[str, Any]:
     """Return the `version` and `corrections` fields of `t2i/scored` and `subject/scored`."""
     fields = add_correction(reader_version_fields(source, "5", "6", "7"), source, "8", _FOLDER_CORRECTION)
-    return add_correction(fields, source, "9", BARS_CORRECTION)
+    return add_tar_correction(add_correction(fields, source, "9", BARS_CORRECTION), source, "10")
+
+
+def add_tar_correction(fields: dict[str, Any], source: Source, version: str) -> dict[str, Any]:
+    """Return a stage's `version` and `corrections` fields after the fix that detects all damaged tars."""
+    return add_correction(fields, source, version, _TAR_CORRECTION, WebDatasetSource)
 
 
 def add_correction(

@@ -24,6 +24,7 @@ from nextscale.assets.reader_corrections import (
     BARS_CORRECTION,
     PADDING_CORRECTION,
     add_correction,
+    add_tar_correction,
     reader_version_fields,
 )
 from nextscale.assets.vlm_stages import vlm_asset_fields
@@ -60,6 +61,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     if source is None:
         return stages
     source, filters = without_fetch(source), curation.filters
+    read = add_correction(reader_version_fields(source, "1", "2", "3"), source, "4", PADDING_CORRECTION)
     scores = score_assets("thinking/scored", curation.scores, source, filters.max_bytes)
     return [
         *stages,
@@ -69,12 +71,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "thinking"),),
             ScoreSettings(source=source, max_bytes=filters.max_bytes, max_pixels=filters.max_pixels),
             "Every triplet of instruction, reasoning and image, with the image decoded and scored.",
-            **add_correction(
-                add_correction(reader_version_fields(source, "1", "2", "3"), source, "4", PADDING_CORRECTION),
-                source,
-                "5",
-                BARS_CORRECTION,
-            ),
+            **add_tar_correction(add_correction(read, source, "5", BARS_CORRECTION), source, "6"),
         ),
         *scores,
         stage(

@@ -24,7 +24,7 @@ from nextscale.assets.checks import (
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import add_correction, reader_version_fields
+from nextscale.assets.reader_corrections import add_correction, add_tar_correction, reader_version_fields
 from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.job import Resources
@@ -68,6 +68,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         return []
     scores = score_assets("video/scored", curation.scores, source, curation.max_bytes)
     scored = add_correction(reader_version_fields(source, "2", "3"), source, "4", _CLIP_CORRECTION)
+    scored = {"version": "5", "corrections": scored.get("corrections", {}) | {"5": _SHOT_CORRECTION}}
     return [
         stage(
             "video/scored",
@@ -82,8 +83,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "Every clip between two cuts, scored on its middle frame, unless its source rates it too low.",
             (SOURCE_SCORES,),
             records_from=(),  # One video can give any number of clips.
-            version="5",
-            corrections=scored.get("corrections", {}) | {"5": _SHOT_CORRECTION},
+            **add_tar_correction(scored, source, "6"),
         ),
         *scores,
         stage(

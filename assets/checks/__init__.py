@@ -30,6 +30,7 @@ from nextscale.infra.catalogue import CATALOGUE, RESTORED
 from nextscale.infra.manifest import Manifest, _read_manifests, read_manifest, read_table
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
+from nextscale.jobs.formats.checked_tars import open_checked_tar
 from nextscale.jobs.sources.listings.uncounted_records import files_without_records, lost_records
 from nextscale.jobs.sources.shards import SHARDS, Shard, read_shards
 from nextscale.jobs.vlm.review import review
@@ -121,7 +122,7 @@ class Published:
         """Open one of the output's tar files for reading, given its path relative to the output folder."""
         with (
             storage.open_input(storage.join(self.folder, path)) as stream,
-            tarfile.open(fileobj=stream, mode="r:") as tar,
+            open_checked_tar(stream) as tar,
         ):
             yield tar
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import io
 import re
-import tarfile
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
@@ -26,6 +25,7 @@ from nextscale.infra.document import format_id
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.manifest import MANIFEST, FileEntry, Output, read_table
 from nextscale.jobs.curate.forgotten import REASON
+from nextscale.jobs.formats.checked_tars import open_checked_tar
 from nextscale.jobs.sources.fetched import pictures_tar
 from nextscale.jobs.sources.shards import publish_shards, read_shards
 
@@ -161,7 +161,7 @@ def _remove_downloads(output: Output, ledger: pa.Table) -> Iterable[FileEntry]:
         if row["tar"]:
             keys[row["tar"]].add(row["member"].partition(".")[0])
     for path, some in keys.items():
-        with tarfile.open(fileobj=io.BytesIO(storage.read_bytes(storage.join(output.uri, path)))) as tar:
+        with open_checked_tar(io.BytesIO(storage.read_bytes(storage.join(output.uri, path)))) as tar:
             files = {one.name: tar.extractfile(one) for one in tar if one.name.partition(".")[0] not in some}
             members = {name: file.read() for name, file in files.items() if file}
         yield output.publish(path, pictures_tar(members), sum(name.endswith(".json") for name in members))
@@ -185,7 +185,7 @@ def _strip(place: Place, ids: pa.Array) -> None:
     for uri in filter(
         storage.exists, (storage.join(place.folder, one) for one in place.manifest.paths(".tar"))
     ):
-        with storage.open_input(uri) as stream, tarfile.open(fileobj=stream, mode="r:") as tar:
+        with storage.open_input(uri) as stream, open_checked_tar(stream) as tar:
             is_clean = keys.isdisjoint(name.partition(".")[0] for name in tar.getnames())
         if not is_clean:
             storage.remove(uri)

@@ -115,8 +115,7 @@ def iter_span(tar: Tar, span: Span) -> Iterator[tuple[Document, Media]]:
     """Yield the documents in a span of a tar with their media, holding only one in memory at a time.
 
     Raises:
-        UserError: the tar cannot be read to its end. The documents are counted, because a tar that is
-            truncated between members raises no error itself.
+        UserError: the tar cannot be read to its end, or has other documents than its manifest counts.
     """
     found, why = 0, ""
     try:

@@ -18,6 +18,7 @@ from PIL import Image
 from nextscale.infra import storage
 from nextscale.infra.document import Document, ImageSegment, format_id
 from nextscale.infra.manifest import read_manifest
+from nextscale.jobs.formats.checked_tars import open_checked_tar
 from nextscale.jobs.media.images import decode
 
 Media = dict[str, bytes]
@@ -58,7 +59,7 @@ def iter_unit(folder: str, tar_path: str) -> Iterator[tuple[Document, Media]]:
     media: Media = {}
     with (
         storage.open_input(storage.join(folder, tar_path)) as stream,
-        tarfile.open(fileobj=stream, mode="r|*") as tar,
+        open_checked_tar(stream, "r|") as tar,
     ):
         for member in filter(tarfile.TarInfo.isreg, tar):
             data = cast(IO[bytes], tar.extractfile(member)).read()
@@ -78,7 +79,7 @@ def iter_documents(folder: str, tar_path: str) -> Iterator[Document]:
     """Yield each document of a tar, without reading its media files."""
     with (
         storage.open_input(storage.join(folder, tar_path)) as stream,
-        tarfile.open(fileobj=stream, mode="r:") as tar,
+        open_checked_tar(stream) as tar,
     ):
         for member in (one for one in tar if one.isreg() and one.name.endswith(".json")):
             yield Document.model_validate_json(cast(IO[bytes], tar.extractfile(member)).read())

@@ -14,6 +14,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from nextscale.infra import storage
+from nextscale.jobs.formats.checked_tars import open_checked_tar
 from nextscale.jobs.sources import Record, Selectable
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.tabular.values import canonical
@@ -66,7 +67,7 @@ def iter_pictures(shard: Shard, max_bytes: int, wanted: frozenset[str] | None) -
     """Yield the image records in a shard's tars of downloads, restricted to `wanted` if that is given."""
     for file in shard.files:
         assert file.uri.endswith(".tar"), f"{file.uri} lists URLs; its images are in <family>/fetched"
-        with storage.open_input(file.uri) as stream, tarfile.open(fileobj=stream, mode="r:") as tar:
+        with storage.open_input(file.uri) as stream, open_checked_tar(stream) as tar:
             entry: dict[str, Any] = {}
             for member in tar:
                 content = tar.extractfile(member)

@@ -6,7 +6,6 @@ A URL can name a file only by its path in a manifest, so no request can reach an
 from __future__ import annotations
 
 import io
-import tarfile
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
@@ -24,6 +23,7 @@ from nextscale.infra.document import Document, TextSegment, format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import TEXT_ONLY, families_with_records
 from nextscale.infra.manifest import read_table
+from nextscale.jobs.formats.checked_tars import open_checked_tar
 from nextscale.jobs.media.images import DecodeError, decode_reduced
 from nextscale.jobs.sources.shards import Shard, read_shards
 from nextscale.pipelines.pages.catalogues import TEXTS, Catalogues, Record
@@ -296,7 +296,7 @@ def _members(made: Made, path: str) -> dict[str, tuple[int, int]]:
     """Return the offset and the size of each member of a tar, by its name with and without its extension."""
     with (
         storage.open_input(storage.join(made.folder, path)) as stream,
-        tarfile.open(None, "r:", stream) as tar,
+        open_checked_tar(stream) as tar,
     ):
         spans = {member.name: (member.offset_data, member.size) for member in tar}
     return {name.rpartition(".")[0]: span for name, span in spans.items()} | spans

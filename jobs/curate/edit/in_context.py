@@ -11,7 +11,6 @@ Examples come from all of edit/mixed, whose tars are indexed first so that a uni
 from __future__ import annotations
 
 import io
-import tarfile
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -35,6 +34,7 @@ from nextscale.jobs.curate.edit.settings import InContext
 from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
 from nextscale.jobs.curate.quotas import fraction, lot
 from nextscale.jobs.curate.show import show
+from nextscale.jobs.formats.checked_tars import END_MARKER, find_end, open_checked_tar
 from nextscale.jobs.formats.curated_tars import Media, iter_unit, tar_bytes
 from nextscale.jobs.media.images import decode
 from nextscale.jobs.media.words import fold
@@ -98,12 +98,12 @@ def _index_unit(unit: Unit[str], folder: str, output: Output) -> Receipt:
     rows, start = [], 0
     with (
         storage.open_input(storage.join(folder, unit.payload)) as stream,
-        tarfile.open(fileobj=stream, mode="r:") as tar,
+        open_checked_tar(stream) as tar,
     ):
         # The JSON is the last member of each edit.
         for member in (one for one in tar if one.name.endswith(".json")):
             edit = Document.model_validate_json(cast(IO[bytes], tar.extractfile(member)).read())
-            end = member.offset_data + member.size + -member.size % tarfile.BLOCKSIZE
+            end = find_end(member)
             rows.append(
                 {name: edit.metadata[name] for name in ("source", "task")}
                 | {"sample_id": edit.sample_id, "instruction": caption_of(edit), "origins": edit.origins}
@@ -190,7 +190,7 @@ def _write_unit(
 
 def _read(folder: str, edit: Row) -> Pair:
     data = storage.read_range(storage.join(folder, edit["tar"]), edit["offset"], edit["bytes"])
-    with tarfile.open(fileobj=io.BytesIO(data), mode="r:") as tar:
+    with open_checked_tar(io.BytesIO(data + END_MARKER)) as tar:
         media = {member.name: cast(IO[bytes], tar.extractfile(member)).read() for member in tar}
     return Document.model_validate_json(media.pop(f"{format_id(edit['sample_id'])}.json")), media
 

@@ -27,6 +27,7 @@ from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.faces.blur import FACES
 from nextscale.jobs.curate.originals import UNPADDED_BOX
 from nextscale.jobs.curate.t2i.main_subject.columns import CROP
+from nextscale.jobs.formats.checked_tars import open_checked_tar
 from nextscale.jobs.formats.token_readers import damage_named
 
 Row = Mapping[str, Any]
@@ -172,7 +173,7 @@ def _walk(uri: str) -> list[tuple[PictureRef, Document]]:
     found = []
     with storage.open_input(uri) as stream, damage_named("the tar", uri):
         try:
-            with tarfile.open(fileobj=stream, mode="r:") as tar:
+            with open_checked_tar(stream) as tar:
                 places: dict[str, tuple[int, int]] = {}
                 for member in tar:
                     content = tar.extractfile(member) if member.name.endswith(".json") else None

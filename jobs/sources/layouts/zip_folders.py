@@ -58,7 +58,7 @@ def _content(archive: FileInfo, listing: Listing) -> list[FileInfo]:
 
     If several members have the same name, the last is used, as it would be when unpacking.
     """
-    inside = members(archive)
+    inside = members(archive, listing.add_warning)
     named = {file.uri: file for file in inside}
     if repeated := len(inside) - len(named):
         name = archive.uri.rpartition("/")[2]

@@ -12,9 +12,9 @@ import lzma
 import struct
 import zipfile
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
@@ -26,6 +26,10 @@ from nextscale.jobs.sources.listings.entries import facts_of, with_facts
 
 _HEADER = struct.Struct("<4s22xHH")
 """The layout of a member's local header: the signature, and the lengths of the name and the extra field."""
+
+_SIGNATURE = b"PK\3\4"
+_DESCRIPTOR_BYTES = (0, 12, 16, 20, 24)
+"""The possible sizes of the record with a checksum and sizes that may follow a member's data."""
 
 _USUAL_HEADER_BYTES = 1024
 _ENCRYPTED, _UTF8 = 0x1, 0x800
@@ -45,20 +49,26 @@ class _Member(NamedTuple):
     crc: int
 
 
-def members(archive: FileInfo) -> list[FileInfo]:
+def members(archive: FileInfo, warn: Callable[[str], None] = lambda _: None) -> list[FileInfo]:
     """List all files in a zip archive, including the junk files that tools and operating systems leave.
 
-    A member that cannot be read is listed too, with a rejection `reason` in its metadata.
+    A member that cannot be read is listed too, with a rejection `reason` in its metadata. `warn` gets a
+    message if the archive has members that its directory does not list.
 
     Raises:
         DamagedZipError: the archive's directory cannot be read.
     """
     with storage.open_input(archive.uri) as stream:
         try:
-            infos = zipfile.ZipFile(stream).infolist()
+            infos = sorted(zipfile.ZipFile(stream).infolist(), key=lambda info: info.header_offset)
         except Exception as error:
             raise DamagedZipError(why_damaged(error, "as a zip file")) from error
-    return list(_members(archive, sorted(infos, key=lambda info: info.header_offset)))
+        if _has_unlisted_members(stream, infos, archive.bytes):
+            warn(
+                f"{archive.uri.rpartition('/')[2]} is damaged: its directory lists only {len(infos):,} of "
+                "its members, and the others are not read. Download it again, or repair it with `zip -FF`"
+            )
+    return list(_members(archive, infos))
 
 
 def name_in_archive(file: FileInfo) -> str | None:
@@ -108,6 +118,26 @@ def with_content(record: Record, file: FileInfo) -> Record:
         return make_changed_record(Record, record.source)
 
 
+def _has_unlisted_members(stream: IO[bytes], infos: list[zipfile.ZipInfo], size: int) -> bool:
+    """Return whether a member starts before the first or after the last of the listed members.
+
+    `zipfile` reads the last directory in a file, and does not count its entries. So it notices neither
+    concatenated zip files, nor a cut after an inner zip file, nor an entry that swallows the later ones.
+    """
+
+    def read_at(position: int, length: int) -> bytes:
+        stream.seek(min(max(position, 0), size))
+        return stream.read(length)
+
+    if (not infos or infos[0].header_offset > 0) and read_at(0, len(_SIGNATURE)) == _SIGNATURE:
+        return True
+    if not infos or len(header := read_at(infos[-1].header_offset, _HEADER.size)) < _HEADER.size:
+        return False
+    end = infos[-1].header_offset + _HEADER.size + sum(_HEADER.unpack(header)[1:]) + infos[-1].compress_size
+    following = read_at(end, max(_DESCRIPTOR_BYTES) + len(_SIGNATURE))
+    return any(following.startswith(_SIGNATURE, start) for start in _DESCRIPTOR_BYTES)
+
+
 def _members(archive: FileInfo, infos: list[zipfile.ZipInfo]) -> Iterator[FileInfo]:
     end = 0
     for info in infos:
@@ -142,7 +172,7 @@ def _name(info: zipfile.ZipInfo) -> str:
 def _read_compressed(archive: str, member: _Member, length: int) -> bytes:
     """Read the first `length` compressed bytes of a zip member, usually with a single request."""
     data = storage.read_range(archive, member.offset, _USUAL_HEADER_BYTES + length)
-    if len(data) < _HEADER.size or not data.startswith(b"PK\3\4"):
+    if len(data) < _HEADER.size or not data.startswith(_SIGNATURE):
         raise DamagedZipError(f"no member at byte {member.offset} of the zip file")
     start = _HEADER.size + sum(_HEADER.unpack_from(data)[1:])
     if start > _USUAL_HEADER_BYTES:

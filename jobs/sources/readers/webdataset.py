@@ -28,6 +28,7 @@ from braceexpand import braceexpand
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
+from nextscale.jobs.formats.checked_tars import find_end
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record, json_caption
 from nextscale.jobs.sources.layouts.caption_files import decode_caption, holds_boxes, named_after
 from nextscale.jobs.sources.layouts.sidecars import parse_sidecar
@@ -273,7 +274,7 @@ def _members(
                     place = current.place
                     yield _load(current, tar, header, links, max_bytes, wanted)
                 current = None
-                offset = tar.offset
+                offset = find_end(header)
     except tarfile.TarError as error:
         reason, detail = _DAMAGE[bool(names)], f"{error} at byte {offset}, after {place}"
         damaged = current or _Member(f"{place} damaged", f"{place} damaged", "", place)
