@@ -11,6 +11,9 @@ from nextscale.infra.errors import UserError
 
 _COMMIT = re.compile(r"[0-9a-f]{40}")
 
+_LISTING_PATIENCE = 6
+"""The timeout of one page of a listing, as a multiple of that of downloads. Large datasets list slowly."""
+
 _COMMITS: dict[tuple[str, str, str], str] = {}
 """The commit that each endpoint, dataset and revision resolved to. Each listing resolves a branch again."""
 
@@ -23,20 +26,26 @@ def pin(uri: str) -> str:
         Exception: an error of `huggingface_hub`, which `object_stores.explain` translates.
     """
     from huggingface_hub import constants
-    from huggingface_hub.utils import build_hf_headers, hf_raise_for_status, http_backoff  # type: ignore[attr-defined]
+    from huggingface_hub.utils import (  # type: ignore[attr-defined]
+        build_hf_headers,
+        hf_raise_for_status,
+        http_backoff,
+        httpx,
+    )
 
     key, path = _parse(uri)
     endpoint, name, revision = key
     if key not in _COMMITS:
-        # `HfApi.dataset_info` would give up at the first reply of 429.
+        # `HfApi.dataset_info` would give up at the first failure. A refused connection or an unknown host is
+        # not repeated, so that a machine without a network fails at once.
         reply = http_backoff(
             "GET",
             f"{endpoint}/api/datasets/{name}/revision/{quote(revision, safe='')}",
             params={"expand": "sha"},
             headers=build_hf_headers(),
             timeout=constants.HF_HUB_ETAG_TIMEOUT,
-            retry_on_exceptions=(),
-            retry_on_status_codes=429,
+            retry_on_exceptions=(httpx.TimeoutException, httpx.ReadError, httpx.RemoteProtocolError),
+            retry_on_status_codes=(408, 429, *range(500, 600)),
         )
         hf_raise_for_status(reply)
         _COMMITS[key] = commit = reply.json()["sha"]
@@ -56,7 +65,23 @@ def connect(uri: str) -> tuple[Any, str]:
 
     A commit never changes, so the file system's listings can stay cached.
     """
-    return _file_system_class()(), pin(uri).removeprefix("hf://")
+    from huggingface_hub import get_session
+
+    path = pin(uri).removeprefix("hf://")
+    # huggingface_hub replaces its session after some errors.
+    if _limit_wait not in (hooks := get_session().event_hooks["request"]):
+        hooks.append(_limit_wait)
+    return _file_system_class()(), path
+
+
+def _limit_wait(request: Any) -> None:
+    """Give a listing a timeout. It has none of its own, so one that hangs would never be repeated."""
+    from huggingface_hub import constants
+
+    limits = request.extensions.get("timeout", {})
+    if request.method == "GET" and "/api/datasets/" in request.url.path and limits.get("read") is None:
+        seconds = constants.HF_HUB_DOWNLOAD_TIMEOUT
+        request.extensions["timeout"] = limits | {"connect": seconds, "read": _LISTING_PATIENCE * seconds}
 
 
 def _parse(uri: str) -> tuple[tuple[str, str, str], str]:

@@ -21,7 +21,7 @@ from nextscale.infra.errors import UserError, one_line
 _NETWORK_ERRORS = frozenset({
     "EndpointConnectionError", "ConnectTimeoutError", "ConnectionError", "ConnectionClosedError",
     "ReadTimeoutError", "ResponseStreamingError", "FSTimeoutError", "ClientConnectorError", "ConnectError",
-    "ServiceRequestError",
+    "ServiceRequestError", "ConnectTimeout", "ReadTimeout", "ReadError", "RemoteProtocolError",
 })
 """The class names of the storage clients' network errors. Most of them are not subclasses of OSError."""
 

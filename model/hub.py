@@ -22,6 +22,7 @@ from safetensors import SafetensorError, safe_open
 
 from nextscale.model.download_progress import track_download
 from nextscale.model.git_lfs import explain_lfs_pointers
+from nextscale.model.hub_retries import retry_hub_call
 
 PIN = "@@"
 """The separator between a Hugging Face model's name and its pinned commit, as in `owner/name@@commit`.
@@ -132,15 +133,20 @@ def commit_of(name: str) -> str:
         UnavailableError: as in `local_folder`.
     """
     repository, _, revision = split_name(name)
-    commit = None
+    snapshots = [] if revision else list(_cache_path(repository, "main").parent.glob("*"))
+    commit: str | None = None
+
+    def request_commit() -> str:
+        nonlocal commit
+        commit = huggingface_hub.resolve_revision(repository, revision=revision).resolved
+        if commit == revision or _has_weights(_cache_path(repository, commit)):
+            return commit
+        return commit if _is_served(repository, commit) else _find_served_commit(repository, revision)
+
     try:
         with _explain_hub_errors(name):
-            commit = huggingface_hub.resolve_revision(repository, revision=revision).resolved
-            if commit == revision or _has_weights(_cache_path(repository, commit)):
-                return commit
-            return commit if _is_served(repository, commit) else _find_served_commit(repository, revision)
+            return retry_hub_call(request_commit, has_fallback=bool(snapshots))
     except UnavailableError as error:
-        snapshots = [] if revision else list(_cache_path(repository, "main").parent.glob("*"))
         cached = [one for one in snapshots if _has_weights(one)]
         if not cached and commit and isinstance(error, UnreachableError):
             # A text tokenizer, for example, is complete without safetensors.
@@ -160,7 +166,7 @@ def find_replacement_commit(name: str, commit: str) -> str | None:
         return None
     with suppress(UnavailableError):
         with _explain_hub_errors(name):
-            if _is_served(repository, commit):
+            if retry_hub_call(partial(_is_served, repository, commit)):
                 return None
         if (current := commit_of(name)) != commit:
             return current
@@ -244,7 +250,7 @@ def _snapshot(name: str, commit: str, patterns: Sequence[str], enough: str) -> P
     """
     folder, below = _cache_path(name, commit), split_name(name)[1]
     try:
-        _download(name, commit, [os.path.join(below, one) for one in patterns])
+        _download(name, commit, [os.path.join(below, one) for one in patterns], any(folder.glob(enough)))
     except UnavailableError:
         if not any(folder.glob(enough)):
             raise
@@ -261,19 +267,24 @@ def _find_safetensors_conversion(name: str, commit: str) -> str | None:
     repository, path, _ = split_name(name)
     if path:
         return None
+    references = _cache_path(repository, commit).parent.with_name("refs")
+    cached = [one.relative_to(references).as_posix() for one in references.glob("refs/pr/*")]
+
+    def request_branches() -> list[str | None]:
+        proposed = huggingface_hub.get_repo_discussions(repository, author=_BOT, discussion_status="open")
+        branches = [one.git_reference for one in proposed if one.is_pull_request and one.author == _BOT]
+        history = partial(huggingface_hub.list_repo_commits, repository)
+        return [one for one in branches if history(revision=one)[1].commit_id == commit]
+
     try:
         with _explain_hub_errors(name):
-            proposed = huggingface_hub.get_repo_discussions(repository, author=_BOT, discussion_status="open")
-            branches = [one.git_reference for one in proposed if one.is_pull_request and one.author == _BOT]
-            history = partial(huggingface_hub.list_repo_commits, repository)
-            branches = [one for one in branches if history(revision=one)[1].commit_id == commit]
+            branches = retry_hub_call(request_branches, has_fallback=bool(cached))
     except UnavailableError:
-        references = _cache_path(repository, commit).parent.with_name("refs")
-        branches = [one.relative_to(references).as_posix() for one in references.glob("refs/pr/*")]
+        branches = [*cached]
     return f"{repository}@{branches[0]}" if branches and "@refs/pr/" not in name else None
 
 
-def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
+def _download(name: str, commit: str, patterns: Sequence[str], has_fallback: bool = False) -> None:
     """Download the matching files into the cache. If all are cached, make no request and show no progress."""
     from huggingface_hub import errors
 
@@ -293,7 +304,7 @@ def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
             if listing.exists() and get(local_files_only=True):
                 return
         with track_download(repository) as counting_bar:
-            get(tqdm_class=counting_bar)
+            retry_hub_call(partial(get, tqdm_class=counting_bar), has_fallback=has_fallback)
         if not listing.exists():
             raise ConnectionError  # huggingface_hub has silently fallen back on the cache.
 
