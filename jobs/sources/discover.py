@@ -17,6 +17,9 @@ have listed.
 
 `raw/<family>/uses-splits` marks a family that has always been listed with its splits and without masks (see
 `selection`). A family with listings but without this file keeps all its data, so that nothing trains again.
+If the file is empty, the family was first listed before compound names of splits, such as `testdev`, were
+recognised. It then goes on without them, except in a source that has new settings with `splits`, which
+`raw/<family>/current/<source>.compounds` marks.
 """
 
 from __future__ import annotations
@@ -57,6 +60,9 @@ CORRECTS = "corrects"
 
 _HAS_SIDECARS = "lists_sidecars"
 """The manifest metadata key that marks listings which include `.json` sidecar files, as since 0.3.0."""
+
+_KNOWS_COMPOUNDS = b"compound names\n"
+"""The content of `uses-splits` for a family that has always been listed with splits such as `testdev`."""
 
 _ATTEMPTS = 5
 """The maximum number of attempts to list a source whose files vanish before the reader opens them."""
@@ -119,7 +125,10 @@ def discover(
         if not _was_listed(home, family) and not _keeps_all_files(home, owner):
             # This comes before the first listing, so that an interrupted discovery is not taken for an old
             # one.
-            storage.publish_if_changed(_splits_marker_uri(home, family), b"")
+            storage.publish_if_changed(_splits_marker_uri(home, family), _KNOWS_COMPOUNDS)
+        is_new = _has_split_settings(source) and not storage.exists(_current_uri(home, family, source))
+        if is_new and _predates_compounds(home, family):
+            storage.publish_if_changed(_compounds_marker_uri(home, family, source), b"")
         corrected = _read_fingerprints(home, family, source) if earlier else {}
         stored = {file.uri for file in storage.list_files(storage.join(home, raw_asset(family)))}
         current = {
@@ -328,7 +337,9 @@ def _list(
     found = _ListedSource()
     for part, one in _parts(source).items():
         if isinstance(one, Listed):
-            setting = setting_type(family, one, part, home is not None and _keeps_all_files(home, family))
+            keeps_all_files = home is not None and _keeps_all_files(home, family)
+            ignores_compounds = home is not None and _ignores_compounds(home, family, source, one)
+            setting = setting_type(family, one, part, keeps_all_files, ignores_compounds)
             others = [other for other in settings if other.source is not one]
             stamps = _stamps_uri(home, family, source, part) if home else None
             try:
@@ -440,6 +451,30 @@ def _was_listed(home: str, family: str) -> bool:
 def _keeps_all_files(home: str, family: str) -> bool:
     """Return whether a release that knew no splits has listed a family in a home."""
     return not storage.exists(_splits_marker_uri(home, family)) and _was_listed(home, family)
+
+
+def _predates_compounds(home: str, family: str) -> bool:
+    """Return whether a release that knew no splits such as `testdev` has listed a family in a home."""
+    marker = storage.find_bytes(_splits_marker_uri(home, family))
+    return marker != _KNOWS_COMPOUNDS and _was_listed(home, family)
+
+
+def _has_split_settings(source: Source) -> bool:
+    return any(isinstance(one, Listed) and one.splits is not None for one in _parts(source).values())
+
+
+def _ignores_compounds(home: str, family: str, source: Source, part: Listed) -> bool:
+    """Return whether a part of a source is listed without compound names of splits, as it always was."""
+    if not _predates_compounds(home, family):
+        return False
+    if part.splits is None:
+        return True
+    is_known = storage.exists(_current_uri(home, family, source))
+    return is_known and not storage.exists(_compounds_marker_uri(home, family, source))
+
+
+def _compounds_marker_uri(home: str, family: str, source: Source) -> str:
+    return storage.join(home, raw_asset(family), "current", f"{_source_id(source)}.compounds")
 
 
 def _splits_marker_uri(home: str, family: str) -> str:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 
@@ -20,7 +21,7 @@ from nextscale.jobs.sources.selection.find_splits import FoundSplits
 from nextscale.jobs.sources.selection.masks import find_masks
 from nextscale.jobs.sources.selection.patterns import as_path, escape_brackets, matches_any
 from nextscale.jobs.sources.selection.record_files import keep_records, list_record_files
-from nextscale.jobs.sources.selection.split_names import find_keyword
+from nextscale.jobs.sources.selection.split_names import find_keyword, ignore_compounds
 from nextscale.jobs.sources.selection.split_uses import NO_SPLIT, SplitUses, choose_uses
 from nextscale.jobs.sources.settings import AnyTableSource, JsonlSource, Splits, WebDatasetSource, as_names
 from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type, format_count
@@ -32,6 +33,9 @@ _TABLES = (FileType.PARQUET, FileType.JSON, FileType.CSV)
 _EXAMPLES = 5
 _SAMPLED_SHARDS = 8
 
+_Decision = tuple[FoundSplits | None, SplitUses]
+"""A source's splits, if it has any, and their uses."""
+
 
 def list_selected(setting: Setting, files: Sequence[FileInfo]) -> Listing:
     """Split the files that a source selects into shards, and store with each file how its split is used.
@@ -40,13 +44,33 @@ def list_selected(setting: Setting, files: Sequence[FileInfo]) -> Listing:
         UserError: the reader refuses the files. Or a pattern, a configuration, a split or a column that the
             source names does not exist; the message then lists what exists.
     """
-    choice = _FileChoice(setting, files)
-    shards = setting.reader.list_shards(setting.source, choice.choose_tables())
-    listing = shards if isinstance(shards, Listing) else Listing(shards)
-    records = choice.choose_records(listing)
-    if records:
-        _require_columns(setting, listing)
-        _apply_splits(setting, files, listing, records, choice.configs)
+    recognise_as_home_does = ignore_compounds if setting.ignores_compounds else lambda: nullcontext(set())
+    with recognise_as_home_does():
+        choice = _FileChoice(setting, files)
+        shards = setting.reader.list_shards(setting.source, choice.choose_tables())
+        listing = shards if isinstance(shards, Listing) else Listing(shards)
+        records = choice.choose_records(listing)
+    if not records:
+        return listing
+    _require_columns(setting, listing)
+    if (wanted := setting.source.splits) == "all":
+        return listing
+    given = wanted or Splits()
+
+    def decide() -> _Decision:
+        found = _find_splits(setting, files, listing, records, choice.configs, given.column)
+        return found, choose_uses(found.sizes if found else {NO_SPLIT: len(records)}, given, setting.key)
+
+    if wanted is None and setting.keeps_all_files:
+        _warn_about_all_splits(setting, listing, *decide())
+        return listing
+    with recognise_as_home_does() as ignored:
+        found, uses = decide()
+        if found:
+            _apply_splits(setting, listing, records, found, uses, is_chosen=given.train is not None)
+    if ignored and given.train is None:
+        with suppress(UserError):  # `held_out` may name a split that exists only without compound names.
+            _warn_about_compounds(setting, listing, ignored, (found, uses), decide())
     return listing
 
 
@@ -181,37 +205,71 @@ def _require_columns(setting: Setting, listing: Listing) -> None:
 
 def _apply_splits(
     setting: Setting,
-    files: Sequence[FileInfo],
     listing: Listing,
     records: Mapping[str, FileInfo],
-    configs: Sequence[Config],
+    found: FoundSplits,
+    uses: SplitUses,
+    *,
+    is_chosen: bool,
 ) -> None:
-    """Find a source's splits, store their uses with the listed files, and add a note that describes them."""
-    wanted, key = setting.source.splits, f"{setting.key}.splits"
-    if wanted == "all":
-        return
-    given = wanted or Splits()
-    found = _find_splits(setting, files, listing, records, configs, given.column)
-    uses = choose_uses(found.sizes if found else {NO_SPLIT: len(records)}, given, setting.key)
-    if found is None:
-        return
-    described = uses.describe(found.sizes if found.files else {})
+    """Store the uses of a source's splits with the listed files, and add a note that describes them.
+
+    `is_chosen` says whether the user has named the splits to train on.
+    """
     kinds = {name: find_keyword(name) for name, use in uses.uses.items() if use == TRAIN}
-    if wanted is None and setting.keeps_all_files:
-        if any(find_keyword(name) not in (TRAIN, None) for name in found.sizes) and found.are_several:
-            listing.add_warning(
-                f"this home trains on all splits of the dataset, as it always has. With --set '{key}={{}}', "
-                f"{described}; the models are then trained again. "
-                f"To keep all splits without this warning: --set {key}=all"
-            )
-        return
-    if given.train is None and (named := [name for name, kind in kinds.items() if kind not in (TRAIN, None)]):
+    if not is_chosen and (named := [name for name, kind in kinds.items() if kind not in (TRAIN, None)]):
         listing.add_warning(f"there is no training split, so {named[0]} is trained on; do not evaluate on it")
     listing.splits = uses.uses
     if set(uses.uses.values()) == {TRAIN}:
         return
-    listing.notes.insert(0, f"splits, from {found.evidence}: {described}. To change that, set {key}")
+    note = (
+        f"splits, from {found.evidence}: {_describe(found, uses)}. To change that, set {setting.key}.splits"
+    )
+    listing.notes.insert(0, note)
     _store_uses(listing, records, found, uses)
+
+
+def _warn_about_all_splits(
+    setting: Setting, listing: Listing, found: FoundSplits | None, uses: SplitUses
+) -> None:
+    """Warn a home that was begun before splits were recognised, if it trains on validation or test data."""
+    key = f"{setting.key}.splits"
+    if found and found.are_several and any(find_keyword(name) not in (TRAIN, None) for name in found.sizes):
+        listing.add_warning(
+            f"this home trains on all splits of the dataset, as it always has. With --set '{key}={{}}', "
+            f"{_describe(found, uses)}; the models are then trained again. "
+            f"To keep all splits without this warning: --set {key}=all"
+        )
+
+
+def _warn_about_compounds(
+    setting: Setting, listing: Listing, compounds: Collection[str], kept: _Decision, current: _Decision
+) -> None:
+    """Warn if a home would train on other data if it recognised the compound names in its source."""
+    (found, uses), key = current, f"{setting.key}.splits"
+    dropped = [name for name in compounds if kept[1].uses.get(name) == TRAIN != uses.uses.get(name)]
+    if found is None or not (
+        dropped or _measure_trained_fraction(*kept) != _measure_trained_fraction(*current)
+    ):
+        return
+    names = sorted(name for name, use in uses.uses.items() if use == TRAIN and name)
+    change = f"{key}={{}}" if setting.source.splits is None else f"{key}.train={json.dumps(names)}"
+    remedy = f"With --set '{change}', {_describe(found, uses)}"
+    if setting.source.splits is not None and not names:
+        remedy = f"To leave it out, set {setting.key}.exclude"
+    listing.add_warning(
+        f"this home has always taken {min(dropped or compounds)} for training data; do not evaluate on it. "
+        f"{remedy}; the models are then trained again"
+    )
+
+
+def _measure_trained_fraction(found: FoundSplits | None, uses: SplitUses) -> float:
+    sizes = found.sizes if found else {NO_SPLIT: 1}
+    return sum(size for name, size in sizes.items() if uses.uses[name] == TRAIN) / max(1, sum(sizes.values()))
+
+
+def _describe(found: FoundSplits, uses: SplitUses) -> str:
+    return uses.describe(found.sizes if found.files else {})
 
 
 def _find_splits(

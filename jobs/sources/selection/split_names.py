@@ -2,13 +2,18 @@
 
 The keywords and separators are those of Hugging Face `datasets`, in any case. Unlike `datasets`, this module
 also looks at the neighbours of a name, so that `train/` beside `car/` and `boat/` stays a class.
+
+It also knows *compound* names, in which a keyword is joined to a qualifier, such as `testdev` and `minival`.
+The qualifiers are a fixed list, so that words such as `testimony` and `interval` are no splits.
 """
 
 from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import lru_cache
 
 from nextscale.infra.splits import TEST, TRAIN, VALIDATION
@@ -22,34 +27,67 @@ _ANY = "|".join(_KEYWORDS)
 _SEPARATOR = "[-._ 0-9]"
 _FILLER = "set|split|data|images?|imgs?|videos?"
 
-_KEYWORD = re.compile(rf"(?<![^-._ 0-9])(?i:({_ANY})(?:{_FILLER})?)(?={_SEPARATOR}|[A-Z](?![A-Z])|\Z)")
-_PLAIN = re.compile(
-    rf"(?i)(?:(?:{_FILLER}){_SEPARATOR}+)?({_ANY})(?:{_SEPARATOR}*(?:{_FILLER}))?{_SEPARATOR}*(?:zip)?"
+_PREFIX = "mini|tiny|small|public|private|hidden"
+_SUFFIX = "mini|tiny|small|lite|full|public|private|std|standard|challenge|easy|hard|seen|unseen|iid|ood"
+_VALIDATION = "validation|valid|val|dev"
+_COMPOUND = (
+    rf"(?P<test>(?:{_PREFIX}|{_VALIDATION})[-_]?(?:test|eval)|(?:test|eval)[-_]?(?:{_SUFFIX}|{_VALIDATION})"
+    r"|test[-_]?(?-i:[AB])|(?:hold|held)[-_]?out)"
+    rf"|(?:{_PREFIX})[-_]?(?:{_VALIDATION})|(?:{_VALIDATION})[-_]?(?:{_SUFFIX})"
 )
+
+_IN_NAME = rf"(?<![^-._ 0-9])(?i:(%s)(?:{_FILLER})?)(?={_SEPARATOR}|[A-Z](?![A-Z])|\Z)"
+_WHOLE_NAME = rf"(?i)(?:(?:{_FILLER}){_SEPARATOR}+)?(%s)(?:{_SEPARATOR}*(?:{_FILLER}))?{_SEPARATOR}*(?:zip)?"
+_KEYWORD, _PLAIN = re.compile(_IN_NAME % _ANY), re.compile(_WHOLE_NAME % _ANY)
+# CoNLL writes `testa`. That is also a word, so it does not count as a whole name among classes.
+_COMPOUND_KEYWORD = re.compile(_IN_NAME % _COMPOUND.replace("(?-i:[AB])", "[ab]"))
+_PLAIN_COMPOUND = re.compile(_WHOLE_NAME % _COMPOUND)
 _SHARD = re.compile(r"(?:.*/)?data/(\w+(?:\.\w+)*)-\d{5}-of-\d{5}[^/]*\.[^/]*", re.DOTALL)
 
 
-@lru_cache(maxsize=1 << 12)
+_IGNORED: ContextVar[set[str] | None] = ContextVar("ignored_compounds", default=None)
+
+
+@contextmanager
+def ignore_compounds() -> Iterator[set[str]]:
+    """Take compound names for ordinary words in a block, and yield a set that collects those that occur.
+
+    A home that has always listed its source in this way would otherwise have to train again.
+    """
+    ignored: set[str] = set()
+    token = _IGNORED.set(ignored)
+    try:
+        yield ignored
+    finally:
+        _IGNORED.reset(token)
+
+
 def find_keyword(name: str) -> str | None:
     """Return `train`, `validation` or `test` if a name such as `seg_val2017` has a keyword for that split."""
-    found = _KEYWORD.search(name)
-    return _KEYWORDS[found[1].lower()] if found else None
+    split, is_compound = _search_keyword(name)
+    return None if is_compound and _is_ignored(name) else split
 
 
 def is_split(name: str) -> bool:
-    """Return whether a name, such as `train` or `val2017`, says nothing but which split it is."""
+    """Return whether a name, such as `train`, `val2017` or `test-dev`, says nothing but which split it is."""
+    return is_simple_split(name) or (_PLAIN_COMPOUND.fullmatch(name) is not None and not _is_ignored(name))
+
+
+def is_simple_split(name: str) -> bool:
+    """Return whether a name is that of a split, and has no qualifier such as `mini`."""
     return _PLAIN.fullmatch(name) is not None
 
 
 def remove_keyword(name: str) -> str:
     """Return what a split's name says besides the split, such as `cats` for `cats_train`."""
-    return _KEYWORD.sub("", name, count=1).strip("-._ ")
+    pattern = _COMPOUND_KEYWORD if _search_keyword(name)[1] else _KEYWORD
+    return pattern.sub("", name, count=1).strip("-._ ")
 
 
 def may_have_keyword(paths: Iterable[str]) -> bool:
     """Return whether any path may name a split. This is much quicker than examining each path."""
     text = "\n".join(paths).lower()
-    return any(word in text for word in ("train", "val", "dev", "test", "-of-"))
+    return any(word in text for word in ("train", "val", "dev", "test", "hold", "held", "-of-"))
 
 
 def find_split_folders(folders: Iterable[str]) -> dict[str, str]:
@@ -96,12 +134,28 @@ def find_file_splits(paths: Collection[str], *, are_records: bool) -> dict[str, 
     return found if is_clear or not are_records else {}
 
 
+@lru_cache(maxsize=1 << 12)
+def _search_keyword(name: str) -> tuple[str | None, bool]:
+    """Return the split that a name has a keyword for, and whether that keyword is a compound."""
+    if found := _KEYWORD.search(name):
+        return _KEYWORDS[found[1].lower()], False
+    if found := _COMPOUND_KEYWORD.search(name):
+        return TEST if found["test"] else VALIDATION, True
+    return None, False
+
+
+def _is_ignored(compound: str) -> bool:
+    if (ignored := _IGNORED.get()) is not None:
+        ignored.add(compound)
+    return ignored is not None
+
+
 def _choose_among_siblings(names: Collection[str]) -> dict[str, str]:
     """Return the sibling folders that are splits rather than classes, with their splits."""
     found = {name: split for name in names if (split := find_keyword(name))}
     by_rest = defaultdict[str, set[str]](set)
     for name, split in found.items():
-        by_rest["" if is_split(name) else remove_keyword(name).lower()].add(split)
+        by_rest["" if is_simple_split(name) else remove_keyword(name).lower()].add(split)
     is_paired = any(len(splits) > 1 for splits in by_rest.values())
     is_all = len(found) == len(names) and len(set(found.values())) > 1
     if is_all or (is_paired and 2 * len(found) >= len(names)):

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.splits import OTHER, TEST, TRAIN, VALIDATION
-from nextscale.jobs.sources.selection.split_names import find_keyword, is_split
+from nextscale.jobs.sources.selection.split_names import find_keyword, is_simple_split
 from nextscale.jobs.sources.settings import SplitNames, Splits, as_names
 from nextscale.jobs.sources.tabular.columns import format_columns
 
@@ -88,7 +88,7 @@ def _find_named(names: SplitNames, existing: Collection[str], key: str) -> set[s
     """Return the existing splits that a setting names. `val` also finds `validation` and `dev`."""
     found = set()
     for name in as_names(names):
-        alike = {one for one in existing if is_split(name) and find_keyword(one) == find_keyword(name)}
+        alike = {one for one in existing if is_simple_split(name) and find_keyword(one) == find_keyword(name)}
         if not (matching := {name} & set(existing) or alike):
             splits = format_columns(sorted(filter(None, existing)))
             raise UserError(f"the dataset has no split {name!r}", key, f"Correct it; splits found: {splits}")

@@ -57,6 +57,8 @@ class Setting:
     part: str = ""
     keeps_all_files: bool = False
     """Whether the home listed this family before splits and masks were recognised, and keeps them."""
+    ignores_compounds: bool = False
+    """Whether the home listed this family before splits such as `testdev` were recognised, and keeps them."""
 
     @property
     def key(self) -> str:

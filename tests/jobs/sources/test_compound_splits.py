@@ -1,0 +1,123 @@
+"""Splits with compound names, such as `testdev` and `minival`, in new homes and in earlier ones."""
+
+import re
+
+import pytest
+from tests.jobs.sources.listed_files import put
+from tests.jobs.sources.split_layouts import (
+    LAYOUTS,
+    card,
+    fates,
+    fates_by_text,
+    image,
+    parse_source,
+    read_all,
+)
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.sources.classes import find_classes
+from nextscale.jobs.sources.discover import discover, inventory_of, raw_outputs
+from nextscale.jobs.sources.selection.split_names import find_keyword, ignore_compounds, is_split
+from nextscale.jobs.sources.survey.scan import scan, tree_of
+from nextscale.jobs.sources.survey.setting import Setting
+from nextscale.pipelines import recipes
+
+TESTS = (
+    "testdev testmini test-dev2017 testdev2015 testA testB test2015 devtest minitest teststd test_challenge "
+    "PublicTest PrivateTest TESTMINI holdout"
+)
+VALIDATIONS = "minival valmini minival2014 miniVal minidev val_unseen"
+NAMES = dict.fromkeys(TESTS.split(), "test_split") | dict.fromkeys(VALIDATIONS.split(), "validation")
+WORDS = (
+    "testimony testudo contest valley testament tester latest protest detest interval festival medieval "
+    "minivan valet device devil devkit testbed evaluate household threshold restval trainval"
+)
+
+
+def write_images(folder, *splits):
+    put(folder, {f"{split}/{number}.png": image(number) for number, split in enumerate(splits)})
+
+
+def write_card(folder, *splits):
+    files = [{"split": split, "path": f"{split}/*"} for split in splits]
+    put(folder, {"README.md": card({"config_name": "default", "data_files": files})})
+
+
+@pytest.mark.parametrize("layout", ["imagefolder", "tars by name", "jsonl by name", "parquet in folders"])
+def test_a_compound_name_is_a_split_in_folders_and_file_names(tmp_path, layout):
+    family, source, write = LAYOUTS[layout]
+    for number, (name, fate) in enumerate(NAMES.items()):
+        put(folder := tmp_path / str(number), write("train", [0]) | write(name, [1]))
+        assert fates_by_text(family, folder, **source) == {"record 0": "train", "record 1": fate}, name
+
+
+def test_a_compound_name_is_a_split_among_classes(tmp_path):
+    for number, (name, fate) in enumerate(NAMES.items()):
+        write_images(folder := tmp_path / str(number), "cats", "dogs", "birds", name)
+        assert fates("t2i", folder)[f"{name}/3.png"] == fate, name
+        assert find_classes(["cats/0.png", f"{name}/cats/1.png"])[f"{name}/cats/1.png"] == "cats"
+
+
+def test_ordinary_words_are_no_splits(tmp_path):
+    assert [word for word in WORDS.split() if find_keyword(word) or is_split(word)] == []
+    write_images(tmp_path, *WORDS.split(), "testa")
+    assert set(fates("t2i", tmp_path).values()) == {"train"}
+
+
+def test_a_declared_testdev_is_not_trained_on(tmp_path):
+    for write in (write_images, write_card):
+        write(tmp_path, "validation", "testdev", "test")
+    assert fates("t2i", tmp_path) == {
+        "validation/0.png": "train",
+        "testdev/1.png": "test_split",
+        "test/2.png": "test_split",
+    }
+    setting = Setting("t2i", parse_source("t2i", tmp_path))
+    assert "validation is trained on; do not evaluate" in scan(setting, tree_of(setting)).summary.warning
+
+
+def test_naming_testdev_does_not_select_the_test_split(tmp_path):
+    write_images(tmp_path, "train", "test")
+    with pytest.raises(UserError, match="no split 'testdev'"):
+        read_all("t2i", tmp_path, splits={"train": "testdev"})
+
+
+@pytest.mark.parametrize("settings", [[], ["sources.t2i.splits={}"]])
+@pytest.mark.parametrize(
+    ("splits", "is_declared"),
+    [
+        (("validation", "testdev", "test"), True),
+        (("cats", "dogs", "testdev"), False),
+        (("train", "testdev"), False),
+    ],
+)
+def test_an_earlier_home_keeps_its_listing_until_it_asks(tmp_path, splits, is_declared, settings):
+    write_images(data := tmp_path / "data", *splits)
+    if is_declared:
+        write_card(data, *splits)
+
+    def list_in(home, *more):
+        recipe = read_recipe(
+            f"{recipes.__path__[0]}/photos.yaml", [f"sources.t2i.uri={data}", *settings, *more]
+        )
+        discover(recipe, home := str(tmp_path / home))
+        names = [folder.removeprefix(home) for folder in raw_outputs(recipe, home, "t2i").values()]
+        return names, inventory_of(recipe, home, "t2i")[1][0].warning or ""
+
+    with ignore_compounds():
+        stored, _ = list_in("old")
+    (tmp_path / "old/raw/t2i/uses-splits").write_bytes(b"")  # Release 0.5.0 left this file empty.
+    for _ in range(2):
+        listing, warning = list_in("old")
+        assert listing == stored
+        assert "always taken testdev for training data; do not evaluate on it" in warning
+    assert list_in("new")[0] != stored
+    if settings and "cats" in splits:
+        assert "exclude" in warning
+        return
+    advice = re.search("--set '(.*?)'", warning)[1]
+    for _ in range(2):
+        listing, warning = list_in("old", advice)
+        assert listing == list_in("new", advice)[0] != stored
+        assert "testdev" not in warning
