@@ -12,7 +12,13 @@ from typing import Any
 import torch
 from PIL import Image
 from safetensors import safe_open
-from transformers import AutoConfig, AutoModelForImageTextToText, AutoProcessor, GenerationConfig
+from transformers import (
+    MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING,
+    AutoConfig,
+    AutoModelForImageTextToText,
+    AutoProcessor,
+    GenerationConfig,
+)
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.inference import Inference
@@ -52,7 +58,7 @@ def require_supported(name: str) -> None:
             raise ValueError(
                 "transformers does not know its architecture, and remote code is never run"
             ) from error
-        if type(config) not in AutoModelForImageTextToText._model_mapping:
+        if type(config) not in MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING:
             raise ValueError(f"a {config.model_type} model does not answer questions about images")
 
 
