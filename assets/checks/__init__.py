@@ -31,7 +31,11 @@ from nextscale.infra.manifest import Manifest, _read_manifests, read_manifest, r
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
 from nextscale.jobs.formats.checked_tars import open_checked_tar
-from nextscale.jobs.sources.listings.uncounted_records import files_without_records, lost_records
+from nextscale.jobs.sources.listings.uncounted_records import (
+    files_without_records,
+    find_damaged_tars,
+    lost_records,
+)
 from nextscale.jobs.sources.shards import SHARDS, Shard, read_shards
 from nextscale.jobs.vlm.review import review
 from nextscale.jobs.vlm.settings import Asked
@@ -235,6 +239,12 @@ def _conservation(output: Published) -> Verdict:
 
 def _files_have_records(output: Published) -> Verdict:
     shards = _uncounted_shards(output)
+    if shards and (damage := find_damaged_tars(output.table(CATALOGUE, ["source", "reason"]))):
+        more = f" and {len(damage) - 1:,} more tars are" if len(damage) > 1 else " is"
+        why = (
+            f"{damage[0]!r}{more} damaged, so an unknown number of records is lost. Download or copy it again"
+        )
+        return Verdict(False, why, {"files": len(damage)})
     names = files_without_records(shards, output.table(CATALOGUE, ["shard", "source"])) if shards else []
     if not names:
         return Verdict(True, "every listed file yielded a record or is empty")
@@ -259,7 +269,10 @@ def _unique(values: list[str], noun: str) -> Verdict:
 
 CONSERVATION = Check("conservation", "In = kept + rejected (each with a reason) + errored.", _conservation)
 FILES_HAVE_RECORDS = Check(
-    "files_have_records", "Every listed file yields a record or is empty.", _files_have_records, blocks=False
+    "files_have_records",
+    "Every listed file yields a record or is empty, and no tar breaks off.",
+    _files_have_records,
+    blocks=False,
 )
 UNIQUE_SOURCES = Check("unique_sources", "No input record is listed twice.", _unique_sources)
 UNIQUE_IDS = Check("unique_ids", "No two kept records have the same sample id.", _unique_ids)

@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from nextscale.jobs.sources import AnyRecord, read
 from nextscale.jobs.sources.fetched import Link
@@ -44,6 +45,12 @@ def files_without_records(shards: list[Shard], rows: pa.Table) -> list[str]:
     found = _by_shard(rows)
     used = {file.uri for shard in shards if found[shard.name] for file in shard.files}
     return sorted({file.uri for shard in shards for file in shard.files if file.bytes} - used)
+
+
+def find_damaged_tars(rows: pa.Table) -> list[str]:
+    """Return the names of the tars that could be read only in part, given the catalogue's rows."""
+    markers = rows.filter(pc.equal(rows["reason"], "truncated_tar"))["source"].to_pylist()
+    return sorted({name.partition("#")[0] for name in markers})
 
 
 def _by_shard(rows: pa.Table) -> defaultdict[str, list[str]]:

@@ -2,6 +2,7 @@
 
 import pytest
 from stage_outputs import folder_recipe, output_of, verdict_of
+from tests.jobs.sources.split_layouts import tar
 
 from nextscale.jobs.sources.discover import discover, raw_outputs
 from nextscale.jobs.sources.read import read_pictures, read_texts, read_videos
@@ -18,7 +19,7 @@ def first_stage(tmp_path, family, source, files, read, lose=lambda name: False):
     (listing,) = raw_outputs(recipe, home, family).values()
     suffix = "#t=0.000-2.000" if family == "video" else ""
     rows = [
-        {"source": record.source + suffix, "shard": shard.name}
+        {"source": record.source + suffix, "shard": shard.name, "reason": record.reason}
         for shard in read_shards(listing)
         for record in read(recipe.sources.given()[family], shard, 1000)
         if not lose(record.source)
@@ -75,6 +76,14 @@ def test_a_file_with_content_but_no_record_is_a_warning(tmp_path):
     warning = verdict_of("files_have_records", output)
     assert not warning.passed
     assert "'blank.jsonl'." in warning.why
+
+
+@pytest.mark.parametrize(("length", "is_whole"), [(None, True), (1024, False)])
+def test_a_damaged_tar_is_a_warning(tmp_path, length, is_whole):
+    files = {"part.tar": tar({"a.png": b"1", "b.png": b"2"})[:length]}
+    output = first_stage(tmp_path, "t2i", "{kind: webdataset, uri: URI}", files, read_pictures)
+    verdict = verdict_of("files_have_records", output)
+    assert (verdict.passed, "'part.tar' is damaged" not in verdict.why) == (is_whole, is_whole)
 
 
 @pytest.mark.parametrize(
