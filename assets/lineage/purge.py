@@ -25,7 +25,7 @@ from nextscale.infra.document import format_id
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.manifest import MANIFEST, FileEntry, Output, read_table
 from nextscale.jobs.curate.forgotten import REASON
-from nextscale.jobs.formats.checked_tars import open_checked_tar
+from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.jobs.sources.fetched import pictures_tar
 from nextscale.jobs.sources.shards import publish_shards, read_shards
 

@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from nextscale.infra import storage
-from nextscale.jobs.formats.checked_tars import open_checked_tar
+from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.jobs.sources import Record, Selectable
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.tabular.values import canonical

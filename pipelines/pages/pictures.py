@@ -23,7 +23,7 @@ from nextscale.infra.document import Document, TextSegment, format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import TEXT_ONLY, families_with_records
 from nextscale.infra.manifest import read_table
-from nextscale.jobs.formats.checked_tars import open_checked_tar
+from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.jobs.media.images import DecodeError, decode_reduced
 from nextscale.jobs.sources.shards import Shard, read_shards
 from nextscale.pipelines.pages.catalogues import TEXTS, Catalogues, Record

@@ -34,7 +34,7 @@ from nextscale.jobs.curate.edit.settings import InContext
 from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
 from nextscale.jobs.curate.quotas import fraction, lot
 from nextscale.jobs.curate.show import show
-from nextscale.jobs.formats.checked_tars import END_MARKER, find_end, open_checked_tar
+from nextscale.infra.checked_tars import END_MARKER, find_end, open_checked_tar
 from nextscale.jobs.formats.curated_tars import Media, iter_unit, tar_bytes
 from nextscale.jobs.media.images import decode
 from nextscale.jobs.media.words import fold

@@ -27,7 +27,7 @@ from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.faces.blur import FACES
 from nextscale.jobs.curate.originals import UNPADDED_BOX
 from nextscale.jobs.curate.t2i.main_subject.columns import CROP
-from nextscale.jobs.formats.checked_tars import open_checked_tar
+from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.jobs.formats.token_readers import damage_named
 
 Row = Mapping[str, Any]

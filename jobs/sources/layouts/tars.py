@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import IO, Literal
 
-from nextscale.jobs.formats.checked_tars import open_checked_tar
+from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.jobs.sources.files import DAMAGE, unpacked, why_damaged
 from nextscale.jobs.sources.names import DATA, split
 

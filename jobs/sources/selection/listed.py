@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 
@@ -44,8 +44,7 @@ def list_selected(setting: Setting, files: Sequence[FileInfo]) -> Listing:
         UserError: the reader refuses the files. Or a pattern, a configuration, a split or a column that the
             source names does not exist; the message then lists what exists.
     """
-    recognise_as_home_does = ignore_compounds if setting.ignores_compounds else lambda: nullcontext(set())
-    with recognise_as_home_does():
+    with _recognise_names(setting):
         choice = _FileChoice(setting, files)
         shards = setting.reader.list_shards(setting.source, choice.choose_tables())
         listing = shards if isinstance(shards, Listing) else Listing(shards)
@@ -64,7 +63,7 @@ def list_selected(setting: Setting, files: Sequence[FileInfo]) -> Listing:
     if wanted is None and setting.keeps_all_files:
         _warn_about_all_splits(setting, listing, *decide())
         return listing
-    with recognise_as_home_does() as ignored:
+    with _recognise_names(setting) as ignored:
         found, uses = decide()
         if found:
             _apply_splits(setting, listing, records, found, uses, is_chosen=given.train is not None)
@@ -72,6 +71,11 @@ def list_selected(setting: Setting, files: Sequence[FileInfo]) -> Listing:
         with suppress(UserError):  # `held_out` may name a split that exists only without compound names.
             _warn_about_compounds(setting, listing, ignored, (found, uses), decide())
     return listing
+
+
+def _recognise_names(setting: Setting) -> AbstractContextManager[set[str]]:
+    """Return a context in which names are read as the home always has. It yields the ignored compounds."""
+    return ignore_compounds() if setting.ignores_compounds else nullcontext(set())
 
 
 @dataclass
