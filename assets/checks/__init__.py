@@ -27,10 +27,10 @@ import pyarrow.compute as pc
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE, RESTORED
+from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.infra.manifest import Manifest, _read_manifests, read_manifest, read_table
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
-from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.jobs.sources.listings.uncounted_records import (
     files_without_records,
     find_damaged_tars,

@@ -21,11 +21,11 @@ from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import input_folders
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE, count_rows
+from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.infra.document import format_id
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.manifest import MANIFEST, FileEntry, Output, read_table
 from nextscale.jobs.curate.forgotten import REASON
-from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.jobs.sources.fetched import pictures_tar
 from nextscale.jobs.sources.shards import publish_shards, read_shards
 

@@ -16,9 +16,9 @@ from typing import IO, cast
 from PIL import Image
 
 from nextscale.infra import storage
+from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.infra.document import Document, ImageSegment, format_id
 from nextscale.infra.manifest import read_manifest
-from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.jobs.media.images import decode
 
 Media = dict[str, bytes]

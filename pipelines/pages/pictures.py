@@ -19,11 +19,11 @@ from fastapi import APIRouter, HTTPException, Response
 from nextscale.assets.home.forgotten_images import SCORED
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.infra.document import Document, TextSegment, format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import TEXT_ONLY, families_with_records
 from nextscale.infra.manifest import read_table
-from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.jobs.media.images import DecodeError, decode_reduced
 from nextscale.jobs.sources.shards import Shard, read_shards
 from nextscale.pipelines.pages.catalogues import TEXTS, Catalogues, Record

@@ -22,6 +22,7 @@ from PIL import Image
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, Counts, count_rows
+from nextscale.infra.checked_tars import END_MARKER, find_end, open_checked_tar
 from nextscale.infra.document import Document, ImageSegment, Segment, TextSegment, format_id, sample_id
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
@@ -34,7 +35,6 @@ from nextscale.jobs.curate.edit.settings import InContext
 from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
 from nextscale.jobs.curate.quotas import fraction, lot
 from nextscale.jobs.curate.show import show
-from nextscale.infra.checked_tars import END_MARKER, find_end, open_checked_tar
 from nextscale.jobs.formats.curated_tars import Media, iter_unit, tar_bytes
 from nextscale.jobs.media.images import decode
 from nextscale.jobs.media.words import fold

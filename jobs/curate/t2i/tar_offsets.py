@@ -20,6 +20,7 @@ import pyarrow.parquet as pq
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id
 from nextscale.infra.manifest import read_manifest
 from nextscale.infra.splits import SPLIT, split_metadata
@@ -27,7 +28,6 @@ from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.faces.blur import FACES
 from nextscale.jobs.curate.originals import UNPADDED_BOX
 from nextscale.jobs.curate.t2i.main_subject.columns import CROP
-from nextscale.infra.checked_tars import open_checked_tar
 from nextscale.jobs.formats.token_readers import damage_named
 
 Row = Mapping[str, Any]

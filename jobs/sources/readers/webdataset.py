@@ -26,9 +26,9 @@ from itertools import groupby
 from braceexpand import braceexpand
 
 from nextscale.infra import storage
+from nextscale.infra.checked_tars import find_end
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
-from nextscale.infra.checked_tars import find_end
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record, json_caption
 from nextscale.jobs.sources.layouts.caption_files import decode_caption, holds_boxes, named_after
 from nextscale.jobs.sources.layouts.sidecars import parse_sidecar
