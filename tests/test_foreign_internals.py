@@ -286,6 +286,7 @@ for stage, overlap in ((1, False), (1, True), (3, False)):
     model, before = torch.nn.Linear(8, 8), dict(vars(functional))
     with original_linear():
         engine = deepspeed_setup.initialize(model, torch.optim.AdamW(model.parameters()), config)
+        print(f"{stage}/compiler/{'torch._inductor.compile_fx' in sys.modules}")
         print(f"{stage}/{overlap}/{type(engine.optimizer).__name__}", f"patched/{vars(functional) != before}")
     print(f"restored/{vars(functional) == before}")
 """
@@ -307,6 +308,7 @@ def test_deepspeed_overlaps_zero_1_in_bf16(deepspeed_start):
 @pytest.mark.integration
 def test_deepspeed_compiles_nothing_on_a_cpu(deepspeed_start):
     assert list(deepspeed_start[1].iterdir()) == []
+    assert "1/compiler/False" in deepspeed_start[0]
 
 
 @pytest.mark.integration

@@ -365,7 +365,6 @@ class _StageActor:
 
     def __init__(self) -> None:
         self._work: Callable[[Unit[Any]], Receipt] | None = None
-        gc.set_threshold(50_000)  # Imports create many objects and little garbage.
 
     def do(self, unit: Unit[Any], job: tuple[Output, Callable[..., Any], tuple[Any, ...]]) -> _Outcome:
         """Run one unit, building the work object first if necessary.

@@ -49,7 +49,8 @@ def initialize(model: nn.Module, optimizer: torch.optim.Optimizer, config: dict[
             chosen = super()._do_optimizer_sanity_check(basic_optimizer)
             return ZERO_OPTIMIZATION if self.zero_overlap_comm() else chosen
 
-    with patch.object(deepspeed, "DeepSpeedEngine", Engine):
+    # DeepSpeed imports its own Muon here, which is never used. Its decorators would load torch's compiler.
+    with patch.object(deepspeed, "DeepSpeedEngine", Engine), patch.dict(os.environ, TORCHDYNAMO_DISABLE="1"):
         return deepspeed.initialize(
             model=model, optimizer=optimizer, config=config, dist_init_required=False
         )[0]

@@ -27,13 +27,15 @@ sources:
   subject:              # albums in which a shape recurs
     kind: scene_albums
     count: 300
+    shard_records: 150
   video:                # short videos; if something moves in a video, its frames become a document
     kind: scene_videos
     count: 48
-    shard_records: 24
+    shard_records: 12
   text:                 # texts about scenes; a tenth of them are low-quality
     kind: scene_texts
     count: 1000
+    shard_records: 500
 
 # Curation: every record is kept, rejected with a reason, or errored; none is lost. Rejected records keep
 # their row and scores in the catalogue, so you can look at them to tune the thresholds.

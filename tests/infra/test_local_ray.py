@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import socket
 import subprocess
@@ -38,6 +39,15 @@ def test_it_listens_on_loopback_only(ray_session: None) -> None:
     owners = {os.getpid(), *(one.pid for process in started for one in (process, *descendants(process.pid)))}
     listening = [one for one in psutil.net_connections() if one.status == "LISTEN" and one.pid in owners]
     assert {one.laddr.ip.removeprefix("::ffff:") for one in listening} == {"127.0.0.1"}, listening
+
+
+def test_workers_collect_garbage_rarely(ray_session: None) -> None:
+    import ray
+
+    def report():
+        return "nextscale.infra.worker_start" in sys.modules, gc.get_threshold()[0]
+
+    assert ray.get(ray.remote(report).remote(), timeout=DEADLINE_SECONDS) == (True, 50_000)
 
 
 @pytest.mark.integration
