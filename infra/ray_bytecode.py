@@ -13,6 +13,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from nextscale.infra.permissions import nearest_existing
+
 _IMPORT_AGENTS = """
 import ray.dashboard.agent
 from ray.dashboard import utils
@@ -23,17 +25,18 @@ utils.get_all_modules(utils.DashboardAgentModule)
 
 def has_bytecode() -> bool:
     """Return whether the modules of Ray's agent are compiled, judged by one that only the agent imports."""
-    module = _find_ray_folder() / "dashboard/modules/reporter/reporter_agent.py"
-    return not module.exists() or os.path.exists(importlib.util.cache_from_source(str(module)))
+    return _find_bytecode().exists()
 
 
 def compile_agent_modules() -> None:
     """Import the agent's modules in a child process without a time limit, which stores their bytecode.
 
-    A failure is ignored, because Ray may start in time all the same.
+    A read-only installation is skipped. A failure is ignored, because Ray may start in time all the same.
     """
+    if not os.access(nearest_existing(_find_bytecode()), os.W_OK):
+        return
     print("compiling Ray's modules, which were installed without bytecode", file=sys.stderr, flush=True)
-    # Like pip's own compilation, this does not depend on the variable.
+    # Like pip's own compilation, this ignores the user's PYTHONDONTWRITEBYTECODE.
     environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
     subprocess.run([sys.executable, "-P", "-c", _IMPORT_AGENTS], env=environment, capture_output=True)
 
@@ -42,6 +45,11 @@ def advise_compilation() -> str:
     """Return the remedy for an installation whose bytecode this process cannot store."""
     command = shlex.join([sys.executable, "-m", "compileall", "-q", str(_find_ray_folder().parent)])
     return f"Its modules have no compiled bytecode, so they load slowly. As their owner, run: {command}"
+
+
+def _find_bytecode() -> Path:
+    module = _find_ray_folder() / "dashboard/modules/reporter/reporter_agent.py"
+    return Path(importlib.util.cache_from_source(str(module)))
 
 
 def _find_ray_folder() -> Path:

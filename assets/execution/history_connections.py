@@ -52,7 +52,8 @@ class _Pool:
     def put_back(self, connection: _Connection) -> None:
         """Keep a connection for the next query, or close it if the pool has no user."""
         with self.lock:
-            if not self.users:
+            # After Ctrl-C, SQLAlchemy closes a connection without ending its transaction.
+            if not self.users or connection.in_transaction:
                 sqlite3.Connection.close(connection)
                 return
             if not self._idle:

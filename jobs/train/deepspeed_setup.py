@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 import os
 import warnings
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
@@ -17,6 +18,7 @@ MOST_IN_BUCKET = 500_000_000
 
 This is DeepSpeed's default.
 """
+_NO_COMPILER = "TORCHDYNAMO_DISABLE"
 _BUCKETS = 8
 """The minimum number of reduction buckets, unless a tensor is too large for that.
 
@@ -50,10 +52,24 @@ def initialize(model: nn.Module, optimizer: torch.optim.Optimizer, config: dict[
             return ZERO_OPTIMIZATION if self.zero_overlap_comm() else chosen
 
     # DeepSpeed imports its own Muon here, which is never used. Its decorators would load torch's compiler.
-    with patch.object(deepspeed, "DeepSpeedEngine", Engine), patch.dict(os.environ, TORCHDYNAMO_DISABLE="1"):
+    with patch.object(deepspeed, "DeepSpeedEngine", Engine), _disable_compiler():
         return deepspeed.initialize(
             model=model, optimizer=optimizer, config=config, dist_init_required=False
         )[0]
+
+
+@contextmanager
+def _disable_compiler() -> Iterator[None]:
+    """Make `torch.compile` return the functions that it is given within the block."""
+    before = os.environ.get(_NO_COMPILER)
+    os.environ[_NO_COMPILER] = "1"
+    try:
+        yield
+    finally:
+        if before is None:
+            del os.environ[_NO_COMPILER]
+        else:
+            os.environ[_NO_COMPILER] = before
 
 
 def import_deepspeed(device: torch.device) -> Any:

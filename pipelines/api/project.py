@@ -68,10 +68,9 @@ class Project:
         self._overrides = _format_overrides(overrides or ())
         self._fit = None if fit is None else str(fit)
         self._unset = [unset] if isinstance(unset, str) else list(unset)
-        # Validate the recipe now, unless its overrides may depend on an image size, which takes time to
-        # choose.
-        if self._recipe and not start_draft(self.home, self._recipe, self._overrides).fit_section.pixels:
-            draft_with_fit(self.home, self._recipe, self._overrides, has_gpu=False)
+        # Validate the recipe now, unless its overrides may depend on a fit, which takes time to choose.
+        if self._recipe and not start_draft(self.home, self._recipe, self._overrides).fit_section.has_choices:
+            draft_with_fit(self.home, self._recipe, self._overrides)
 
     def __repr__(self) -> str:
         return f"nextscale.Project({self._recipe!r}, home={self.home!r})"

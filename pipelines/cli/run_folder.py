@@ -3,7 +3,7 @@
 A home that does not read the folder yet gets what `nextscale inspect` proposes. A home that reads it already
 keeps its recipe and its sources, because new files can change a guess, and another reading would train
 another model. The home's stored recipe is the only record of this, so a home that began with `--set` also
-continues.
+continues. A *reading* says which family each dataset of a folder has (`jobs/sources/survey/reading.py`).
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from nextscale.jobs.sources.places import roots
 from nextscale.jobs.sources.settings import Mix, Source
 from nextscale.pipelines.api.console import PLAIN_WIDTH
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
-from nextscale.pipelines.workspace.drafting import shipped_recipes, start_draft
+from nextscale.pipelines.workspace.drafting import open_layers, shipped_recipes, start_draft
 from nextscale.pipelines.workspace.fit_finetune import has_placeholder
-from nextscale.pipelines.workspace.home import _find_stored
+from nextscale.pipelines.workspace.home import Workspace, _find_stored
 
 if TYPE_CHECKING:
     from nextscale.jobs.sources.survey.collection import Collection
@@ -70,7 +70,7 @@ def plan_folder_run(
         return _continue_home(stored, recipe, _format_kept(kept), overrides, _describe_kept(uri, kept))
     found, sources = _find_read_folders(reading, own), _format_sources(reading, own, place, recipe)
     lines = list(describe_reading(uri, reading, own, is_chosen=family is not None))
-    if stored and _is_home_of(uri, _find_folders(kept), found):
+    if workspace and stored and _reads_folder(workspace, uri, _find_folders(kept), found):
         if _find_folders(kept) != found or not _has_kinds_of(reading, kept):
             sources = _format_kept(kept)
             lines = [*_describe_kept(uri, kept), *_describe_new_reading(reading, place)]
@@ -87,7 +87,7 @@ def plan_folder_run(
 def _continue_home(
     stored: Recipe, recipe: str | None, sources: list[str], overrides: Sequence[str], lines: Iterable[str]
 ) -> tuple[str | None, list[str]]:
-    """Print some lines, and return the recipe and the settings for a home that reads the folder already."""
+    """Print the folder's description, and return the recipe and settings of a home that reads it already."""
     _print(lines)
     if recipe is not None:  # A named recipe always starts from its file.
         return recipe, [*sources, *_remove_example_images(recipe, [*sources, *overrides]), *overrides]
@@ -218,6 +218,26 @@ def _normalise(uri: str) -> str:
     if not storage.is_remote(uri):
         return storage.absolute(uri).rstrip("/")
     return (re.sub("@[^/]+", "", uri, count=1) if uri.startswith("hf://") else uri).rstrip("/")
+
+
+def _reads_folder(workspace: Workspace, uri: str, stored: Folders, found: Folders) -> bool:
+    """Return whether a home reads a folder, apart from the sources that the user has removed or added."""
+    layers = open_layers(workspace.home, workspace).find_layers(recipe_id(workspace.recipe))
+    removed = {
+        one.key.removeprefix("sources.") for one in (layers.settings if layers else ()) if one.value is None
+    }
+    folder = _normalise(uri)
+    added = {
+        name for name, own in stored.items() if not any(f"{one}/".startswith(f"{folder}/") for one in own)
+    }
+    # Naming the folder of a single source asks for that source alone.
+    if any(folder in own for own in stored.values()):
+        added = set()
+    stored, found = (
+        {name: own for name, own in folders.items() if name not in removed | added}
+        for folders in (stored, found)
+    )
+    return _is_home_of(uri, stored, found)
 
 
 def _is_home_of(uri: str, stored: Folders, found: Folders) -> bool:

@@ -82,7 +82,7 @@ def find_kept_fit(draft: Draft, asked: str | None) -> Fit | None:
 
 
 def add_rules_for_videos(draft: Draft) -> Draft:
-    """Add the rules on RAFT's weights to a stored fit, which could not test them before there were videos."""
+    """Apply the `raft_unavailable` rules to a stored fit when a video source is first added."""
     fit, rules = draft.layers.fit, draft.fit_section.rules
     own = {name: rule for name, rule in rules.items() if rule.when.raft_unavailable}
     if not (own and fit and fit.pixels and find_raft_url(recipe := draft.resolve())):

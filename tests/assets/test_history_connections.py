@@ -45,6 +45,16 @@ def test_a_connection_is_reused_within_the_block_and_closed_after_it(database):
     assert connect(database) is not connect(database)
 
 
+def test_an_interrupted_transaction_is_not_pooled(database):
+    with reuse_history_connections():
+        first = connect(database)
+        with sql.create_engine(f"sqlite:///{database}", poolclass=sql.NullPool).connect() as connection:
+            connection.exec_driver_sql("INSERT INTO events VALUES (2)")
+            connection.invalidate()
+        assert connect(database).execute("SELECT sum(id) FROM events").fetchone() == (2,)
+        assert connect(database) is not first
+
+
 def test_other_databases_are_left_alone(tmp_path):
     with reuse_history_connections():
         assert connect(tmp_path / "mine.db") is not connect(tmp_path / "mine.db")

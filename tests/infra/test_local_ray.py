@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import psutil
 import pytest
@@ -41,13 +41,33 @@ def test_it_listens_on_loopback_only(ray_session: None) -> None:
     assert {one.laddr.ip.removeprefix("::ffff:") for one in listening} == {"127.0.0.1"}, listening
 
 
-def test_workers_collect_garbage_rarely(ray_session: None) -> None:
+def test_workers_import_the_module_that_speeds_up_their_imports(ray_session: None) -> None:
     import ray
 
-    def report():
-        return "nextscale.infra.worker_start" in sys.modules, gc.get_threshold()[0]
+    is_imported = ray.remote(lambda: "nextscale.infra.worker_start" in sys.modules)
+    assert ray.get(is_imported.remote(), timeout=DEADLINE_SECONDS)
 
-    assert ray.get(ray.remote(report).remote(), timeout=DEADLINE_SECONDS) == (True, 50_000)
+
+COLLECT_GARBAGE = """
+import gc, threading
+usual = gc.get_threshold()
+import nextscale.infra.worker_start
+(timer,) = (one for one in threading.enumerate() if isinstance(one, threading.Timer))
+print(gc.get_threshold()[0])
+timer.function(*timer.args)
+print(gc.get_threshold() == usual)
+"""
+
+
+def test_a_worker_collects_garbage_rarely_only_at_first() -> None:
+    done = subprocess.run([sys.executable, "-c", COLLECT_GARBAGE], capture_output=True, text=True)
+    assert done.stdout.split() == ["50000", "True"], done.stderr
+
+
+def test_ray_has_the_module_by_which_its_bytecode_is_judged() -> None:
+    import ray
+
+    assert Path(ray.__file__).with_name("dashboard").joinpath("modules/reporter/reporter_agent.py").exists()
 
 
 @pytest.mark.integration

@@ -23,7 +23,7 @@ from nextscale.jobs.formats.token_readers import Reader
 from nextscale.model.transformer.layout import ImagePart, Part
 
 _MAX_TRAINING_PACKS = 256
-"""The number of training packs that are searched for an example, if no held-out document will do."""
+"""The number of training packs that are searched for an example, if no held-out document is suitable."""
 
 
 @dataclass(frozen=True)

@@ -36,7 +36,7 @@ def run(in_process, monkeypatch, tmp_path):
         return RunResult(workspace.home, workspace.recipe, [], [], [])
 
     monkeypatch.setattr("nextscale.pipelines.api.build.build", store)
-    monkeypatch.setattr("nextscale.jobs.curate.video.raft_weights.has_published_weights", lambda _: False)
+    monkeypatch.setattr("nextscale.infra.torch_weights.can_get_weights", lambda _: False)
 
     def run(*words, home="home"):
         done = in_process("run", *map(str, words), "--home", str(tmp_path / home), "--select", "*")
@@ -180,6 +180,17 @@ def test_the_users_options_win_and_stay(run, tmp_path):
     recipe, _ = run("all/subjects", "--recipe", "finetune", home="d")
     assert recipe.sources.subject.one_subject_per_folder
     assert run("all/subjects", home="d")[0] == recipe
+
+
+@pytest.mark.parametrize("setting", ["sources.video=null", "sources.edit.uri={other}"])
+def test_a_source_that_was_removed_or_added_stays_so_without_its_setting(run, tmp_path, setting):
+    folder = write(tmp_path / "data", below({"photos": FLAT, "videos": VIDEOS}))
+    setting = setting.format(other=write(tmp_path / "other", DATA["edit"]))
+    first, _ = run(folder, "--set", setting)
+    again, printed = run(folder)
+    assert again == first
+    assert "on other data" not in printed
+    assert read(run(folder, home="new")[0]) != read(first)
 
 
 def test_splits_are_one_dataset(run, tmp_path):

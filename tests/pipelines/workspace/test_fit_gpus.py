@@ -5,6 +5,7 @@ import shlex
 import pytest
 import torch
 
+import nextscale
 from nextscale.assets.graph import job_assets
 from nextscale.jobs.preflight.gpu_use import describe_gpu_use
 from nextscale.jobs.train.loader import PackOrder
@@ -156,3 +157,11 @@ def test_nothing_is_said_about_finished_assets_or_a_machine_without_gpus(fit):
     recipe = fit("unified", 0).recipe
     assert warn(recipe, 8)
     assert describe_gpu_use(recipe, {"tokens/text"}, 8) == warn(recipe, 0) == []
+
+
+def test_a_project_accepts_settings_that_need_the_fits_workers(fit, tmp_path):
+    settings = ["stages.finetune.min_workers=4"]
+    assert fit("finetune", 8, *settings).recipe.stages["finetune"].workers == 8
+    nextscale.Project("finetune", tmp_path / "home", settings)
+    with pytest.raises(nextscale.UserError, match="min_workers"):
+        fit("finetune", 0, *settings)
