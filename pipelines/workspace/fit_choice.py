@@ -99,7 +99,7 @@ def _resolve_provisionally(draft: Draft) -> Recipe:
 
     A setting may be valid only together with the fit's values, so each size is tried if it fails without.
     """
-    draft, cpu = _drop_min_workers(draft), Machines("cpu")
+    draft, cpu = draft.without_min_workers(), Machines("cpu")
     try:
         return draft.with_layers(fit=None).resolve()
     except UserError as error:
@@ -114,15 +114,6 @@ def _resolve_provisionally(draft: Draft) -> Recipe:
         except UserError as error:
             failure = error
     raise failure
-
-
-def _drop_min_workers(draft: Draft) -> Draft:
-    """Return a draft without the user's `min_workers`, which may be valid only with the fit's workers."""
-    earlier, new = (
-        [one for one in settings if not one.key.endswith(".min_workers")]
-        for settings in (draft.layers.settings, draft.given)
-    )
-    return replace(draft.with_layers(settings=earlier), given=new)
 
 
 def _suits_machines(when: FitConditions, pixels: int | None, machines: Machines) -> bool:
@@ -152,7 +143,7 @@ def _fill_in_gpus(draft: Draft, fit: Fit) -> Fit:
     if not places:
         return fit
     parts = {name: {key: one for key, one in part.items() if one != GPUS} for name, part in fit.parts.items()}
-    unsplit = _drop_min_workers(draft).with_layers(fit=fit.model_copy(update={"parts": parts}))
+    unsplit = draft.without_min_workers().with_layers(fit=fit.model_copy(update={"parts": parts}))
     try:
         recipe = unsplit.resolve()
     except UserError:  # Resolving the finished draft reports the problem, if it remains.

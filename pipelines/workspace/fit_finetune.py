@@ -44,7 +44,7 @@ def adapt_to_sources_and_model(draft: Draft) -> Draft:
     earlier = draft.known.current if draft.is_named else draft.layers
     adaptations = mix_sources(bare) if section.mixture else _join_sources(bare, earlier)
     adapted = bare.with_layers(adaptations=adaptations)
-    recipe = adapted.resolve()
+    recipe = adapted.without_min_workers().resolve()
     padding = {f"levels.{stage.level}.pad": True for stage in recipe.stages.values() if section.pad}
     recommendations = _find_recommendations(draft, recipe) if section.recommendations else None
     if recommendations and "replay.share" in recommendations.values:
@@ -81,7 +81,7 @@ def _keep_replay(draft: Draft, recipe: Recipe) -> dict[str, Any]:
     )
     if recipe.replay is None or (earlier, new) == (draft.layers.settings, list(draft.given)):
         return {}
-    plain = replace(draft.with_layers(settings=earlier), given=new).resolve().replay
+    plain = replace(draft.with_layers(settings=earlier), given=new).without_min_workers().resolve().replay
     if plain is None or (plain.images, plain.prompts) == (recipe.replay.images, recipe.replay.prompts):
         return {}
     return {"replay.share": plain.share}

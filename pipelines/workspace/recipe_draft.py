@@ -79,6 +79,14 @@ class Draft:
         """Return the draft with some fields of `known` replaced."""
         return replace(self, known=self.known.model_copy(update=changes))
 
+    def without_min_workers(self) -> Draft:
+        """Return the draft without the user's `min_workers`, which may need the fit's workers."""
+        earlier, new = (
+            [one for one in settings if not one.key.endswith(".min_workers")]
+            for settings in (self.layers.settings, self.given)
+        )
+        return replace(self.with_layers(settings=earlier), given=new)
+
     def with_fit(self, fit: Fit) -> Draft:
         """Return the draft with a fit, which the home will keep for the recipe's `fit` section."""
         # A recipe without image sizes is not called fitted if none of its rules holds.

@@ -159,9 +159,18 @@ def test_nothing_is_said_about_finished_assets_or_a_machine_without_gpus(fit):
     assert describe_gpu_use(recipe, {"tokens/text"}, 8) == warn(recipe, 0) == []
 
 
-def test_a_project_accepts_settings_that_need_the_fits_workers(fit, tmp_path):
-    settings = ["stages.finetune.min_workers=4"]
-    assert fit("finetune", 8, *settings).recipe.stages["finetune"].workers == 8
-    nextscale.Project("finetune", tmp_path / "home", settings)
+@pytest.mark.parametrize(
+    ("recipe", "stage"),
+    [
+        ("finetune", "finetune"),
+        ("unified", "pretrain_large"),
+        ("photos", "pretrain"),
+        ("folder", "pretrain_256"),
+    ],
+)
+def test_a_project_accepts_settings_that_need_the_fits_workers(fit, tmp_path, recipe, stage):
+    setting = f"stages.{stage}.min_workers=4"
+    assert fit(recipe, 8, setting).recipe.stages[stage].workers == 8
+    nextscale.Project(recipe, tmp_path / "home", [setting])
     with pytest.raises(nextscale.UserError, match="min_workers"):
-        fit("finetune", 0, *settings)
+        fit(recipe, 0, setting)
