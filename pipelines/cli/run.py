@@ -142,7 +142,7 @@ def run(
     - `nextscale run --recipe unified --set sources.edit.uri=./edits --set sources.video.uri=./videos`
     - `nextscale run --fit 128`: train on the same images at 128 pixels, instead of the automatic size
     - `nextscale run --recipe my.yaml --select group:curation_t2i --home s3://bucket/project`
-    - `nextscale run ./holiday --set stages.pretrain.steps=500`
+    - `nextscale run ./holiday --recipe photos --set stages.pretrain.steps=500`
     - `nextscale run --recipe demo --set stages.sft.learning_rate=1e-4 --name low-rate`
     - `nextscale run --unset stages.pretrain.steps`: go back to the steps of the recipe or its fit
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code

@@ -33,7 +33,14 @@ FOLDER_ON_A_GPU = (
     "stages.alignment.packing.min_balance stages.pretrain_256.packing.min_balance"
 )
 UNIFIED_ON_A_GPU = "stages.pretrain_small.workers stages.pretrain_large.workers"
-FITTED_TO_THE_MACHINES = {
+QUICKER_DEMO = (
+    "overview tokens.batch_size tokenizer.threads tokenizer.semantic.threads reinforcement.threads "
+    "stages.alignment.threads stages.pretrain_256.threads stages.continued.threads stages.sft.threads "
+    "sources.subject.shard_records sources.video.shard_records sources.text.shard_records"
+)
+CHANGED_SINCE_0_5 = {
+    # The demo uses both cores and ends with an image. Its data and its steps are the same.
+    "demo": QUICKER_DEMO,
     # A training has one worker for each GPU, and tokens are extracted there.
     "folder, gpu": FOLDER_ON_A_GPU,
     "folder, gpu, many": FOLDER_ON_A_GPU,
@@ -49,6 +56,7 @@ FITTED_TO_THE_MACHINES = {
 """The keys and sections in which a new home differs on purpose from one of 0.5.0."""
 
 CORRECTED = {
+    "demo": QUICKER_DEMO,
     # Passes and cropping are in the file.
     "photos, off": QUALITY,
     "photos, by path": f"{QUALITY} {ON_A_CPU}",
@@ -108,7 +116,7 @@ def test_a_command_gives_the_recorded_recipe(recorded, tmp_path, name):
     case = recorded[name]
     recipe = execute(CASES[name][-1], restore(case["before"], tmp_path / case["home"]))
     corrected = [*CORRECTED.get(name, "").split(), *["format"] * (not case["before"])]
-    corrected += FITTED_TO_THE_MACHINES.get(name, "").split()
+    corrected += CHANGED_SINCE_0_5.get(name, "").split()
     defaulted = () if case["before"] else DEFAULTS_OF_FORMAT_3
     sections = {
         next((one for one in corrected if is_within(key, one)), key)
@@ -141,10 +149,10 @@ def test_a_home_with_stored_layers_keeps_its_recipe(recorded, tmp_path, name):
 
 
 @pytest.mark.parametrize("name", [name for name, one in (CASES | CASES_SINCE_0_5).items() if len(one) == 1])
-def test_a_new_home_differs_from_one_of_0_5_only_on_gpus_and_clusters(recorded, tmp_path, name):
+def test_a_new_home_differs_from_one_of_0_5_only_on_purpose(recorded, tmp_path, name):
     case, (command,) = read_record("0.5.0", tmp_path)[name], (CASES | CASES_SINCE_0_5)[name]
     changed_keys = differing_keys(execute(command, tmp_path / case["home"]), case["recipe"])
-    expected = FITTED_TO_THE_MACHINES.get(name, "").split()
+    expected = CHANGED_SINCE_0_5.get(name, "").split()
     assert {next((one for one in expected if is_within(key, one)), key) for key in changed_keys} == set(
         expected
     )

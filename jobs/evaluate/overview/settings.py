@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from nextscale.infra.families import Family
-from nextscale.infra.section import Section
+from nextscale.infra.section import Section, Weights
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.tokenizer.settings import Level
 
@@ -19,7 +21,7 @@ class OverviewSettings(Section):
 
     sampling: Sampling
     level: Level
-    text_tokenizer: str
+    text_tokenizer: Annotated[str, Weights("text")]
     packs: dict[Family, str]
     """For each family, the key of the packs of the last stage that trains on it."""
     datasets: dict[Family, list[str]]

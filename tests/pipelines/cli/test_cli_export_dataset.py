@@ -11,6 +11,7 @@ from PIL import Image
 
 import nextscale
 from nextscale.assets.home.forgotten import Forgotten, add_forgotten
+from nextscale.infra.checked_tars import END_MARKER
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.read import read_pictures
 from nextscale.jobs.sources.settings import FolderSource
@@ -130,8 +131,13 @@ def test_damaged_or_unfinished_curation_exports_nothing(built, export, tmp_path)
     path = min(home.glob("curated/t2i/captioned/*/*/data/*.tar"))
     with tarfile.open(path) as tar:
         second_image = tar.getmembers()[2]
-    for length, message in ((second_image.offset_data + 1, "is damaged"), (second_image.offset, "tars have")):
-        path.write_bytes(path.read_bytes()[:length])
+    within, between = (path.read_bytes()[:end] for end in (second_image.offset_data + 1, second_image.offset))
+    for data, message in (
+        (within, "is damaged"),
+        (between, "is damaged"),
+        (between + END_MARKER, "tars have"),
+    ):
+        path.write_bytes(data)
         code, said = export(home)
         assert code == 1
         assert message in said

@@ -110,6 +110,8 @@ def test_the_choice_changes_only_when_asked(home, images, monkeypatch):
     assert draft_with_fit(home, None).recipe == first
     assert side(started(home, recipe=None, asked="auto")) == 256
     assert side(started(home, source)) == 256
+    assert started(home, recipe=None, asked="32").recipe.tokens.device == "cuda"
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     assert started(home, recipe=None, asked="32").recipe == first
     assert started(home, recipe=None, asked="off").recipe == draft(home, "folder", [source]).recipe
     assert started(home, source).recipe == draft(home, "folder", [source]).recipe
