@@ -68,9 +68,11 @@ class Project:
         self._overrides = _format_overrides(overrides or ())
         self._fit = None if fit is None else str(fit)
         self._unset = [unset] if isinstance(unset, str) else list(unset)
-        # Validate the recipe now, unless its overrides may depend on a fit, which takes time to choose.
-        if self._recipe and not start_draft(self.home, self._recipe, self._overrides).fit_section.has_choices:
-            draft_with_fit(self.home, self._recipe, self._overrides)
+        # Validate the recipe now, unless its overrides may depend on an image size, which takes time to
+        # choose. No cluster is asked yet, so `min_workers` cannot be compared with the fit's workers.
+        if self._recipe and not start_draft(self.home, self._recipe, self._overrides).fit_section.pixels:
+            checked = [one for one in self._overrides if not one.partition("=")[0].endswith(".min_workers")]
+            draft_with_fit(self.home, self._recipe, checked, has_gpu=False)
 
     def __repr__(self) -> str:
         return f"nextscale.Project({self._recipe!r}, home={self.home!r})"
