@@ -18,7 +18,7 @@ DRIVER_FILE = Path("/proc/driver/nvidia/version")
 
 
 class Driver(NamedTuple):
-    """What is known about the NVIDIA driver.
+    """The detected properties of the NVIDIA driver.
 
     `version` is its major version, or None without a driver. `capabilities` has the compute capability of
     each GPU, and is empty if they are unknown. `smi_fails` means that `nvidia-smi` exists but gave no answer.

@@ -12,7 +12,7 @@ from nextscale.infra.errors import UserError
 _COMMIT = re.compile(r"[0-9a-f]{40}")
 
 _LISTING_PATIENCE = 6
-"""The timeout of one page of a listing, as a multiple of that of downloads. Large datasets list slowly."""
+"""The timeout of one page of a listing, as a multiple of the download timeout. Large datasets list slowly."""
 
 _COMMITS: dict[tuple[str, str, str], str] = {}
 """The commit that each endpoint, dataset and revision resolved to. Each listing resolves a branch again."""

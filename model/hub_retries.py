@@ -14,7 +14,7 @@ T = TypeVar("T")
 _PAUSES = (1, 2, 4, 8, 8)
 """The seconds before each further attempt, unless the hub asks for another pause."""
 _QUERY_PATIENCE = 3
-"""The timeout of a query, as a multiple of that of downloads. A mirror may first have to ask the hub."""
+"""The timeout of a query, as a multiple of the download timeout. A mirror may first have to ask the hub."""
 
 
 def retry_hub_call(call: Callable[[], T], *, has_fallback: bool = False) -> T:

@@ -20,7 +20,7 @@ class Machines:
     device: Literal["cpu", "cuda"] | None
     """The device of the trainings, or None if it is unknown."""
     gpus: int = 0
-    """The number of GPUs, with those that an autoscaler can add. It is 0 if it is unknown."""
+    """The number of GPUs, including GPUs that an autoscaler can add. It is 0 if it is unknown."""
     cores: int = 1
     """The number of cores of the smallest machine."""
     is_cluster: bool = False
