@@ -211,24 +211,26 @@ def test_ray_finds_a_token_without_its_mode():
 
 
 LOSE_RAYLET = """
-import os, ray
+import os, pathlib, sys, ray
 from nextscale.infra.local_ray import ensure_ray, has_lost_own_ray
 
 ensure_ray()
-print(has_lost_own_ray())
+before = has_lost_own_ray()
 node = ray._private.worker._global_node
 raylet = dict(node.live_processes())["raylet"]
 raylet.kill()
 raylet.wait(60)
-print(has_lost_own_ray(), flush=True)
+pathlib.Path(sys.argv[1]).write_text(f"{before} {has_lost_own_ray()}")
 node.kill_all_processes(check_alive=False, wait=True)
 os._exit(0)
 """
 
 
 @pytest.mark.integration
-def test_a_dead_raylet_is_noticed():
-    assert run_python(LOSE_RAYLET, RAY_ADDRESS="") == ["False", "True"]
+def test_a_dead_raylet_is_noticed(tmp_path):
+    # The answers go to a file, because Ray may print the dead raylet's log to the standard output.
+    run_python(LOSE_RAYLET, tmp_path / "answers", RAY_ADDRESS="")
+    assert (tmp_path / "answers").read_text() == "False True"
 
 
 def test_the_raylet_still_has_its_words_for_a_lack_of_memory():
