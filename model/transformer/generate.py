@@ -300,7 +300,14 @@ def _write_scale(
     elif session.model.visual.accumulated:
         _add_last_scale(session, [writer.image for writer in writers if writer.image])
     temperature = sampling.temperature_at(scale_progress(scale, scales))
-    codes_BL, logits_BLV = _draw_passes(session, coarse, writers, temperature, sampling)
+    if coarse is not None and scale <= session.model.config.prefix_scales:
+        with adapted(session.model):
+            if scale == 1:
+                _read_adapted(coarse, writers)
+            codes_BL, logits_BLV = _draw_passes(coarse, writers, temperature, sampling)
+        _cache_scale(session, writers, codes_BL, sampling)
+    else:
+        codes_BL, logits_BLV = _draw_passes(session, writers, temperature, sampling)
     for number, (writer, codes_L) in enumerate(zip(writers, codes_BL, strict=True)):
         writer.take_codes(codes_L, None if logits_BLV is None else logits_BLV[number], temperature)
     continuing = [writer for writer in writers if scale == scales and not writer.finished]
@@ -321,7 +328,6 @@ def _write_scale(
 
 def _draw_passes(
     session: Session,
-    coarse: Session | None,
     writers: Sequence[Writer],
     temperature: float,
     sampling: SamplingOptions,
@@ -337,20 +343,12 @@ def _draw_passes(
     uniforms_BL = _uniforms([writer.generator for writer in writers], length, torch.device("cpu"))
     is_scored = any(scale <= writer.request.scored_scales for writer in writers)
     codes_BL, logits = torch.zeros(len(writers), length, dtype=torch.int64), []
-    run_pass, run_adapted_pass = _prepare_guided_scale(session, writers, schedule, scale, sampling), None
-    if coarse is not None and scale <= config.prefix_scales:
-        with adapted(session.model):
-            if scale == 1:
-                _read_adapted(coarse, writers)
-            run_adapted_pass = _prepare_guided_scale(coarse, writers, schedule, scale, sampling)
+    run_pass = _prepare_guided_scale(session, writers, schedule, scale, sampling)
     for number, cells in enumerate(passes):
         known_BL = codes_BL
         if number:  # Condition on the codes after the request's constraints, not on the raw samples.
             known_BL = torch.stack([w.constrain_codes(one) for w, one in zip(writers, codes_BL, strict=True)])
         states = run_pass(cells, known_BL)
-        if run_adapted_pass:
-            with adapted(session.model):
-                states = run_adapted_pass(cells, known_BL)
         uniforms_BP = copy_to_device(uniforms_BL[:, cells], session.device)
         drawn = draw_scale(session.model, states, uniforms_BP, temperature, sampling, is_scored)
         codes_BL[:, cells] = _copy_ids_to_cpu(drawn.codes_BL, drawn.finite, f"at scale {scale}")
@@ -359,6 +357,23 @@ def _draw_passes(
         return codes_BL, logits[0] if logits else None
     order_L = copy_to_device(torch.from_numpy(np.argsort(np.concatenate(passes))), session.device)
     return codes_BL, torch.cat(logits, dim=1)[:, order_L]
+
+
+def _cache_scale(
+    session: Session, writers: Sequence[Writer], codes_BL: Tensor, sampling: SamplingOptions
+) -> None:
+    """Add a scale that the adapter has sampled to the cache of the unadapted model, unless nothing reads it.
+
+    One masked call for all passes would be faster, but would round differently and so change the images.
+    """
+    image, config = writers[0].image, session.model.config
+    assert image is not None
+    if all(writer.scales <= config.prefix_scales and not writer.request.until_end for writer in writers):
+        return
+    run_pass = _prepare_guided_scale(session, writers, image.schedule, image.scale, sampling)
+    known_BL = torch.stack([w.constrain_codes(one) for w, one in zip(writers, codes_BL, strict=True)])
+    for cells in list_pass_cells(image.schedule.grids[image.scale - 1], config.passes):
+        run_pass(cells, known_BL)
 
 
 def _restart_unconditional(session: Session, writers: Sequence[Writer]) -> None:
