@@ -28,6 +28,7 @@ from nextscale.jobs.reinforce.settings import (
     CompareSettings,
     CuratedCaptions,
     EncoderReward,
+    Reinforcement,
     ReinforceSettings,
     VlmReward,
 )
@@ -52,7 +53,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     if captioned and before and recipe.stages[last := list(recipe.stages)[-1]].packing.min_held_out:
         captioned.append(f"packs/{last}")  # Only the packs know which further images are held out.
     inputs = (*before, "tokenizer/joint", "tokenizer/decoder", *captioned, *_semantic_encoder(recipe).inputs)
-    rewards = recipe.reinforcement.rewards.items()
+    rewards = _training_settings(recipe).reinforcement.rewards.items()
     judges = "; ".join(f"{name} is {identity(reward, recipe.vlm)}" for name, reward in rewards)
     return [
         JobAsset(
@@ -61,7 +62,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             job="nextscale.jobs.reinforce.run:run",
             area=f"checkpoints/{NAME}",
             inputs=inputs,
-            settings=lambda recipe, _: _settings(recipe),
+            settings=lambda recipe, _: _training_settings(recipe),
             description=f"The transformer after reinforcement learning (GRPO). Rewards: {judges}.",
             checks=(REWARDED, RESUMABLE),
             thresholds=_NOT_FINGERPRINTED,
@@ -110,9 +111,10 @@ def _comparison_settings(recipe: Recipe) -> CompareSettings:
     compare = recipe.reinforcement.compare
     assert compare is not None
     return CompareSettings(
-        training=_settings(recipe),
+        training=_settings(recipe, recipe.reinforcement),
         training_seed=recipe.training_seed,
         samples=compare.samples,
+        samples_per_prompt=compare.samples_per_prompt,
         sampling=compare.sampling or recipe.evaluation.sampling,
     )
 
@@ -124,14 +126,21 @@ def _semantic_encoder(recipe: Recipe) -> StageEncoder:
     return StageEncoder.of(recipe, Embedding() if is_used else None)
 
 
-def _settings(recipe: Recipe) -> ReinforceSettings:
-    """Build the settings of the reinforcement learning job from the recipe.
+def _training_settings(recipe: Recipe) -> ReinforceSettings:
+    """Build the settings of the training, with its small decoder and the rewards that score its rollouts."""
+    section = recipe.reinforcement
+    assert section is not None
+    rewards = {name: one for name, one in section.rewards.items() if one.weight or section.judge_rollouts}
+    settings = _settings(recipe, section.model_copy(update={"rewards": rewards}))
+    return settings.model_copy(update={"small_decoder": recipe.tokenizer.small_decoder})
+
+
+def _settings(recipe: Recipe, section: Reinforcement) -> ReinforceSettings:
+    """Build the settings that the training and the comparison share.
 
     Sections that the job does not read keep their defaults, so that changing them does not restart the
     training.
     """
-    section = recipe.reinforcement
-    assert section is not None
     used: dict[str, Any] = {}
     if any(isinstance(reward, VlmReward) for reward in section.rewards.values()):
         used["vlm"] = recipe.vlm

@@ -45,6 +45,15 @@ class RewardChange:
         return f"{before} → {after}, {difference} (95%: {low} to {high})"
 
 
+def describe_variety(manifest: Manifest) -> list[str]:
+    """Return a line for each reward that has measured the mean distance between the images of one prompt."""
+    return [
+        f"variety by {name}: {one['before']:.3f} → {one['after']:.3f}, "
+        f"{one['after'] / one['before']:.2f} times as much"
+        for name, one in sorted(manifest.metadata.get("variety", {}).items())
+    ]
+
+
 def read_changes(manifest: Manifest) -> list[RewardChange]:
     """Return the change of every reward, the optimised rewards first."""
     changes = [RewardChange(name, **values) for name, values in manifest.metadata["rewards"].items()]

@@ -49,3 +49,5 @@ class Weights:
     A `model`, a `text` tokenizer and a diffusers `pipeline` may be named by their Hugging Face Hub id. A
     `path` refers to the Hub only if it starts with `hf-hub:`.
     """
+    keywords: tuple[str, ...] = ()
+    """The values of the setting that are never paths, even if a file has such a name."""

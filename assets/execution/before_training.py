@@ -16,6 +16,7 @@ from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Output, read_table
 from nextscale.jobs.evaluate.settings import CAPTIONS
+from nextscale.jobs.fingerprints.pins import apply_pins
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.jobs.train.settings import Previews
 
@@ -43,7 +44,13 @@ def with_previews(spec: JobSpec[Any], locator: Locator, captioned: list[str]) ->
     if stage not in recipe.evaluation.stages or not prompts or (prompts == "captions" and not captioned):
         return spec
     level = recipe.levels[recipe.stages[stage].level]
-    previews = Previews(evaluation=recipe.evaluation, level=level, seed=recipe.seed, captioned=captioned)
+    previews = Previews(
+        evaluation=recipe.evaluation,
+        level=level,
+        seed=recipe.seed,
+        captioned=captioned,
+        small_decoder=apply_pins(locator.project.home, recipe.tokenizer).small_decoder,
+    )
     return spec.model_copy(update={"settings": spec.settings.model_copy(update={"previews": previews})})
 
 

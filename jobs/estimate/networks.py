@@ -31,6 +31,7 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.semantic import CONTEXT, embed_texts, new_semantic_encoder
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.losses import PatchDiscriminator
+from nextscale.model.tokenizer.small_decoder_files import SmallDecoderFiles
 from nextscale.model.tokenizer.vision import build_vision_tower
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.cost import document_flops
@@ -185,10 +186,23 @@ def tokenizer_pass(
     return replace(counted(build, vgg_flops), runner=runner)
 
 
-def encoder_pass(name: str, runner: Runner = ON_CPU, patches: int | None = None) -> Pass | None:
+def small_decoder_pass(files: SmallDecoderFiles, schedule: ScaleSchedule) -> Pass:
+    """Return the cost of decoding one image with a small decoder."""
+
+    def build() -> tuple[nn.Module, Callable[[], Tensor]]:
+        decoder = files.build().requires_grad_(False)
+        latents_BChw = torch.rand(1, files.latent_channels, *schedule.grids[-1])
+        return decoder, lambda: decoder(latents_BChw)
+
+    return counted(build)
+
+
+def encoder_pass(
+    name: str, runner: Runner = ON_CPU, patches: int | None = None, side: int | None = None
+) -> Pass | None:
     """Return the cost of embedding one image with a pretrained encoder, or None if it is unavailable.
 
-    By default, the image has as many patches as at the encoder's usual resolution.
+    By default, the image has as many patches as at `side` pixels, or at the encoder's usual resolution.
     """
     try:
         encoder = read_encoder_config(name)
@@ -196,7 +210,7 @@ def encoder_pass(name: str, runner: Runner = ON_CPU, patches: int | None = None)
         return None
     vision = encoder.vision
     # DINOv2's configuration gives the size of its position table, but its input is 224 pixels per side.
-    side = 224 if encoder.family == "dinov2" else getattr(vision, "image_size", 256)
+    side = side or (224 if encoder.family == "dinov2" else getattr(vision, "image_size", 256))
     patches = patches or (side // vision.patch_size) ** 2
     return vision_transformer_pass(vision.hidden_size, vision.num_hidden_layers, patches, runner)
 

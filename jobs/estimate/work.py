@@ -15,6 +15,7 @@ import numpy as np
 
 from nextscale.infra import storage
 from nextscale.infra.document import Family
+from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILY_SPECS, TEXT_ONLY
 from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES
 from nextscale.jobs.benchmarks.settings import EditCanvas, LmmsEval, PluginBenchmark
@@ -26,6 +27,7 @@ from nextscale.jobs.estimate.networks import (
     diffusion_pass,
     encoder_pass,
     semantic_step,
+    small_decoder_pass,
     tokenizer_pass,
     transformer_call,
     transformer_step,
@@ -38,6 +40,7 @@ from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGE
 from nextscale.jobs.extract.settings import StageUse
 from nextscale.jobs.extract.used_documents import share_for
 from nextscale.jobs.extract.views import canvas
+from nextscale.jobs.models.small_decoder import find_small_decoder
 from nextscale.jobs.pack.mixture import wanted_tokens
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import CuratedCaptions, EncoderReward, LikenessReward, Reinforcement
@@ -387,18 +390,22 @@ class _Flow:
             passes.append((packs * again, self._pack(family, level, copies, stage.cpu_precision == "bf16")))
             documents, tokens = documents + packs * copies, tokens + packs * copies * length
         if step.settings.stage_name in self._recipe.evaluation.stages:
-            passes += self._count_previews(
-                [stage.level], _PREVIEWS * math.ceil(stage.steps / stage.checkpoint_every)
-            )
+            previews = _PREVIEWS * math.ceil(stage.steps / stage.checkpoint_every)
+            small = self._decode_small(stage.level)
+            passes += [(previews, small)] if small else self._count_previews([stage.level], previews)
         return replace(_training(step, documents, passes, stage.workers, stage.threads), tokens=tokens)
 
     def reinforce(self, step: Step) -> Work:
         rl = step.settings.reinforcement
         pictures, schedule = rl.steps * rl.prompts_per_step * rl.pictures_per_prompt, self._schedule(rl.level)
-        drawn = self._generation_work(step, pictures * rl.completions, rl.level)
+        small, tested = self._decode_small(rl.level), rl.reliability_groups * rl.pictures_per_prompt
+        drawn = self._generation_work(step, pictures * rl.completions + tested, rl.level, small)
         prefix = sum(schedule.lengths[: rl.scales]) / schedule.tokens
         groups = rl.steps * rl.prompts_per_step
-        judged, note = self._reward_passes(rl, pictures * rl.completions, groups)
+        judged, note = self._reward_passes(
+            rl, pictures * rl.completions + (3 if small else 2) * tested, groups
+        )
+        judged += self._count_previews([rl.level], tested) if small else []
         passes = [(pictures * prefix, self._pack("t2i", rl.level, 1)), *drawn.passes, *judged]
         work = _training(step, pictures, passes, rl.workers + rl.rollout_actors, rl.threads)
         return replace(work, tokens=drawn.tokens, note=note)
@@ -416,19 +423,20 @@ class _Flow:
 
         `images` is the number of generated images, and `prompts` an upper bound on their distinct prompts.
         """
-        references, is_whole = dict[str, float](), True
+        references, is_whole = dict[tuple[str, int | None], float](), True
         for reward in rl.rewards.values():
             encoder = reward.chosen_encoder if isinstance(reward, EncoderReward) else None
             if encoder is None or encoder.kind != "transformers":
-                is_whole &= reward.kind == "scenes"
+                is_whole &= reward.kind in ("scenes", "colours")
                 continue
-            references.setdefault(encoder.model, 0)
+            network = encoder.model, reward.side if isinstance(reward, LikenessReward) else None
+            references.setdefault(network, 0)
             if isinstance(reward, LikenessReward) and isinstance(rl.prompts, CuratedCaptions):
                 most = min(prompts, rl.prompts.captions) * reward.references
-                references[encoder.model] += min(most, self._kept["t2i/captioned"].count)
+                references[network] += min(most, self._kept["t2i/captioned"].count)
         passes = [
-            (images + count, encoder_pass(name, self._runner) or PUBLISHED_ENCODER)
-            for name, count in references.items()
+            (images + count, encoder_pass(name, self._runner, side=side) or PUBLISHED_ENCODER)
+            for (name, side), count in references.items()
         ]
         return passes, "" if is_whole else f"not included: {'some of ' * bool(passes)}its judges"
 
@@ -513,10 +521,19 @@ class _Flow:
         """Return the passes that decode previews at each level. They count only for an autoencoder."""
         return [(images, self._decode(one)) for one in levels if self._tokenizer("joint").autoencoder]
 
-    def _generation_work(self, step: Step, pictures: float, level: str) -> Work:
+    def _decode_small(self, level: str) -> Pass | None:
+        """Return the pass of the recipe's small decoder, or None if it has none that can be read here."""
+        name = self._recipe.tokenizer.small_decoder
+        try:
+            files = find_small_decoder(name, self._tokenizer("joint")) if name else None
+        except UserError:  # The checks of the recipe's models report this.
+            return None
+        return small_decoder_pass(files, self._schedule(level)) if files else None
+
+    def _generation_work(self, step: Step, pictures: float, level: str, decoder: Pass | None = None) -> Work:
         schedule = self._schedule(level)
         refines = getattr(step.settings, "refinement", None)
-        decoding = self._refine(pictures, level) if refines else (pictures, self._decode(level))
+        decoding = self._refine(pictures, level) if refines else (pictures, decoder or self._decode(level))
         passes = [(pictures * DRAWING, self._pack("t2i", level, 1)), decoding]
         # `DRAWING` covers one forward call per scale. This is an upper bound, because a batch shares calls.
         if more_calls := sum(len(list_pass_cells(grid, self._config.passes)) - 1 for grid in schedule.grids):

@@ -14,6 +14,7 @@ from nextscale.jobs.generation.device import choose_runner, tokenizer_dtype
 from nextscale.jobs.generation.generator import Generator, sample_seeds
 from nextscale.jobs.generation.output_files import png_bytes
 from nextscale.jobs.models.load import load_text, load_tokenizer
+from nextscale.jobs.models.small_decoder import load_small_decoder
 from nextscale.jobs.train import run as stage
 from nextscale.jobs.train.settings import Previews, TrainSettings
 from nextscale.model.scales import nearest
@@ -46,12 +47,19 @@ class _Sampler:
     def __call__(self, model: NextScaleTransformer) -> dict[str, bytes]:
         previews, weight = self.previews, model.lm_head.weight
         runner = choose_runner(weight.device, weight.dtype, self.inference)
-        tokenizer = runner.prepare_tokenizer(
-            load_tokenizer(self.tokenizer, weight.device, tokenizer_dtype(weight.dtype))
-        )
+        tokenizer = load_tokenizer(self.tokenizer, weight.device, tokenizer_dtype(weight.dtype))
+        if (small := load_small_decoder(previews.small_decoder, tokenizer)) is None:
+            tokenizer = runner.prepare_tokenizer(tokenizer)
         text, schedules = load_text(self.text_tokenizer), previews.level.schedules()
         generator = Generator(
-            model, tokenizer, text, schedules, nearest(schedules, 1, 1), "training", runner=runner
+            model,
+            tokenizer,
+            text,
+            schedules,
+            nearest(schedules, 1, 1),
+            "training",
+            runner=runner,
+            small_decoder=small,
         )
         cases = build_cases(previews.evaluation.prompts, previews.seed, previews.captioned)
         samples = {}

@@ -87,7 +87,7 @@ def named_models(settings: Any, key: str = "") -> Iterator[ModelReference]:
         for name, field in type(settings).model_fields.items():
             value = getattr(settings, name)
             marks = [mark for mark in field.metadata if isinstance(mark, Weights)]
-            if marks and value is not None:
+            if marks and value not in (None, *marks[0].keywords):
                 yield ModelReference(f"{key}{name}", value, marks[0].kind)
             yield from named_models(value, f"{key}{name}.")
 

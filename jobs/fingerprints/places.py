@@ -46,7 +46,8 @@ def map_places(settings: T, source: Callable[[str], str], weights: Callable[[str
         name: map_places(getattr(settings, name), source, weights) for name in type(settings).model_fields
     }
     for name, field in type(settings).model_fields.items():
-        if any(isinstance(mark, Weights) for mark in field.metadata) and found[name] is not None:
+        marks = [mark for mark in field.metadata if isinstance(mark, Weights)]
+        if marks and found[name] not in (None, *marks[0].keywords):
             prefix = _LOCAL if found[name].startswith(_LOCAL) else ""
             found[name] = prefix + weights(found[name].removeprefix(prefix))
     if isinstance(settings, Listed):

@@ -106,6 +106,8 @@ class Generator:
     denoising: Denoising = field(default_factory=Denoising)
     runner: Runner = ON_CPU
     """The runner that has prepared the image tokenizer."""
+    small_decoder: torch.nn.Module | None = None
+    """A fast approximation that replaces the tokenizer's decoder, for rollouts and previews."""
 
     @classmethod
     def load(
@@ -387,15 +389,14 @@ class Generator:
 
         def decode(batch: Sequence[npt.NDArray[Any]]) -> list[Image.Image]:
             codes_BN = torch.from_numpy(np.stack(batch)).to(self._device)
-            return to_images(self.tokenizer.decode(codes_BN, self.schedule, scales))
+            return to_images(self.tokenizer.decode(codes_BN, self.schedule, scales, self.small_decoder))
 
         def decode_each(batch: Sequence[npt.NDArray[Any]]) -> list[Image.Image]:
             return list(self.runner.map_images(lambda codes_N: decode([codes_N])[0], batch, pixels))
 
         # A small tokenizer of our own is faster in batches, and a single image is faster on all threads.
-        decodes_separately = (
-            self.runner.uses_fast_kernels and self.tokenizer.config.autoencoder and len(codes) > 1
-        )
+        is_published = self.tokenizer.config.autoencoder and self.small_decoder is None
+        decodes_separately = self.runner.uses_fast_kernels and is_published and len(codes) > 1
         work, at_once = decode_each if decodes_separately else decode, max(1, PIXELS_AT_ONCE // pixels)
         return in_batches(work, whole, at_once, "decode an image", self._device)
 

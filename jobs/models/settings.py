@@ -10,6 +10,11 @@ from nextscale.infra.section import Section, Weights, is_none
 from nextscale.model.transformer.config import OPTIONS, ExtraInput, InputFeatures, Passes, TransformerConfig
 from nextscale.model.transformer.config import ContextMode as ContextMode
 
+AUTO_DECODER, SHIPPED_DECODER = "auto", "small-decoder"
+
+SmallDecoderName = Annotated[str | None, Weights("pipeline", (AUTO_DECODER, SHIPPED_DECODER))]
+"""The type of the recipe key `tokenizer.small_decoder`, and of its copies in the settings of jobs."""
+
 
 class ModelSizes(Section):
     """Overrides for the sizes of the transformer preset. A null value keeps the preset's size."""

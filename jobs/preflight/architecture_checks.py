@@ -29,7 +29,7 @@ Check = Callable[[], object]
 
 
 def fit_checks(
-    recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool, was_trained: bool
+    recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool, was_trained: bool, runs: bool = False
 ) -> Iterator[Check]:
     """Yield the checks that these jobs' models and filters are usable and compatible with the recipe.
 
@@ -39,10 +39,15 @@ def fit_checks(
         jobs: the settings of each job, by its asset's key.
         runs_here: whether the jobs are about to run on this machine, so that its memory matters.
         was_trained: whether an earlier release already trained the recipe's `model`; see `check_transformer`.
+        runs: whether the jobs are about to run on any machine, so that weights may be downloaded.
     """
     yield from _recipe_checks(recipe, jobs, was_trained)
     if runs_here and any(key.startswith(("tokenizer/", "tokens/", "evaluation/")) for key in jobs):
         yield partial(_fetch_autoencoder, recipe)
+    if recipe.tokenizer.small_decoder and any(key.startswith("training/") for key in jobs):
+        from nextscale.jobs.preflight.small_decoder import check_small_decoder
+
+        yield partial(check_small_decoder, recipe.tokenizer, runs)
     for settings in jobs.values():
         yield from _job_checks(recipe, settings, runs_here)
         yield from _reward_checks(settings.training if isinstance(settings, CompareSettings) else settings)

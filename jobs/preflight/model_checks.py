@@ -52,6 +52,10 @@ def check_models(
     jobs = {key: one for key, one in jobs.items() if not isinstance(one, MetricsSettings)}
     named = (one for settings in jobs.values() for one in named_models(apply_pins(home, settings)))
     told, warnings = {(one.name, one.kind) for one in named}, dict[str, str]()
+    if recipe.tokenizer.small_decoder and any(key.startswith("training/") for key in jobs):
+        # Previews use this decoder, but their settings are added to a training's only at its launch.
+        own = named_models(apply_pins(home, recipe.tokenizer))
+        told |= {(one.name, one.kind) for one in own if one.setting == "small_decoder"}
     needed = [one for one in named_models(apply_pins(home, recipe)) if (one.name, one.kind) in told]
     with _listing_all_downloads([*needed, *(one for own in judged for one in named_models(own))]):
         for model in needed:
@@ -64,7 +68,7 @@ def check_models(
         apply_pins(home, recipe),
         {key: apply_pins(home, settings) for key, settings in jobs.items()},
     )
-    for check in fit_checks(recipe, jobs, runs and is_here, was_trained):
+    for check in fit_checks(recipe, jobs, runs and is_here, was_trained, runs):
         try:
             check()
         except UserError as error:

@@ -3,6 +3,7 @@
 Read `run.py` first, which has the training step. `rollouts.py` supplies it with scored samples, `rewards.py`
 has the reward models, and `actors.py` runs both on separate Ray actors if the recipe asks for that.
 `compare.py` is the job that scores the model before and after the training.
+`reliability.py` tests the rewards before the first step.
 
 Terms of this package:
 

@@ -254,6 +254,15 @@ class Actors:
         (known, said), _ = self._ask(name, PATIENCE_SECONDS, lines, try_judge, name, prompts)
         return known, [*lines, *said]
 
+    def score(self, name: str, prompt: Prompt, images: Sequence[Image.Image]) -> list[Score] | None:
+        """Score images in a reward's actor. Return None if the reward cannot score the prompt."""
+        scores: list[Score] | None
+        try:
+            scores, _ = self._ask(name, self._section.rewards[name].timeout, [], score, prompt, images)
+        except _LostError as error:
+            return missing(error.what, len(images))
+        return scores
+
     def group(self, order: Order, weights: Published) -> Group:
         """Generate a group on a rollout actor, and score it on the reward actors. This is thread-safe.
 

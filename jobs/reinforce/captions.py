@@ -7,8 +7,8 @@ prompts. The catalogues are read one at a time.
 from __future__ import annotations
 
 import hashlib
-from collections import defaultdict
-from collections.abc import Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -22,6 +22,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_table
 from nextscale.infra.splits import SPLIT
 from nextscale.jobs.curate.catalogue import kept_rows
+from nextscale.jobs.curate.classes import read_classes
 from nextscale.jobs.curate.t2i.tar_offsets import PictureRef, documents_in
 from nextscale.jobs.evaluate.real_images import RealImage
 from nextscale.jobs.formats.token_readers import damage_named
@@ -39,6 +40,7 @@ class _Candidate:
     sample_id: int
     folder: str
     unit: str | None
+    caption: str
 
 
 def choose_captions(
@@ -67,9 +69,8 @@ def choose_captions(
         captions = sorted({*chosen, *rows["text"].unique().to_pylist()}, key=rank)[:count]
         chosen = {caption: chosen.get(caption, []) for caption in captions}
         rows = rows.filter(pc.is_in(rows["text"], pa.array(captions, rows["text"].type)))
-        keys = shuffle_keys(rows["sample_id"].to_numpy(), salt).tolist()
-        for key, row in zip(keys, rows.to_pylist(), strict=True):
-            chosen[row["text"]].append(_Candidate(key, row["sample_id"], folder, row.get("unit")))
+        for candidate in _list_candidates(rows, folder, salt):
+            chosen[candidate.caption].append(candidate)
         chosen = {caption: sorted(some)[:images_each] for caption, some in chosen.items()}
     if not chosen:
         what = "no curated image has a usable caption, apart from held-out and forgotten images"
@@ -77,11 +78,47 @@ def choose_captions(
     return _locate_images(chosen)
 
 
+def choose_classes(
+    folders: Sequence[str],
+    choice: CaptionChoice,
+    captions: Collection[str],
+    images_each: int,
+    held_out: Sequence[int] = (),
+) -> tuple[dict[str, str], dict[str, list[RealImage]]]:
+    """Return the class of each caption, and up to `images_each` random images of each of these classes.
+
+    A caption's class is the one that most of its images have. A caption is left out if none of its images has
+    a class. The other arguments and the errors are those of `choose_captions`.
+    """
+    salt = make_salt(choice.seed, "rl classes")
+    votes, chosen = {caption: Counter[str]() for caption in captions}, dict[str, list[_Candidate]]()
+    for folder in folders:
+        rows, classes = _read_usable_rows(folder, choice, held_out), read_classes(folder)
+        for candidate, source in zip(
+            _list_candidates(rows, folder, salt), rows["source"].to_pylist(), strict=True
+        ):
+            if class_ := classes[source]:
+                chosen.setdefault(class_, []).append(candidate)
+                if candidate.caption in votes:
+                    votes[candidate.caption][class_] += 1
+        chosen = {class_: sorted(some)[:images_each] for class_, some in chosen.items()}
+    class_of = {caption: max(sorted(own), key=own.__getitem__) for caption, own in votes.items() if own}
+    return class_of, _locate_images({class_: chosen[class_] for class_ in class_of.values()})
+
+
+def _list_candidates(rows: pa.Table, folder: str, salt: int) -> list[_Candidate]:
+    keys = shuffle_keys(rows["sample_id"].to_numpy(), salt).tolist()
+    return [
+        _Candidate(key, row["sample_id"], folder, row.get("unit"), row["text"])
+        for key, row in zip(keys, rows.to_pylist(), strict=True)
+    ]
+
+
 def _read_usable_rows(folder: str, choice: CaptionChoice, held_out: Sequence[int]) -> pa.Table:
     """Read the catalogue rows of the kept images that are neither forgotten nor held out."""
     uri = storage.join(folder, CATALOGUE)
     with damage_named("the catalogue", uri):
-        rows = kept_rows(read_table(uri, ["sample_id", "status", "text", "unit", SPLIT]))
+        rows = kept_rows(read_table(uri, ["sample_id", "source", "status", "text", "unit", SPLIT]))
     ids = rows["sample_id"].to_numpy()
     origins = pa.ListArray.from_arrays(np.arange(len(ids) + 1), ids)
     splits = rows[SPLIT] if SPLIT in rows.column_names else None
@@ -102,12 +139,12 @@ def _locate_images(chosen: dict[str, list[_Candidate]]) -> dict[str, list[RealIm
         tars = sorted({f"data/{one.unit}.tar" for one in some if one.unit})
         refs |= {ref.sample_id: ref for ref, _ in documents_in(folder, {one.sample_id for one in some}, tars)}
 
-    def locate(caption: str, candidate: _Candidate) -> RealImage:
+    def locate(candidate: _Candidate) -> RealImage:
         name = format_id(candidate.sample_id)
         if (ref := refs.get(candidate.sample_id)) is None:
             raise UserError(
                 f"its tars lack image {name}", candidate.folder, "Remove the folder and run again"
             )
-        return RealImage(name, caption, ref.tar, ref.offset, ref.bytes, ref.width * ref.height)
+        return RealImage(name, candidate.caption, ref.tar, ref.offset, ref.bytes, ref.width * ref.height)
 
-    return {caption: [locate(caption, one) for one in some] for caption, some in chosen.items()}
+    return {key: [locate(one) for one in some] for key, some in chosen.items()}

@@ -97,7 +97,7 @@ def run(spec: JobSpec[CompareSettings], report: Reporter) -> Manifest:
             file for side in SIDES for one in _generate(spec, side, batches, report) for file in one.files
         ]
         release_freed_memory()
-        scores, failed = _score(spec, batches, report)
+        scores, distances, failed = _score(spec, batches, report)
     changes = {
         name: {"weight": reward.weight}
         | measure_change(*(np.array(scores[name][side], np.float64) for side in SIDES))
@@ -107,6 +107,8 @@ def run(spec: JobSpec[CompareSettings], report: Reporter) -> Manifest:
     counts = Counts(total=len(files), kept=len(files))
     files.append(output.publish_table(SCORES, _tabulate(pairs, scores)))
     metadata = {"rewards": changes, UNAVAILABLE: [f"reinforcement.rewards.{name}" for name in failed]}
+    if variety := _average_distances(distances):
+        metadata["variety"] = variety
     return commit(spec, files, counts, metadata)
 
 
@@ -126,11 +128,22 @@ def measure_change(before_N: npt.NDArray[np.float64], after_N: npt.NDArray[np.fl
     return {"pairs": count, **means, "low": mean - margin, "high": mean + margin}
 
 
+def _average_distances(distances: Scores) -> dict[str, dict[str, float]]:
+    """Return the variety before and after, for each reward that has embedded several images of a prompt."""
+    changes = {
+        name: measure_change(*(np.array(by_side[side], np.float64) for side in SIDES))
+        for name, by_side in distances.items()
+    }
+    # The interval is left out, because the distances within a prompt are not independent.
+    return {name: {side: one[side] for side in SIDES} for name, one in changes.items() if one.get(BEFORE)}
+
+
 def _choose_pairs(spec: JobSpec[CompareSettings]) -> list[Pair]:
     """Spread the samples evenly over the training prompts, or over a random subset if there are too many."""
     settings = spec.settings
     prompts = read_prompts(settings.training, settings.training_seed, spec.inputs)
     order = np.random.default_rng(spec.seed).permutation(len(prompts))
+    order = order[: max(1, settings.samples // settings.samples_per_prompt)]
     # Pairs with the same prompt are adjacent, so that the reward models score their images together.
     chosen = [prompts[place] for place in np.sort(np.resize(order, settings.samples))]
     # The seeds of rollouts are derived from "<seed>/<round>-<place>", so this prefix gives other seeds.
@@ -187,18 +200,20 @@ def _generate_batch(
 
 def _score(
     spec: JobSpec[CompareSettings], batches: Sequence[Sequence[Pair]], report: Reporter
-) -> tuple[Scores, list[str]]:
+) -> tuple[Scores, Scores, list[str]]:
     """Score all images with every reward. A work unit is one reward's scores for one batch of one model.
 
     Returns:
-        The scores, and the names of the rewards that failed on every image, such as a server that is down.
-        The receipts of those rewards are removed, so that the next run tries again.
+        The scores, each image's distance to the other images of its prompt and batch, and the names of the
+        rewards that failed on every image, such as a server that is down. The receipts of those rewards are
+        removed, so that the next run tries again.
     """
     training, output, runner = spec.settings.training, Output(spec.output), Runner.of(spec)
     rewards, finished = training.reinforcement.rewards, output.receipts()
     encoders = RewardEncoders(runner, find_semantic_encoder(training, spec.inputs))
     judge_of = cache(lambda name: open_judge(name, rewards[name], training.vlm, runner, encoders))
     scores: Scores = {name: {side: [] for side in SIDES} for name in rewards}
+    distances: Scores = {name: {side: [] for side in SIDES} for name in rewards}
     receipts: dict[str, list[Receipt]] = {name: [] for name in rewards}
     for batch in batches:
         for side in SIDES:
@@ -213,6 +228,7 @@ def _score(
             for name, unit in units.items():
                 receipts[name].append(finished[unit])
                 scores[name][side] += finished[unit].metadata["scores"]
+                distances[name][side] += finished[unit].metadata.get("distances", [None] * len(batch))
         report.progress(batch[-1].number + 1, spec.settings.samples, "pairs scored")
     failed = []
     for name, own in receipts.items():
@@ -222,19 +238,22 @@ def _score(
                 failed.append(name)
                 for receipt in own:
                     output.forget_unit(receipt.unit)
-    return scores, failed
+    return scores, distances, failed
 
 
 def _score_batch(
     judges: Mapping[str, Judge], output: str, side: str, batch: Sequence[Pair]
 ) -> dict[str, dict[str, Any]]:
-    """Return, by reward name, the `scores` of one model's images and the first `problem` in scoring them."""
-    found: dict[str, dict[str, Any]] = {name: {"scores": [], "problem": ""} for name in judges}
+    """Return, by reward name, the `scores` and `distances` of one model's images, and the first `problem`."""
+    found: dict[str, dict[str, Any]] = {
+        name: {"scores": [], "distances": [], "problem": ""} for name in judges
+    }
     for prompt, pairs in groupby(batch if judges else (), lambda pair: pair.prompt):
         loaded = [_read_image(output, pair.path(side)) for pair in pairs]
         for name, judge in judges.items():
             for one in score(judge, prompt, loaded) or missing("", len(loaded)):
                 found[name]["scores"].append(None if math.isnan(one.value) else one.value)
+                found[name]["distances"].append(one.distance)
                 found[name]["problem"] = found[name]["problem"] or one.problem
     return found
 

@@ -30,7 +30,7 @@ from nextscale.jobs.generation.generator import Ask, Generator, of_images, sampl
 from nextscale.jobs.generation.out_of_memory import generate_within_memory
 from nextscale.jobs.generation.output_files import images
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture
-from nextscale.jobs.reinforce.rewards import Score, missing
+from nextscale.jobs.reinforce.rewards import Score, list_training_rewards, missing
 from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.train.publish import REWARD
 from nextscale.model.grpo import region_mask
@@ -153,7 +153,7 @@ class Panel:
             scores = missing("skipped after earlier timeouts", count * completions) if stalls else ask(name)
             if scores is None:
                 continue
-            rewards_GC[name] = np.reshape([one.value for one in scores], (count, completions))
+            rewards_GC[name] = np.reshape(list_training_rewards(reward, scores), (count, completions))
             if reasons := [one.problem for one in scores if one.problem]:
                 self._timeouts[key] += (
                     len(reasons) == len(scores) and time.monotonic() - start >= reward.timeout

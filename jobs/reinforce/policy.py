@@ -12,6 +12,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.generation.device import choose_runner, tokenizer_dtype
 from nextscale.jobs.generation.generator import Generator
 from nextscale.jobs.models.load import load_text, load_tokenizer, load_transformer, require_match
+from nextscale.jobs.models.small_decoder import load_small_decoder
 from nextscale.jobs.reinforce.settings import TRAINING, Reinforcement, ReinforceSettings
 from nextscale.jobs.train.base_model import Base, find_base
 from nextscale.jobs.train.loop import Task
@@ -49,6 +50,8 @@ def start_generator(
 ) -> Generator:
     """Load the initial policy and its tokenizers directly onto the device, as a `Generator`.
 
+    The generator decodes with the recipe's small decoder, if there is one.
+
     Raises:
         UserError: the policy or a tokenizer cannot be loaded, or the policy was trained with other
             tokenizers.
@@ -62,7 +65,10 @@ def start_generator(
     schedules = task.settings.level.schedules()
     runner = choose_runner(torch.device(device), dtype, task.inference)
     tokenizer = runner.prepare_tokenizer(tokenizer)
-    return Generator(model, tokenizer, text, schedules, nearest(schedules, 1, 1), where, runner=runner)
+    small = load_small_decoder(task.settings.small_decoder, tokenizer)
+    return Generator(
+        model, tokenizer, text, schedules, nearest(schedules, 1, 1), where, runner=runner, small_decoder=small
+    )
 
 
 def _base(section: Reinforcement) -> Base | None:

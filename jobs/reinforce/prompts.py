@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -18,11 +18,12 @@ from nextscale.jobs.generation import output_files
 from nextscale.jobs.generation.prompt_files import read_prompt_file
 from nextscale.jobs.media.images import DecodeError, decode
 from nextscale.jobs.pack.scarce_families import read_held_out_origins
-from nextscale.jobs.reinforce.captions import choose_captions
+from nextscale.jobs.reinforce.captions import choose_captions, choose_classes
 from nextscale.jobs.reinforce.settings import (
     CuratedCaptions,
     LikenessReward,
     OwnPrompts,
+    RealImagesReward,
     ReinforceSettings,
     SceneEdits,
 )
@@ -41,13 +42,16 @@ MAX_IMAGE_BYTES = 50_000_000
 _CAPTION_EXAMPLES = 4
 """The number of curated captions that get a real image as their example, for testing the reward models."""
 
+_OTHER_CLASSES = 4
+"""The maximum number of classes with which `likeness` contrasts a prompt's own class."""
+
 _EDITS_SEED = 3_000_000
 """The seed offset for random edits. It is far from the sources' seeds, so the model has not seen them."""
 
 
 @dataclass(frozen=True)
 class Reference:
-    """A curated real image whose caption is a prompt."""
+    """A curated real image with which rewards compare generated images."""
 
     real: RealImage
     schedule: ScaleSchedule
@@ -71,6 +75,8 @@ class Prompt:
     """The prompt's full record from its file, which is passed to reward servers and plug-ins."""
     references: tuple[Reference, ...] = ()
     """Some curated images whose caption is this prompt, in random order."""
+    classes: tuple[tuple[Reference, ...], ...] = ()
+    """Some curated images of the prompt's class, and then of a few other classes, if a reward needs them."""
 
 
 def read_prompts(
@@ -123,7 +129,7 @@ def _read_captions(
     """Return up to `count` curated captions as prompts, with as many real images as the rewards need."""
     assert settings.captions is not None
     rewards = settings.reinforcement.rewards.values()
-    most = max((one.references for one in rewards if isinstance(one, LikenessReward)), default=1)
+    most = max((one.references for one in rewards if isinstance(one, RealImagesReward)), default=1)
     schedule, prompts = nearest(settings.level.schedules(), 1, 1), list[Prompt]()
     held_out = read_held_out_origins(inputs)
     # The example is one more image, if the caption has one, because a reference would match itself perfectly.
@@ -134,7 +140,18 @@ def _read_captions(
         example = output_files.png_bytes(reals[-1].load(schedule), {}) if has_example else None
         references = tuple(Reference(real, schedule) for real in reals[:most])
         prompts.append(Prompt(caption, example=example, references=references))
-    return prompts
+    if not any(isinstance(one, LikenessReward) and one.by == "class" for one in rewards):
+        return prompts
+    captions = [prompt.text for prompt in prompts]
+    class_of, images = choose_classes(captioned_folders(inputs), settings.captions, captions, most, held_out)
+    classes = [tuple(Reference(real, schedule) for real in reals) for reals in images.values()]
+    # The classes are in random order, and each is contrasted with the next ones.
+    compared = {
+        name: tuple((classes[n:] + classes[:n])[: 1 + _OTHER_CLASSES]) for n, name in enumerate(images)
+    }
+    return [
+        replace(one, classes=compared[class_of[one.text]]) if one.text in class_of else one for one in prompts
+    ]
 
 
 def _edit(seed: int, number: int) -> Prompt:

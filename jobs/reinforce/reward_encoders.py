@@ -5,7 +5,7 @@ Shapes: B images, D width of an embedding.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 
 from PIL import Image
@@ -16,9 +16,11 @@ from nextscale.jobs.curate.pictures.embedders import Embedder, OpenClip
 from nextscale.jobs.curate.pictures.settings import AnyEmbedder, OpenClipEmbedder, TransformersEmbedder
 from nextscale.jobs.encoders.encoder import load_encoder
 from nextscale.jobs.encoders.encoder_kind import FIX, SEMANTIC_SETTING, published_config
+from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder, unit_length
 from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.reinforce.settings import SEMANTIC, ClipReward, EncoderReward, ReinforceSettings
 from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.runtime.decoding import AnyImage
 
 CACHED_PROMPTS = 1024
 """The number of prompts for which a reward keeps the embeddings of the text or of the real images."""
@@ -31,14 +33,23 @@ class SharedEncoder:
         self.embedder = embedder
         self.text = lru_cache(CACHED_PROMPTS)(lambda text: embedder.texts([text])[0])
         """A function that returns the unit-length embedding [D] of a text."""
-        self._last: tuple[list[Image.Image], Tensor] | None = None
+        self._last: dict[int | None, tuple[list[Image.Image], Tensor]] = {}
 
-    def images(self, images: Sequence[Image.Image]) -> Tensor:
-        """Return the unit-length embeddings [B, D] of the images, on the CPU."""
+    def images(self, images: Sequence[Image.Image], side: int | None = None) -> Tensor:
+        """Return the result of `embed`, which is reused if the previous call had the same images."""
         # The ids are comparable because `_last` keeps its images alive.
-        if self._last is None or list(map(id, images)) != list(map(id, self._last[0])):
-            self._last = list(images), self.embedder.images(images)
-        return self._last[1]
+        if side not in self._last or list(map(id, images)) != list(map(id, self._last[side][0])):
+            self._last[side] = list(images), self.embed(images, side)
+        return self._last[side][1]
+
+    def embed(self, images: Iterable[AnyImage], side: int | None = None) -> Tensor:
+        """Return the unit-length embeddings [B, D] of the images, on the CPU.
+
+        An encoder from transformers sees the images at `side` pixels, if given. Others have a fixed size.
+        """
+        if side and isinstance(self.embedder, PublishedEncoder):
+            return unit_length(self.embedder.features(images, side))
+        return self.embedder.images(images)
 
 
 class RewardEncoders:

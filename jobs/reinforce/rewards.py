@@ -34,6 +34,7 @@ from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
 from nextscale.jobs.curate.pictures.embedders import Embedder
 from nextscale.jobs.curate.understanding.read import Recogniser
 from nextscale.jobs.generation.output_files import png_bytes
+from nextscale.jobs.reinforce.colours import embed_colours
 from nextscale.jobs.reinforce.detector import Detector
 from nextscale.jobs.reinforce.judge_plugin import score_with_plugin
 from nextscale.jobs.reinforce.prompts import Prompt, Reference, open_picture
@@ -41,6 +42,7 @@ from nextscale.jobs.reinforce.reward_encoders import CACHED_PROMPTS, RewardEncod
 from nextscale.jobs.reinforce.settings import (
     AnyReward,
     ClipReward,
+    ColoursReward,
     LikenessReward,
     LooksReward,
     ObjectsReward,
@@ -90,6 +92,8 @@ class Score:
     """The boxes of the image regions that the score is about. No boxes means the whole image."""
     problem: str = ""
     """The reason why the score is missing, or an empty string."""
+    distance: float | None = None
+    """The mean cosine distance to the other images that were scored with this one, if they were embedded."""
 
 
 class Judge(Protocol):
@@ -132,6 +136,8 @@ def open_judge(
             return ClipJudge(encoders.open(name, reward))
         case LikenessReward():
             return LikenessJudge(encoders.open(name, reward), reward)
+        case ColoursReward():
+            return ColoursJudge(reward)
         case TextReward():
             return TextJudge(runner.on_gpu)
         case LooksReward():
@@ -164,6 +170,12 @@ def _score(judge: Judge, prompt: Prompt, pictures: Pictures) -> list[Score] | No
         one if abs(one.value) < MOST else Score(math.nan, problem=one.problem or f"the score is {one.value}")
         for one in found
     ]
+
+
+def list_training_rewards(reward: AnyReward, scores: Sequence[Score]) -> list[float]:
+    """Return the values that training optimises for a group: its scores, plus any bonus for `variety`."""
+    variety = reward.variety if isinstance(reward, LikenessReward) else 0.0
+    return [one.value + variety * one.distance if variety and one.distance else one.value for one in scores]
 
 
 def missing(problem: str, count: int) -> list[Score]:
@@ -264,15 +276,16 @@ class ClipJudge(Judge):
 
     def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
         """Return each image's cosine similarity with the prompt, from -1 to 1."""
-        return list(map(Score, (self._clip.images(pictures) @ self._clip.text(prompt.text)).tolist()))
+        images_BD = self._clip.images(pictures)
+        return _add_distances(images_BD @ self._clip.text(prompt.text), images_BD)
 
 
 class LikenessJudge(Judge):
-    """A reward model that scores an image by its similarity to the real images that have its prompt."""
+    """A reward model that scores an image by its similarity to real images of its prompt or its class."""
 
     def __init__(self, encoder: SharedEncoder, reward: LikenessReward) -> None:
         def embed(references: tuple[Reference, ...]) -> Tensor:
-            return encoder.embedder.images(LazyImage(one.load, one.real.pixels) for one in references)
+            return encoder.embed((LazyImage(one.load, one.real.pixels) for one in references), reward.side)
 
         self._encoder, self._reward = encoder, reward
         self._embed_references = lru_cache(CACHED_PROMPTS)(embed)
@@ -282,11 +295,54 @@ class LikenessJudge(Judge):
         return bool(prompt.references)
 
     def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
-        """Return each image's mean cosine similarity with its nearest real images, from -1 to 1."""
+        """Return each image's mean cosine similarity with its nearest real images, less any contrast."""
+        reward = self._reward
+        images_BD = self._encoder.images(pictures, reward.side)
+
+        def measure(references: tuple[Reference, ...]) -> Tensor:
+            real_RD = self._embed_references(references[: reward.references])
+            return _average_nearest(images_BD, real_RD, reward.nearest)
+
+        own, *others = prompt.classes if reward.by == "class" and prompt.classes else [prompt.references]
+        values_B = measure(own)
+        if reward.contrast and others:
+            values_B = values_B - reward.contrast * sum(map(measure, others)) / len(others)
+        return _add_distances(values_B, images_BD)
+
+
+class ColoursJudge(Judge):
+    """A reward model that compares an image's colours with those of the real images that have its prompt."""
+
+    def __init__(self, reward: ColoursReward) -> None:
+        self._reward = reward
+        self._embed_references = lru_cache(CACHED_PROMPTS)(
+            lambda some: embed_colours(map(Reference.load, some))
+        )
+
+    def knows(self, prompt: Prompt, /) -> bool:
+        """Return whether the prompt has real images."""
+        return bool(prompt.references)
+
+    def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
+        """Return the mean overlap of each image's colour histogram with the nearest real ones (0 to 1)."""
         real_RD = self._embed_references(prompt.references[: self._reward.references])
-        cosines_BR = self._encoder.images(pictures) @ real_RD.T
-        nearest = max(1, min(self._reward.nearest, len(real_RD) // 2))
-        return list(map(Score, cosines_BR.topk(nearest).values.mean(1).tolist()))
+        images_BD = embed_colours(pictures)
+        return _add_distances(_average_nearest(images_BD, real_RD, self._reward.nearest), images_BD)
+
+
+def _average_nearest(images_BD: Tensor, real_RD: Tensor, nearest: int) -> Tensor:
+    """Return each image's mean similarity [B] to its nearest real images, of which at most half count."""
+    return (images_BD @ real_RD.T).topk(max(1, min(nearest, len(real_RD) // 2))).values.mean(1)
+
+
+def _add_distances(values_B: Tensor, images_BD: Tensor) -> list[Score]:
+    """Return the values as scores, each with its image's mean cosine distance to the other images."""
+    if len(values_B) < 2:
+        return list(map(Score, values_B.tolist()))
+    distances_B = (1 - images_BD @ images_BD.T).clamp(min=0).fill_diagonal_(0).sum(1) / (len(values_B) - 1)
+    return [
+        Score(value, distance=far) for value, far in zip(values_B.tolist(), distances_B.tolist(), strict=True)
+    ]
 
 
 class TextJudge(Judge):

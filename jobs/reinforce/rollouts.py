@@ -28,8 +28,9 @@ from nextscale.jobs.reinforce.groups import Group, Order, Panel, draw, order_of,
 from nextscale.jobs.reinforce.judge_identity import addresses, identity, record_judge_urls
 from nextscale.jobs.reinforce.policy import Weights, snapshot, trained, with_weights
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture, read_prompts
+from nextscale.jobs.reinforce.reliability import report_reliability
 from nextscale.jobs.reinforce.reward_encoders import RewardEncoders, find_semantic_encoder
-from nextscale.jobs.reinforce.rewards import Judge, open_judge, score, try_judge
+from nextscale.jobs.reinforce.rewards import Judge, Pictures, Score, open_judge, score, try_judge
 from nextscale.jobs.reinforce.settings import USED_IMAGES, PluginReward, ReinforceSettings
 from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.train.loader import PackOrder
@@ -100,11 +101,27 @@ class Rollouts:
         record_judge_urls(self._task.output, addresses(self._section, self._task.settings.vlm))
         if len(usable) < len(prompts):
             self._world.log(f"{len(prompts) - len(usable)} prompts are skipped: no reward can score them")
-        return [prompts[number] for number in sorted(usable)]
+        prompts = [prompts[number] for number in sorted(usable)]
+        if self._generator.small_decoder is not None:
+            self._world.log("rollouts use the small decoder; evaluations use the published decoder")
+        if self._section.reliability_groups:
+            for line in report_reliability(
+                self._generator, self._section, prompts, self._task.seed, self._score
+            ):
+                self._world.log(line)
+        return prompts
+
+    def _score(self, name: str, prompt: Prompt, images: Pictures) -> list[Score] | None:
+        if self._actors:
+            return self._actors.score(name, prompt, images)
+        return score(self._judges[name], prompt, images)
 
     def _record_used_images(self, prompts: list[Prompt]) -> None:
         """Store the ids of the curated images behind the prompts, for `nextscale trace` and `forget`."""
-        if ids := sorted(parse_id(one.real.sample_id) for prompt in prompts for one in prompt.references):
+        used = (
+            one for prompt in prompts for some in (prompt.references, *prompt.classes[:1]) for one in some
+        )
+        if ids := sorted({parse_id(one.real.sample_id) for one in used}):
             table = pa.table({"sample_id": pa.array(ids, pa.uint64())})
             Output(self._task.output).publish_table(USED_IMAGES, table)
             self._world.log(f"curated captions that serve as prompts: {len(prompts):,}")
@@ -172,9 +189,7 @@ class Rollouts:
         start = time.monotonic()
         drawn, pictures = draw(self._generator, self._section, order)
         middle = time.monotonic()
-        group = self._panel.judge(
-            order, drawn, lambda name: score(self._judges[name], order.prompt, pictures)
-        )
+        group = self._panel.judge(order, drawn, lambda name: self._score(name, order.prompt, pictures))
         seconds = {"rollout": middle - start, "reward": time.monotonic() - middle}
         return replace(group, seconds=seconds)
 

@@ -12,7 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain, islice
 
@@ -355,7 +355,7 @@ class _Trainer:
 
     def _before_and_after(self) -> bytes:
         """Render a sheet that compares images from the initial and the final weights, with the same seeds."""
-        generator = self._generator
+        generator = replace(self._generator, small_decoder=None)
         is_slow = generator.tokenizer.config.autoencoder and self._world.device.type == "cpu"
         count, seeds = _SHOWN_IF_SLOW if is_slow else (SHOWN_PROMPTS, SHOWN_SEEDS)
         prompts = self.rollouts.prompts[:count]

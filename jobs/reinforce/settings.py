@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from operator import not_
 from typing import Annotated, Any, Literal, Self
 
 from pydantic import BeforeValidator, ConfigDict, Field, model_validator
@@ -12,7 +13,7 @@ from nextscale.infra.plugins.settings import Plugin
 from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.curate.pictures.settings import AnyEmbedder, LaionAesthetic, OpenClipEmbedder
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.models.settings import Model, SmallDecoderName
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.jobs.vlm.settings import SourceText, VlmSettings
 from nextscale.model.transformer.sampling_options import SamplingOptions
@@ -105,23 +106,54 @@ class ClipReward(Reward):
         return self.encoder or OpenClipEmbedder.model_construct(model=self.model)
 
 
-class LikenessReward(Reward):
+class RealImagesReward(Reward):
+    """The settings of the rewards that compare with curated images, and so need `prompts: {captions: N}`."""
+
+    references: int = Field(default=16, ge=1, le=1024)
+    """The maximum number of real images for each caption or class. Each worker embeds them once."""
+    nearest: int = Field(default=3, ge=1)
+    """The number of most similar real images whose similarities are averaged.
+
+    At most half of the real images count, and at least one. A mean over all of them would reward a
+    single average image.
+    """
+
+
+class ColoursReward(RealImagesReward):
+    """A reward for having the colours of the real images whose caption is the prompt. It needs no network."""
+
+    kind: Literal["colours"] = "colours"
+
+
+class LikenessReward(RealImagesReward):
     """A reward for resembling real images: the mean cosine similarity to the nearest of them.
 
-    The real images are curated images whose caption is the prompt, so it needs `prompts: {captions: N}`.
+    The real images are curated images, so it needs `prompts: {captions: N}`.
     """
 
     kind: Literal["likeness"] = "likeness"
     encoder: AnyEmbedder
     """The image encoder, of any kind that curation accepts. It needs no text tower."""
-    references: int = Field(default=16, ge=1, le=1024)
-    """The maximum number of real images for each caption. Each worker embeds them once."""
-    nearest: int = Field(default=3, ge=1)
-    """The number of most similar real images whose similarities are averaged.
+    by: Literal["caption", "class"] = Field(default="caption", exclude_if=lambda by: by == "caption")
+    """Whether the real images are those with the prompt as their caption, or those of the prompt's class.
 
-    At most half of a caption's real images count, and at least one. A mean over all of them would reward a
-    single average image.
+    A prompt's class is the folder that has most of its images. Without such a folder, the caption is used.
     """
+    contrast: float = Field(default=0.0, ge=0, le=1, exclude_if=not_)
+    """The weight with which the likeness to up to four other classes is subtracted. It needs `by: class`."""
+    variety: float = Field(default=0.0, ge=0, le=1, exclude_if=not_)
+    """The weight with which training adds an image's mean cosine distance to the rest of its group."""
+    side: int | None = Field(default=None, ge=32, le=1024, exclude_if=is_none)
+    """The size in pixels at which an encoder from transformers sees the images; null: its usual size.
+
+    A smaller size is faster. Use a multiple of the encoder's patch size, which is 14 for DINOv2.
+    """
+
+    @model_validator(mode="after")
+    def _check(self) -> Self:
+        if self.contrast and self.by != "class":
+            raise ValueError("contrast compares classes: set `by: class`, or contrast to 0")
+        return self
 
     @property
     def chosen_encoder(self) -> AnyEmbedder:
@@ -187,7 +219,16 @@ def _plugin_by_default(values: Any) -> Any:
     return {"kind": "plugin", **values} if isinstance(values, dict) and "target" in values else values
 
 
-_BuiltIn = SceneReward | ObjectsReward | ClipReward | LikenessReward | TextReward | LooksReward | VlmReward
+_BuiltIn = (
+    SceneReward
+    | ObjectsReward
+    | ClipReward
+    | LikenessReward
+    | ColoursReward
+    | TextReward
+    | LooksReward
+    | VlmReward
+)
 
 AnyReward = Annotated[
     _BuiltIn | ServedReward | PluginReward, Field(discriminator="kind"), BeforeValidator(_plugin_by_default)
@@ -227,6 +268,8 @@ class Compare(Section):
 
     samples: int = Field(default=32, ge=2, le=100_000)
     """The number of images that each of the two models generates, spread over the training prompts."""
+    samples_per_prompt: int = Field(default=1, ge=1, exclude_if=lambda count: count == 1)
+    """The least number of samples for each compared prompt. Variety is measured among a prompt's samples."""
     sampling: Sampling | None = None
     """The sampling settings of both models. Null uses `evaluation.sampling`, as `nextscale generate` does."""
 
@@ -305,6 +348,13 @@ class Reinforcement(Section):
     """Whether to divide the advantages by the group's standard deviation, as in the paper's eq. 4."""
     rewards: dict[str, AnyReward] = Field(default={"claims": SceneReward()}, min_length=1)
     """The reward models, by name."""
+    judge_rollouts: bool = Field(default=True, exclude_if=bool)
+    """Whether rewards with `weight: 0` score every rollout. If false, only `compare` uses them."""
+    reliability_groups: int = Field(default=0, ge=0, le=64, exclude_if=not_)
+    """The number of groups on which to test, before training, whether each reward ranks images reliably.
+
+    Changing it does not retrain.
+    """
     compare: Compare | None = Field(default=None, exclude_if=is_none)
     """The comparison of the rewards before and after training, `evaluation/rl/rewards`; null: none.
 
@@ -357,7 +407,7 @@ class Reinforcement(Section):
         if not any(reward.weight for reward in self.rewards.values()):
             raise ValueError("no reward has a weight above 0")
         for name, reward in self.rewards.items():
-            if isinstance(reward, LikenessReward) and not isinstance(self.prompts, CuratedCaptions):
+            if isinstance(reward, RealImagesReward) and not isinstance(self.prompts, CuratedCaptions):
                 raise ValueError(
                     f"rewards.{name} needs the real images of each prompt: set prompts to {{captions: N}}"
                 )
@@ -418,6 +468,7 @@ AT_LAUNCH = frozenset(
 
 HOW_IT_RUNS: dict[str, Any] = {
     **dict.fromkeys(AT_LAUNCH, True),
+    "reliability_groups": True,
     "rewards": {"__all__": {"url", "timeout"}},  # the name and version identify the reward model
 }
 """The settings that affect speed and rounding but not what is learnt, in the form of pydantic's `exclude`."""
@@ -453,6 +504,8 @@ class ReinforceSettings(Section):
     """The choice of curated captions, or None if the prompts have another form."""
     semantic: Annotated[str | None, Weights()] = Field(default=None, exclude_if=is_none)
     """The name of the pretrained semantic encoder, if a reward uses that encoder."""
+    small_decoder: SmallDecoderName = Field(default=None, exclude_if=is_none)
+    """The decoder of the rollouts, or None for the tokenizer's own decoder."""
 
 
 class CompareSettings(Section):
@@ -463,3 +516,4 @@ class CompareSettings(Section):
     """The seed of the training, which chose its random prompts."""
     samples: int
     sampling: Sampling
+    samples_per_prompt: int = 1

@@ -11,6 +11,7 @@ from typing import Annotated, Literal, Self
 from pydantic import Field, model_validator
 
 from nextscale.infra.section import Section, Weights, is_none
+from nextscale.jobs.models.settings import SmallDecoderName
 from nextscale.jobs.semantic.settings import SemanticEncoder
 from nextscale.model.scales import ScaleSchedule, level_schedules
 
@@ -254,6 +255,13 @@ class Tokenizer(TokenizerShared):
     Examples are `stabilityai/sd-vae-ft-mse` and a pipeline's `owner/name/vae`. The codebook has
     `sizes.codebook_size` codes (default: 1,024), and is fitted at `level` (default: the first level in use).
     The three stages are ignored, and `pretrained` takes precedence.
+    """
+    small_decoder: SmallDecoderName = Field(default=None, min_length=1, exclude_if=is_none)
+    """A fast approximation of a published autoencoder's decoder, for GRPO's rollouts and training previews.
+
+    Give `small-decoder`, which is shipped for `stabilityai/sd-vae-ft-mse`, or the folder or Hugging Face name
+    of such a decoder or of an `AutoencoderTiny`. `auto` uses the shipped decoder if the tokenizer has that
+    autoencoder, and otherwise none. Evaluations and generated images never use it.
     """
     preset: str | None = None  # type: ignore[assignment]
     level: str | Annotated[list[str], Field(min_length=1)] | None = None  # type: ignore[assignment]

@@ -13,7 +13,7 @@ from nextscale.infra.document import Family
 from nextscale.infra.families import FAMILIES
 from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.evaluate.settings import Evaluation
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.models.settings import Model, SmallDecoderName
 from nextscale.jobs.pack.settings import Packing, Portion
 from nextscale.jobs.tokenizer.settings import Level
 
@@ -347,6 +347,7 @@ class Previews(Section):
     seed: int
     captioned: list[str]
     """The output folders of `t2i/captioned`, if the sample prompts are taken from training captions."""
+    small_decoder: SmallDecoderName = Field(default=None, exclude_if=is_none)
 
 
 class TrainSettings(Section):

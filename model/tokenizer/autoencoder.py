@@ -95,7 +95,7 @@ def config_for(name: str, codebook_size: int = CODES) -> TokenizerConfig:
         ValueError: the model is not available, or is not a supported autoencoder.
     """
     revision = _revision(name)
-    settings = json.loads(_file(revision or name, CONFIG_FILE).read_bytes())
+    settings = json.loads(find_file(revision or name, CONFIG_FILE).read_bytes())
     with init_on_meta():
         sizes = _build(settings).config
     if "encoder_block_out_channels" in sizes:
@@ -125,7 +125,7 @@ def weights_file(name: str) -> Path:
     Raises:
         UnavailableError: the weights are not available as safetensors.
     """
-    return _file(name, _WEIGHTS)
+    return find_file(name, _WEIGHTS)
 
 
 def load_networks(
@@ -181,14 +181,19 @@ def _revision(name: str) -> str | None:
     return f"{'/'.join(filter(None, (repository, path)))}@{commit_of(name)}"
 
 
-def _file(name: str, file: str) -> Path:
+def find_file(name: str, file: str, fix: str = _FIX) -> Path:
+    """Return the path of one file of a model, downloading it if necessary.
+
+    Raises:
+        UnavailableError: the hub does not answer, or the file is missing, for which `fix` is the advice.
+    """
     root, at, revision = name.partition("@") if is_hub_name(name) else (name, "", "")
     try:
         return local_file(f"{root}/{file}{at}{revision}")
     except UnavailableError as error:
         if error.__cause__:  # the hub did not answer
             raise
-        raise UnavailableError(f"{root} has no {file}", _FIX) from None
+        raise UnavailableError(f"{root} has no {file}", fix) from None
 
 
 def _own_name(published: str) -> str:

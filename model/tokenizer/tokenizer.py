@@ -170,20 +170,34 @@ class ImageTokenizer(nn.Module):
         return torch.cat(quantized.nearest, dim=1), torch.cat(quantized.chosen, dim=1)
 
     @torch.no_grad()
-    def decode(self, indices_BN: Tensor, schedule: ScaleSchedule, scales: int | None = None) -> Tensor:
+    def decode(
+        self,
+        indices_BN: Tensor,
+        schedule: ScaleSchedule,
+        scales: int | None = None,
+        decoder: nn.Module | None = None,
+    ) -> Tensor:
         """Decode token indices to images [B, 3, H, W] in [-1, 1], using only the first `scales` if given.
+
+        `decoder` is a network to use instead of `pixel_decoder`, such as a `SmallDecoder`.
 
         Raises:
             NotFiniteError: some pixels are NaN, which would be saved as black.
         """
-        images_BCHW = self.reconstruct(self._quantized_features(indices_BN, schedule, scales), schedule)
+        images_BCHW = self.reconstruct(
+            self._quantized_features(indices_BN, schedule, scales), schedule, decoder
+        )
         if images_BCHW.isnan().any():
             raise NotFiniteError("the tokenizer decodes pixels that are not finite")
         return images_BCHW.clamp(-1, 1)
 
-    def reconstruct(self, features_BChw: Tensor, schedule: ScaleSchedule) -> Tensor:
+    def reconstruct(
+        self, features_BChw: Tensor, schedule: ScaleSchedule, decoder: nn.Module | None = None
+    ) -> Tensor:
         """Decode quantised features to images [B, 3, H, W], without clamping them to [-1, 1]."""
-        images_BCHW = _run_network(self.pixel_decoder, features_BChw[:, self.config.semantic_width :])
+        images_BCHW = _run_network(
+            decoder or self.pixel_decoder, features_BChw[:, self.config.semantic_width :]
+        )
         return resize(images_BCHW, schedule.height, schedule.width)
 
     @torch.no_grad()

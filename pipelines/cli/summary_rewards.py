@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from nextscale.assets.reward_changes import read_changes
+from nextscale.assets.reward_changes import describe_variety, read_changes
 from nextscale.infra.manifest import Output, read_manifest
 from nextscale.jobs.reinforce.settings import COMPARISON
 from nextscale.jobs.train.so_far import name_of
@@ -24,12 +24,14 @@ def reward_lines(made: RunResult, prompt: str) -> Iterator[str]:
     folders, section = {one.asset: one.folder for one in made.outputs}, made.recipe.reinforcement
     if COMPARISON not in folders or section is None or section.compare is None:
         return
-    changes = read_changes(read_manifest(folders[COMPARISON]))
+    manifest = read_manifest(folders[COMPARISON])
+    changes = read_changes(manifest)
     yield f"before → after GRPO, on {section.compare.samples:,} fresh seeds:"
     for one in changes:
         name = f"reward {one.name}" if one.weight else f"judge {one.name} (not optimised)"
         scored = f"; only {one.pairs:,} pairs have scores" if 1 < one.pairs < section.compare.samples else ""
         yield f"  {name}: {one.describe()}{scored}"
+    yield from (f"  {line}" for line in describe_variety(manifest))
     yield from (f"  images: {shorten_path(uri)}" for uri in Output(folders[COMPARISON]).pictures().values())
     worse = [one for one in changes if one.is_worse]
     for one in worse:

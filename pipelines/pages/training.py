@@ -9,7 +9,7 @@ from fastapi import APIRouter, Query, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.home.history.recipes import recipe_id
-from nextscale.assets.reward_changes import read_changes
+from nextscale.assets.reward_changes import describe_variety, read_changes
 from nextscale.infra import storage
 from nextscale.infra.manifest import Output, digest, read_table
 from nextscale.jobs.evaluate.metrics_table import tabulate
@@ -181,6 +181,7 @@ def _rewards(home: Snapshot) -> dict[str, Any] | None:
     return {
         "stale": home.stages[COMPARISON].is_superseded,
         "changes": read_changes(made.manifest),
+        "variety": describe_variety(made.manifest),
         "sheets": {one: address("cover", made, name=one) for one in Output(made.folder).pictures()},
     }
 

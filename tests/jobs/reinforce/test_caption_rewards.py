@@ -26,10 +26,11 @@ from nextscale.jobs.generation.output_files import png_bytes
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.reinforce.prompts import Prompt, read_prompts
 from nextscale.jobs.reinforce.reward_encoders import RewardEncoders
-from nextscale.jobs.reinforce.rewards import open_judge, score
+from nextscale.jobs.reinforce.rewards import list_training_rewards, open_judge, score
 from nextscale.jobs.reinforce.settings import (
     CaptionChoice,
     ClipReward,
+    ColoursReward,
     LikenessReward,
     Reinforcement,
     ReinforceSettings,
@@ -45,7 +46,7 @@ def noise(number: int) -> Image.Image:
     return Image.fromarray(pixels).resize((64, 64))
 
 
-def publish_drop(folder: Path, captions: dict[int, str]) -> str:
+def publish_drop(folder: Path, captions: dict[int, str], classes: dict[int, str] | None = None) -> str:
     """Publish a `t2i/captioned` in which sample `n` shows `noise(n)`, and has one rejected record."""
     documents, rows = [], [{"sample_id": 999, "status": "rejected", "text": "rejected", "unit": None}]
     for id_, caption in captions.items():
@@ -54,6 +55,8 @@ def publish_drop(folder: Path, captions: dict[int, str]) -> str:
         segments = (TextSegment(text=caption), image)
         documents.append((Document(sample_id=id_, family="t2i", segments=segments), {member: png}))
         rows.append({"sample_id": id_, "status": "kept", "text": caption, "unit": "a"})
+    for row in rows:
+        row["source"] = f"{(classes or {}).get(row['sample_id'], 'images')}/{row['sample_id']}.png"
     output, table = Output(str(folder)), pa.Table.from_pylist(rows)
     table = table.set_column(0, "sample_id", table["sample_id"].cast(pa.uint64()))
     files = [output.publish("data/a.tar", tar_bytes(documents)), output.publish_table(CATALOGUE, table)]
@@ -144,6 +147,53 @@ def test_likeness_averages_the_nearest_images_of_the_caption(
     assert values(reward, prompt, images) == pytest.approx(expected, abs=1e-5)
     with pretend_cuda():
         assert values(reward, prompt, images, Runner("cuda")) == pytest.approx(expected, abs=0.02)
+
+
+def ids_of(references) -> set[int]:
+    return {int(one.real.sample_id, 16) for one in references}
+
+
+def test_likeness_by_class_contrasts_the_prompts_folder_with_the_others(encoders, tmp_path: Path) -> None:
+    captions = {1: "red", 2: "red", 3: "pink", 4: "red", 5: "tall", 6: "gone", 7: "loose"}
+    classes = {1: "roses", 2: "roses", 3: "roses", 4: "tulips", 5: "tulips", 6: "roses"}
+    drops = [publish_drop(tmp_path / str(n), dict(list(captions.items())[n::2]), classes) for n in range(2)]
+    plain = LikenessReward(encoder=encoders["dinov2"], side=42)
+    reward = plain.model_copy(update={"by": "class", "contrast": 0.5})
+    prompts = {one.text: one for one in prompts_of(drops, reward=reward, forgotten=[format_id(6)])}
+    assert list(map(ids_of, prompts["red"].classes)) == [{1, 2, 3}, {4, 5}]
+    assert list(map(ids_of, prompts["tall"].classes)) == [{4, 5}, {1, 2, 3}]
+    images = list(map(noise, range(1, 6)))
+    features = PublishedEncoder(encoders["dinov2"]["model"]).features(images, 42)
+    cosines = torch.cosine_similarity(features[:, None], features, dim=2)
+    expected = pytest.approx((cosines[:, :3].amax(1) - 0.5 * cosines[:, 3:].amax(1)).tolist(), abs=1e-5)
+    assert values(reward, prompts["pink"], images) == expected
+    assert values(plain, prompts["pink"], images) != expected
+    assert values(reward, prompts["loose"], images) == values(plain, prompts["loose"], images)
+    with pytest.raises(ValidationError, match="set `by: class`"):
+        LikenessReward(encoder=encoders["dinov2"], contrast=0.5)
+
+
+def test_variety_pays_an_image_for_differing_from_its_group(encoders, tmp_path: Path) -> None:
+    plain, varied = (LikenessReward(encoder=encoders["dinov2"], variety=one) for one in (0, 0.5))
+    (prompt,) = prompts_of([publish_drop(tmp_path, {1: "roses"})], reward=plain)
+    images = [noise(2), noise(2), Image.new("RGB", (64, 64), "red")]
+    scores = score(open_judge("own", varied, SourceText()), prompt, images)
+    assert list_training_rewards(plain, scores) == values(plain, prompt, images)
+    distance = 1 - float(torch.dot(*PublishedEncoder(encoders["dinov2"]["model"]).images(images[1:])))
+    bonus = np.subtract(list_training_rewards(varied, scores), values(plain, prompt, images))
+    assert bonus == pytest.approx([distance / 4, distance / 4, distance / 2], rel=1e-2)
+
+
+def test_colours_ignore_the_layout_and_count_most_in_the_centre(tmp_path: Path) -> None:
+    (prompt,) = prompts_of([publish_drop(tmp_path, {1: "roses"})], reward=ColoursReward())
+    corner, centre = noise(1), noise(1)
+    corner.paste("red", (0, 0, 24, 24))
+    centre.paste("red", (20, 20, 44, 44))
+    found = values(ColoursReward(), prompt, [noise(1).rotate(90), corner, centre, Image.new("L", (9, 5))])
+    assert found[0] == pytest.approx(1, abs=1e-3)
+    assert found[0] > found[1] > found[2] > found[3]
+    with pytest.raises(ValidationError, match="needs the real images"):
+        Reinforcement(**SECTION, rewards={"own": {"kind": "colours"}})
 
 
 def test_likeness_needs_curated_captions(encoders: dict[str, dict[str, str]]) -> None:
