@@ -111,9 +111,9 @@ def write_caption(form: str, row: Mapping[str, Any]) -> str:
     return re.sub(r"\ba orange", "an orange", form.format_map(row))
 
 
-def curate_crops(photos: Path, out: Path) -> list[str]:
+def curate_crops(photos: Path, out: Path, typical: int) -> list[str]:
     """Write the typical photos to `out/crops`, cropped to their subject, and return their names."""
-    overrides = {"sources.t2i.uri": str(photos), "curation.t2i.main_subject.max_images": TYPICAL_PHOTOS}
+    overrides = {"sources.t2i.uri": str(photos), "curation.t2i.main_subject.max_images": typical}
     project = nextscale.Project("photos", out / "curation", overrides, fit=128)
     project.build("t2i/captioned")
     names = []
@@ -170,9 +170,9 @@ def label_photos(encoder: PublishedEncoder, images_ND: Tensor, names: Sequence[s
     return rows
 
 
-def main(photos: Path, out: Path) -> None:
+def main(photos: Path, out: Path, typical: int = TYPICAL_PHOTOS) -> None:
     """Curate, label and split the photos."""
-    names, credits = curate_crops(photos, out), read_credits(photos)
+    names, credits = curate_crops(photos, out, typical), read_credits(photos)
     encoder = PublishedEncoder(SIGLIP, int8=True)
     splits: dict[str, list[Row]] = {"train": [], "held-out": []}
     for folder, kind in KINDS.items():
@@ -196,4 +196,5 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("photos", type=Path, help="the archive's folder, with LICENSE.txt")
     parser.add_argument("out", type=Path, help="the folder to write")
+    parser.add_argument("--typical", type=int, default=TYPICAL_PHOTOS, help="the number of photos to keep")
     main(**vars(parser.parse_args()))

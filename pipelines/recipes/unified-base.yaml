@@ -1,0 +1,73 @@
+# yaml-language-server: $schema=recipe.schema.json
+# One round of training the base model for all four tasks, on the data that bench/base/write_data.py computes.
+#
+#     python -m bench.base.train DATASETS ./round-1 ./home-1 ./model-1
+#
+# That script adds the data's paths and credits, and exports the model. See docs/unified-base.md.
+
+format: 3
+name: unified-base
+seed: 0
+
+sources:
+  t2i: {kind: folder, uri: ./data/photos, shard_records: 64, drop_shards: 256}
+  edit: {kind: pairs, uri: ./data/edits, shard_records: 128, drop_shards: 512}
+  subject: {kind: folder, uri: ./data/subjects, shard_records: 64, drop_shards: 512, one_subject_per_folder: true}
+  video: {kind: folder, uri: ./data/videos, shard_records: 32, drop_shards: 512}
+
+curation:              # the images have been chosen and cropped, so few filters apply
+  t2i:
+    filters: &filters {min_side: 64, min_sharpness: 0, max_border: 1, max_frame: 1}
+  understanding: {inverted: 1, rewritten: 0, knowledge: 0, text_rich: null}
+  edit:
+    target: {add: 1, remove: 1, replace: 1, recolour: 1, move: 1, resize: 1, background: 1, lighting: 1, zoom: 1, viewpoint: 1, text: 1, style: 1, other: 1}
+    met: 0
+    max_changed: 1
+    max_bad: 1
+  subject:
+    filters: *filters
+    encoder: {kind: transformers, model: facebook/dinov2-small}
+    max_similarity: 1  # the subject's pixels are the same in both images
+  video:
+    filters: {max_looks_rank: 1, max_clarity_rank: 1}
+    frame_filters: {max_border: 1, max_frame: 1}
+    classes: {}
+    max_frames: 2
+
+tokens:
+  views: {count: 9, flip: false}   # every other round mirrors the photos
+  self_correction: {probability: 0.5, share: 0.5, top_k: 8}
+
+model:
+  pretrained: flowers-v2           # in later rounds, the previous round's export
+  extra_inputs: [position, neighbours, source, prompt]
+
+stages:
+  pretrain:
+    mixture: {t2i: 0.42, understanding: 0.05, edit: 0.37, subject: 0.1, video: 0.06}
+    steps: 3000
+    packs_per_step: 1
+    workers: 1
+    optimizer: muon
+    learning_rate: 6e-3
+    decay: 0.6
+    final_learning_rate: 0.02
+    scale_reweight: 0.5
+    checkpoint_every: 250
+    packing: {max_tokens: 3264, fill: 1.0, held_out: 0.02, min_held_out: 8, repeat_scarce: true, min_balance: 0}
+
+evaluation:
+  stages: [pretrain]
+  prompts: [a white daisy among green leaves, a red rose, a pile of oranges, a blue t-shirt]
+  samples_per_prompt: 1
+  sampling:
+    guidance: 1.2
+    final_guidance: 2
+    image_guidance: 1  # training drops only texts, so guidance must not drop an input image
+    temperature: 0.6
+    final_temperature: 0.35
+    text_temperature: 0.1
+
+family_evaluation: {examples: 8}
+
+metrics: null
