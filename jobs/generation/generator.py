@@ -388,7 +388,7 @@ class Generator:
         whole = [np.pad(codes_N, (0, self.schedule.tokens - len(codes_N))) for codes_N in codes]
 
         def decode(batch: Sequence[npt.NDArray[Any]]) -> list[Image.Image]:
-            codes_BN = torch.from_numpy(np.stack(batch)).to(self._device)
+            codes_BN = torch.from_numpy(np.stack(batch).astype(np.int64)).to(self._device)
             return to_images(self.tokenizer.decode(codes_BN, self.schedule, scales, self.small_decoder))
 
         def decode_each(batch: Sequence[npt.NDArray[Any]]) -> list[Image.Image]:
