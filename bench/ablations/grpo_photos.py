@@ -1,77 +1,190 @@
-"""Measure what variants of GRPO gain on photographs, by every reward and on fresh seeds.
+"""Measure what the GRPO of the recipe `unified` gains on flowers, by a judge that it does not optimise.
 
-HOME is a finished home whose recipe has the section `reinforcement` with `compare`. Each variant overrides
-keys of that section, and runs as an experiment: it shares the home's earlier outputs, and leaves the home's
-recipe unchanged. A finished variant is reused, so an interrupted benchmark continues.
+    python -m bench.ablations.grpo_photos flower-data/train ./work
+    python -m bench.ablations.grpo_photos flower-data/train ./work --model ./export --name own --set steps=200
 
-python -m bench.ablations.grpo_photos --home HOME
-python -m bench.ablations.grpo_photos --home HOME --variants baseline all-scales "slow learning_rate=1e-4"
+The photos are the output of `bench.data.flowers_data`. GRPO trains the model on ten prompts, on one thread.
+The models before and after it then generate these prompts and eight others, with the same fresh seeds, the
+first model's sampling settings and the published decoder. SigLIP judges the images:
 
-A variant is one of the names in `VARIANTS`, or a new name followed by overrides, separated by spaces. Each
-reward is reported before and after, with the 95% interval of the paired difference. The seconds are those of
-the training, including loading its models, but without the comparison.
+- `kind` and `colour` are the fractions of images in which it names the prompt's flower and colour.
+- `similarity` is the cosine similarity of an image and its prompt.
+- `variety` is the mean cosine distance between the images of one prompt.
+
+The goals are that the 95% interval of the change in `kind` lies above 0 for the trained prompts, that no
+interval lies below 0 for the other prompts, and that both sets keep 0.8 of their variety. An interrupted run
+resumes, and the results file keeps the runs with other names.
+
+Shapes: P prompts, S seeds, D width of an embedding, L labels.
 """
 
 from __future__ import annotations
 
 import argparse
-import shlex
-from collections.abc import Callable, Sequence
+import json
+import shutil
+import time
+from functools import cache, partial
+from pathlib import Path
 from typing import Any
 
+import numpy as np
+import torch
+import yaml
+from PIL import Image
+from torch import Tensor
+
 import nextscale
-from bench.harness import write_result
+from bench.data.flowers_data import COLOURS, SIGLIP, read_rows, write_caption
+from bench.harness import RESULTS, describe_run, kept, write_result
+from nextscale.infra.inference import Inference
 from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.reinforce.settings import COMPARISON, TRAINING, Reinforcement
-from nextscale.jobs.train.checkpoints import continued_runs
-from nextscale.jobs.train.progress import read_progress
-from nextscale.pipelines.workspace.home import resume
+from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
+from nextscale.jobs.generation.generator import Generator, sample_seeds
+from nextscale.jobs.models.load import model_hash
+from nextscale.jobs.reinforce.compare import measure_change
+from nextscale.jobs.reinforce.settings import TRAINING
+from nextscale.pipelines.workspace.drafting import SHIPPED
 
-VARIANTS: dict[str, Callable[[Reinforcement], list[str]]] = {
-    "baseline": lambda _: [],
-    "lower-rate": lambda own: [f"learning_rate={own.learning_rate / 3:g}"],
-    "higher-rate": lambda own: [f"learning_rate={own.learning_rate * 3:g}"],
-    "all-scales": lambda _: ["scales=99"],
-    "swapped": lambda own: [f"rewards.{name}.weight={int(not r.weight)}" for name, r in own.rewards.items()],
-    "all-rewards": lambda own: [f"rewards.{name}.weight=1" for name in own.rewards],
-}
-"""The overrides of each named variant, given the home's section. `swapped` optimises the second judge."""
+Flower = tuple[str, str]
+"""A colour and a kind."""
+
+TRAINED: list[Flower] = [
+    *((colour, kind) for kind in ("rose", "tulip") for colour in ("red", "pink", "white", "yellow")),
+    ("white", "daisy"),
+    ("yellow", "dandelion"),
+]
+OTHERS: list[Flower] = [
+    *((colour, kind) for kind in ("rose", "tulip") for colour in ("orange", "purple")),
+    ("pink", "daisy"),
+    ("yellow", "daisy"),
+    ("white", "dandelion"),
+    ("yellow", "sunflower"),
+]
+STEPS, SEEDS, PHOTOS_PER_PROMPT = 140, 8, 32
 
 
-def run_variant(home: str, overrides: Sequence[str]) -> dict[str, Any]:
-    """Train and compare one variant, and return its settings, its rewards and its duration."""
-    project = nextscale.Project(home=home, overrides=[f"reinforcement.{one}" for one in overrides])
-    result = project.run(COMPARISON, experiment=True)
-    folders = {one.asset: one.folder for one in result.outputs}
-    section = result.recipe.reinforcement
-    assert section is not None
-    return {
-        "overrides": list(overrides),
-        "settings": section.model_dump(mode="json", exclude_defaults=True, exclude={"rewards"}),
-        "rollouts": read_manifest(folders[TRAINING]).counts.total,
-        "seconds": round(
-            sum(one.spent for one in map(read_progress, continued_runs(folders[TRAINING])) if one)
+def write_prompt(flower: Flower) -> str:
+    """Return a prompt such as `a red rose`."""
+    return write_caption("a {colour} {kind}", {"colour": flower[0], "kind": flower[1]})
+
+
+def copy_photos(photos: Path, folder: Path) -> None:
+    """Copy photos of single flowers for each trained prompt, with that caption, into a folder per kind."""
+    rows = [row for row in read_rows(photos) if not row["text"].startswith("many")]
+    for flower in TRAINED:
+        for row in [row for row in rows if (row["colour"], row["kind"]) == flower][:PHOTOS_PER_PROMPT]:
+            path = folder / row["file_name"]
+            if not path.with_suffix(".txt").exists():
+                path.parent.mkdir(parents=True, exist_ok=True)
+                shutil.copyfile(photos / row["file_name"], path)
+                path.with_suffix(".txt").write_text(write_prompt(flower))
+
+
+def train(model: str, level: str, work: Path, changes: list[str]) -> tuple[str, dict[str, Any]]:
+    """Run GRPO on the model, and return the training's folder and a description of the run."""
+    section = yaml.safe_load((SHIPPED / "unified.yaml").read_text("utf-8"))["reinforcement"]
+    section |= {"start_from": model, "level": level, "steps": STEPS, "checkpoint_every": 20, "compare": None}
+    overrides = [
+        f"model.pretrained={model}",
+        f"sources.t2i.uri={work / 'photos'}",
+        "tokenizer.small_decoder=small-decoder",
+        f"reinforcement={json.dumps(section)}",
+        *(f"reinforcement.{one}" for one in changes),
+    ]
+    start = time.monotonic()
+    result = nextscale.Project("finetune", work / f"home-{Path(model).name}", overrides).run(TRAINING)
+    folder = next(one.folder for one in result.outputs if one.asset == TRAINING)
+    assert result.recipe.reinforcement is not None
+    return folder, {
+        "settings": result.recipe.reinforcement.model_dump(
+            mode="json", exclude_defaults=True, exclude={"start_from"}
         ),
-        "rewards": read_manifest(folders[COMPARISON]).metadata["rewards"],
+        "rollouts": read_manifest(folder).counts.total,
+        "seconds": kept(work / model_hash(folder), "seconds", lambda: round(time.monotonic() - start)),
     }
 
 
+def embed_samples(base: Any, transformer: str, judge: PublishedEncoder, work: Path) -> Tensor:
+    """Generate all prompts with a transformer and the settings of `base`, and return embeddings [P, S, D]."""
+    folder, level = work / model_hash(transformer), base.levels[base.level]
+    folder.mkdir(exist_ok=True)
+    load = cache(
+        partial(
+            Generator.load,
+            transformer,
+            base.tokenizer,
+            level,
+            base.text_tokenizer,
+            inference=Inference(fast_kernels=True),
+        )
+    )
+
+    def embed(prompt: str) -> list[list[float]]:
+        images = load().sample(prompt, sample_seeds("grpo-photos", prompt, SEEDS), base.sampling)
+        Image.fromarray(np.hstack([np.asarray(one) for one in images])).save(folder / f"{prompt}.png")
+        return judge.images(images).tolist()
+
+    return torch.tensor(
+        [kept(folder, one, partial(embed, one)) for one in map(write_prompt, TRAINED + OTHERS)]
+    )
+
+
+def compare(
+    before_PSD: Tensor, after_PSD: Tensor, flowers: list[Flower], judge: PublishedEncoder
+) -> dict[str, Any]:
+    """Return each metric before and after. Intervals are over image pairs, or over prompts for variety."""
+    embed_texts = cache(lambda *texts: judge.texts(texts))
+    kinds, colours = list(COLOURS), COLOURS["rose"]
+
+    def score(images_SD: Tensor, flower: Flower) -> dict[str, Tensor]:
+        colour, kind = flower
+        kinds_LD = embed_texts(*(f"a photo of a {one}" for one in kinds))
+        colours_LD = embed_texts(*(f"a photo of a {one} {kind} flower" for one in colours))
+        return {
+            "kind": (images_SD @ kinds_LD.T).argmax(1) == kinds.index(kind),
+            "colour": (images_SD @ colours_LD.T).argmax(1) == colours.index(colour),
+            "similarity": images_SD @ embed_texts(write_prompt(flower))[0],
+            "variety": (1 - images_SD @ images_SD.T).sum()[None] / (SEEDS * (SEEDS - 1)),
+        }
+
+    sides = [list(map(score, images_PSD, flowers)) for images_PSD in (before_PSD, after_PSD)]
+    changes = {
+        name: measure_change(*(torch.cat([one[name] for one in side]).double().numpy() for side in sides))
+        for name in sides[0][0]
+    }
+    changes["variety"]["ratio"] = changes["variety"]["after"] / changes["variety"]["before"]
+    return changes
+
+
 def main() -> None:
-    """Run the variants in order, and write `grpo-photos-cpu.json`."""
+    """Train and judge one run, and add it to `grpo-photos-cpu.json`."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--home", required=True)
-    parser.add_argument("--variants", nargs="+", default=list(VARIANTS), help=", ".join(VARIANTS))
+    parser.add_argument("photos", type=Path, help="the folder train/ of bench.data.flowers_data")
+    parser.add_argument("work", type=Path, help="the folder for the home and the images")
+    parser.add_argument(
+        "--model", default="flowers-v2", help="a shipped or exported model that has had no GRPO"
+    )
+    parser.add_argument("--name", help="the run's name in the results; by default the model's")
+    parser.add_argument("--set", nargs="+", default=[], help="changes to the section `reinforcement`")
     options = parser.parse_args()
-    section = resume(options.home).recipe.reinforcement
-    if section is None or section.compare is None:
-        parser.error("the home's recipe needs reinforcement.compare")
-    variants = {}
-    for name, *overrides in map(shlex.split, options.variants):
-        if not overrides and name not in VARIANTS:
-            parser.error(f"{name} is no known variant, and has no overrides")
-        variants[name] = overrides or VARIANTS[name](section)
-    figures = {name: run_variant(options.home, overrides) for name, overrides in variants.items()}
-    write_result("grpo-photos", figures, ["torch", "transformers"])
+    torch.set_num_threads(1)
+    work, base = options.work.resolve(), nextscale.load(options.model).trained
+    copy_photos(options.photos, work / "photos")
+    folder, run = train(options.model, base.level, work, options.set)
+    judge, count = PublishedEncoder(SIGLIP), len(TRAINED)
+    before_PSD, after_PSD = (embed_samples(base, one, judge, work) for one in (base.transformer, folder))
+    run["trained"] = trained = compare(before_PSD[:count], after_PSD[:count], TRAINED, judge)
+    run["others"] = others = compare(before_PSD[count:], after_PSD[count:], OTHERS, judge)
+    run["goals"] = {
+        "clearly_better": trained["kind"]["low"] > 0,
+        "others_no_worse": all(others[name]["high"] >= 0 for name in ("kind", "colour", "similarity")),
+        "variety_kept": all(one["variety"]["ratio"] >= 0.8 for one in (trained, others)),
+    }
+    path = RESULTS / "grpo-photos-cpu.json"
+    runs = json.loads(path.read_bytes())["figures"].get("runs", {}) if path.exists() else {}
+    runs[options.name or Path(options.model).name] = run | describe_run()
+    write_result("grpo-photos", {"runs": runs}, ["torch", "transformers"])
 
 
 if __name__ == "__main__":
