@@ -28,8 +28,11 @@ FIX = "Name a SmallDecoder or an AutoencoderTiny for the tokenizer's autoencoder
 _MAX_CONFIG_BYTES, _MAX_CHANNELS, _MAX_BLOCKS, _MAX_RESOLUTIONS = 2**16, 512, 16, 6
 _KEYS = ("autoencoder", "blocks", "latent_channels", "widths")
 
-_MAX_MISMATCH = 0.15
-"""The largest result of `measure_mismatch` at which two decoders count as having the same latent space."""
+_MAX_MISMATCH = 0.25
+"""The largest result of `measure_mismatch` at which two decoders count as having the same latent space.
+
+A barely trained decoder for Stable Diffusion 1 has 0.08 with that autoencoder, and 0.93 with SDXL's.
+"""
 
 
 @dataclass(frozen=True)
