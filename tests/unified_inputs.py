@@ -90,7 +90,8 @@ def shrink_captioned_steps(folder: Path) -> dict[str, Any]:
     own = {"steps": 4, "checkpoint_every": 1, "prompts_per_step": 2, "pictures_per_prompt": 2, "scales": 2}
     own |= {"warmup_steps": 1, "compare.samples": 4}
     own["rewards"] = {
-        "likeness": {"kind": "likeness", "encoder": dino},
+        "likeness": {"kind": "likeness", "encoder": dino, "by": "class", "contrast": 0.5, "variety": 0.3},
+        "colours": {"kind": "colours", "weight": 0.5},
         "second": {"kind": "likeness", "encoder": dino, "weight": 0},
     }
     metrics = {"samples": 2, "searched": 4, "encoder": dino["model"], "text_encoder": None}

@@ -81,14 +81,14 @@ def copy_photos(photos: Path, folder: Path) -> None:
                 path.with_suffix(".txt").write_text(write_prompt(flower))
 
 
-def train(model: str, level: str, work: Path, changes: list[str]) -> tuple[str, dict[str, Any]]:
+def train(model: str, level: str, decoder: str, work: Path, changes: list[str]) -> tuple[str, dict[str, Any]]:
     """Run GRPO on the model, and return the training's folder and a description of the run."""
     section = yaml.safe_load((SHIPPED / "unified.yaml").read_text("utf-8"))["reinforcement"]
     section |= {"start_from": model, "level": level, "steps": STEPS, "checkpoint_every": 20, "compare": None}
     overrides = [
         f"model.pretrained={model}",
         f"sources.t2i.uri={work / 'photos'}",
-        "tokenizer.small_decoder=small-decoder",
+        f"tokenizer.small_decoder={decoder}",
         f"reinforcement={json.dumps(section)}",
         *(f"reinforcement.{one}" for one in changes),
     ]
@@ -165,13 +165,14 @@ def main() -> None:
     parser.add_argument(
         "--model", default="flowers-v2", help="a shipped or exported model that has had no GRPO"
     )
+    parser.add_argument("--decoder", default="small-decoder", help="the decoder of the rollouts")
     parser.add_argument("--name", help="the run's name in the results; by default the model's")
     parser.add_argument("--set", nargs="+", default=[], help="changes to the section `reinforcement`")
     options = parser.parse_args()
     torch.set_num_threads(1)
     work, base = options.work.resolve(), nextscale.load(options.model).trained
     copy_photos(options.photos, work / "photos")
-    folder, run = train(options.model, base.level, work, options.set)
+    folder, run = train(options.model, base.level, options.decoder, work, options.set)
     judge, count = PublishedEncoder(SIGLIP), len(TRAINED)
     before_PSD, after_PSD = (embed_samples(base, one, judge, work) for one in (base.transformer, folder))
     run["trained"] = trained = compare(before_PSD[:count], after_PSD[:count], TRAINED, judge)

@@ -53,6 +53,7 @@ levels:
 
 tokenizer:
   autoencoder: stabilityai/sd-vae-ft-mse   # MIT licence, 335 MB
+  small_decoder: auto                      # for GRPO's rollouts; with another autoencoder, none is used
   level: large
   sizes: {codebook_size: 512}
 
@@ -108,16 +109,30 @@ reinforcement:         # GRPO, on the captions of the curated images
   prompts: {captions: 2000}
   steps: 200
   prompts_per_step: 2
-  pictures_per_prompt: 6
+  pictures_per_prompt: 12
+  pictures_per_batch: 12
   scales: 6            # all but the finest
-  learning_rate: 1e-3
+  scale_reweight: 0.5
+  kl_weight: 0.1
+  learning_rate: 2e-3
   warmup_steps: 2
   checkpoint_every: 4
   sampling: {guidance: 1, temperature: 0.7, final_temperature: 0.4}
   rewards:
-    siglip: {kind: clip, encoder: {kind: transformers, model: google/siglip-base-patch16-224}}
-    dinov2: {kind: likeness, encoder: {kind: transformers, model: facebook/dinov2-small}, weight: 0}   # only a judge
-  compare: {samples: 32}
+    dinov2:            # look like the photos in the prompt's folder, and unlike the other images of the group
+      kind: likeness
+      encoder: {kind: transformers, model: facebook/dinov2-small}
+      side: 98
+      by: class
+      references: 48
+      nearest: 4
+      contrast: 0.5
+      variety: 0.5
+    colours: {kind: colours, weight: 0.5}
+    siglip: {kind: clip, encoder: {kind: transformers, model: google/siglip-base-patch16-224}, weight: 0}   # only a judge
+  judge_rollouts: false
+  reliability_groups: 2
+  compare: {samples: 32, samples_per_prompt: 4}
 
 evaluation:
   stages: [rl]
@@ -189,9 +204,13 @@ fit:
         tokens.views.flip: false                    # a mirror image takes as long to encode as another photo
         stages.pretrain_small.steps: 300
         stages.pretrain_large.steps: 1000
-        reinforcement.steps: 16
+        reinforcement.steps: 8
         reinforcement.prompts.captions: 16
         metrics: null                               # they take three minutes; --set 'metrics={}' adds them
+    quick_rollouts:    # the small decoder leaves time for more steps
+      when: {device: cpu, cluster: false}
+      assumes: [tokenizer.autoencoder, tokenizer.pretrained, tokenizer.small_decoder]
+      values: {reinforcement.steps: 36}
     threads:
       when: {device: cpu}
       assumes: [reinforcement.workers]

@@ -55,6 +55,11 @@ CHANGED_SINCE_0_5 = {
 }
 """The keys and sections in which a new home differs on purpose from one of 0.5.0."""
 
+# GRPO in `unified` has a small decoder, and other rewards.
+for _name in (name for name in CASES_SINCE_0_5 if name.startswith("unified")):
+    _grpo = "" if _name == "unified, only edits" else "reinforcement"
+    CHANGED_SINCE_0_5[_name] = f"{CHANGED_SINCE_0_5.get(_name, '')} tokenizer.small_decoder {_grpo}"
+
 CORRECTED = {
     "demo": QUICKER_DEMO,
     # Passes and cropping are in the file.

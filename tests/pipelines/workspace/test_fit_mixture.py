@@ -139,6 +139,12 @@ def test_videos_that_are_added_later_also_fall_back_to_dis(draft):
     assert "RAFT's weights cannot be downloaded" in later.fit_note
 
 
+@pytest.mark.parametrize("change", ["autoencoder=other/vae", "pretrained=flowers-v2", "small_decoder=null"])
+def test_grpo_is_shorter_if_the_small_decoder_may_not_apply(draft, change):
+    changed, usual = (draft(["t2i"], *more).recipe.reinforcement for more in ([f"tokenizer.{change}"], []))
+    assert changed.steps < usual.steps
+
+
 def test_without_grpo_the_last_stage_is_evaluated(draft):
     assert draft(["t2i"], "reinforcement=null").recipe.evaluation.stages == ["pretrain_large"]
 
