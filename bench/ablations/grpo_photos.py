@@ -61,7 +61,7 @@ OTHERS: list[Flower] = [
     ("white", "dandelion"),
     ("yellow", "sunflower"),
 ]
-STEPS, SEEDS, PHOTOS_PER_PROMPT = 140, 8, 32
+STEPS, SEEDS, PHOTOS_PER_PROMPT = 120, 8, 32
 
 
 def write_prompt(flower: Flower) -> str:

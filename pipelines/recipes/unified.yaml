@@ -127,7 +127,7 @@ reinforcement:         # GRPO, on the captions of the curated images
       references: 48
       nearest: 4
       contrast: 0.5
-      variety: 0.5
+      variety: 0.3
     colours: {kind: colours, weight: 0.5}
     siglip: {kind: clip, encoder: {kind: transformers, model: google/siglip-base-patch16-224}, weight: 0}   # only a judge
   judge_rollouts: false
