@@ -35,7 +35,7 @@ from nextscale.model.hub import local_file
 from nextscale.model.tokenizer.small_decoder import SmallDecoder
 
 SIZES = {"latent_channels": 4, "widths": [128, 64, 32], "blocks": [4, 3, 2]}
-STEPS = 5000
+STEPS = 3500
 _BATCH, _CROP_CELLS, _CELL = 4, 12, 8
 _RATE, _WARMUP_STEPS, _SAVE_EVERY = 1.5e-3, 30, 250
 _ADVERSARIAL_START, _ADVERSARIAL_WEIGHT = 1000, 0.1

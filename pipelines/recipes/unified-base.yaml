@@ -45,7 +45,7 @@ model:
 stages:
   pretrain:
     mixture: {t2i: 0.42, understanding: 0.05, edit: 0.37, subject: 0.1, video: 0.06}
-    steps: 3000
+    steps: 1300
     packs_per_step: 1
     workers: 1
     optimizer: muon
