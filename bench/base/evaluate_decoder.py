@@ -21,20 +21,17 @@ from typing import Any
 
 import torch
 from PIL import Image
-from safetensors.torch import load_file
 
 from bench.base.evaluate import list_subjects, load_model
 from bench.base.photos import read_photos
-from bench.base.train_decoder import SIZES
 from bench.harness import write_result
 from bench.quality.photo_judges import load_judge
 from nextscale.jobs.charts.sheets import reconstruction_sheet
 from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.model.tokenizer.small_decoder import SmallDecoder
+from nextscale.jobs.models.small_decoder import load_small_decoder
 
 PHOTOS = 20
 """The number of photos of flowers, and of other subjects."""
-_SHIPPED = Path(__file__).parents[2] / "jobs/models/small-decoder"
 
 
 def score_reconstructions(originals: Sequence[Image.Image], decoded: Sequence[Image.Image]) -> dict[str, Any]:
@@ -51,8 +48,8 @@ def score_reconstructions(originals: Sequence[Image.Image], decoded: Sequence[Im
 def measure(datasets: Path, work: Path) -> dict[str, Any]:
     """Score both decoders on both sets of photos, and time them."""
     torch.set_num_threads(1)
-    (model, schedule), small = load_model("flowers-v2"), SmallDecoder(**SIZES)
-    small.load_state_dict(load_file(_SHIPPED / "model.safetensors"))
+    model, schedule = load_model("flowers-v2")
+    small = load_small_decoder("small-decoder", model.tokenizer)
     decoders = {"published": model.tokenizer.pixel_decoder, "small": small}
     sets = {
         "flowers": [one.load(datasets) for one in random.Random(0).sample(read_photos("held-out"), PHOTOS)],
