@@ -68,6 +68,8 @@ def example_data(
     for name, error in result.failures.items():
         alternative = "" if supplied[name] else f", or use a folder of your own with --{name} DIR"
         print(printable(f"error: {name}: {error}{alternative}"), file=sys.stderr)
+    if any(not supplied[name] for name in result.failures):
+        print("Without the internet, try `make demo` or `nextscale demo`: it needs no data.", file=sys.stderr)
     if result.counts:
         for name, count in result.counts.items():
             print(printable(f"{folder / name}: {format_count(count, _NOUNS[name])}"))

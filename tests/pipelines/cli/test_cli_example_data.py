@@ -2,9 +2,11 @@
 
 import pytest
 from tests.jobs.example_data.test_example_data import flower, read_files
+from tests.jobs.example_data.test_example_data import server as server
 from tests.pipelines.cli.test_cli_inspect import write
 from tests.pipelines.cli.test_cli_inspect_collection import resolve
 
+from nextscale.jobs.example_data.datasets import PUBLISHED
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.read import read_edits
 from nextscale.jobs.sources.settings import PairsSource
@@ -50,6 +52,15 @@ def test_a_family_that_fails_is_one_line_and_is_not_in_the_command(example_data,
         f"error: videos: {tmp_path}/s: no videos of up to 100 MB. Check the path"
     ]
     assert set(resolve(done.stdout.splitlines()[-1], tmp_path)) == {"t2i", "edit", "subject"}
+
+
+def test_only_a_failed_download_points_to_the_demo(example_data, in_process, server, monkeypatch):
+    assert "make demo" not in example_data("--videos=s").stderr
+    server.files.clear()
+    monkeypatch.setitem(PUBLISHED, "videos", server.datasets["videos"])
+    done = in_process("example-data", "--photos=p", "--subjects=s")
+    assert done.returncode == 1
+    assert "make demo" in done.stderr.splitlines()[-1]
 
 
 def test_data_from_another_folder_is_not_replaced(example_data, tmp_path):
