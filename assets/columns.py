@@ -401,6 +401,8 @@ _FAMILIES = {
     "similarity_of_copy": "The same similarity for a copy of the input image.",
     "pixel_error": "The mean absolute difference between the generated image and the target, from 0 to 1.",
     "pixel_error_of_copy": "The same difference for a copy of the input image.",
+    "similarity_of_tokenized_copy": "The similarity of the target and the input image after the tokenizer.",
+    "pixel_error_of_tokenized_copy": "The difference between the target and the input after the tokenizer.",
 }
 
 _INDEX = _T2I | {

@@ -72,13 +72,11 @@ def _describe_inputs(figures: Mapping[str, Any]) -> Iterator[str]:
         verdict = "" if _uses_input(figures) else "; not clearly higher, so the model may ignore its input"
         losses = f"{figures['own_inputs']:.2f}, and {figures['shuffled_inputs']:.2f} with shuffled inputs"
         yield f"loss of the target: {losses}{verdict}"
-    scores = [
-        f"{name.replace('_', ' ')} {figures[name]:.3f} (copying the input: {figures[f'{name}_of_copy']:.3f})"
-        for name in ("similarity", "pixel_error")
-        if name in figures
-    ]
-    if scores:
-        yield f"against the target: {', '.join(scores)}"
+    for name in (one for one in ("similarity", "pixel_error") if one in figures):
+        baselines = f"copying the input: {figures[f'{name}_of_copy']:.3f}"
+        if (tokenized := figures.get(f"{name}_of_tokenized_copy")) is not None:  # Older outputs lack it.
+            baselines += f", and {tokenized:.3f} after the tokenizer"
+        yield f"{name.replace('_', ' ')} against the target: {figures[name]:.3f} ({baselines})"
 
 
 def _is_plain(prompt: str) -> bool:

@@ -14,6 +14,7 @@ from unittest.mock import patch
 import pyarrow.parquet as pq
 import pytest
 from fastapi.testclient import TestClient
+from PIL import Image
 from tests.jobs.vlm.server import VlmServer
 from tests.unified_inputs import (
     FOLDERS,
@@ -24,7 +25,9 @@ from tests.unified_inputs import (
     write_unified_inputs,
 )
 
+from nextscale import load
 from nextscale.infra.manifest import read_manifest
+from nextscale.jobs.media.tensors import to_tensor
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.drafting import begin
@@ -106,6 +109,22 @@ def test_every_family_has_a_loss_a_sheet_and_scores_beside_copying(whole):
         assert ("similarity_of_copy" in own) == (family in ("edit", "subject", "video"))
     assert families["edit"]["shuffled_inputs"] != families["edit"]["own_inputs"]
     assert "after GRPO, on 4 fresh seeds" in done.stdout
+
+
+def test_the_tokenized_copy_is_the_input_after_encoding_and_decoding(whole):
+    home, *_ = whole
+    folder, families = evaluation_of(home)
+    rows = pq.read_table(folder / "data/examples.parquet").to_pylist()
+    row = next(row for row in rows if row["family"] == "edit")
+    given, target = (to_tensor([Image.open(folder / row[name])]) for name in ("input_path", "target_path"))
+    model = load(home=home)
+    (schedule,) = model.trained.levels[model.trained.level].schedules()
+    copy = model.tokenizer.decode(model.tokenizer.encode(given, schedule), schedule)
+    expected = pytest.approx(float((copy - target).abs().mean() / 2), abs=2e-4)
+    assert row["pixel_error_of_tokenized_copy"] == expected
+    assert row["pixel_error_of_copy"] != expected
+    stated = f"and {families['edit']['similarity_of_tokenized_copy']:.3f} after the tokenizer"
+    assert stated in call(home, "run", "--verbose").stdout
 
 
 def test_no_evaluated_example_was_trained_on(whole):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -33,6 +32,8 @@ class Result:
     instruction: str
     target: Image.Image | str
     generated: Image.Image | str
+    tokenized_input: Image.Image | None = None
+    """The input image as its codes decode, which is the most exact copy that the model could generate."""
 
 
 def generate_result(
@@ -58,7 +59,9 @@ def generate_result(
     if isinstance(wanted, ImagePart):
         generator = replace(generator, schedule=wanted.schedule)
         (written,) = generator.complete([generator.request(context, seed, "picture", 0, 1)], sampling, "")
-        return Result(given, instruction, fit_to(load(target), wanted.schedule), images(written)[0])
+        tokenized = _decode_input(generator, example.inputs[-1]) if shown else None
+        true = fit_to(load(target), wanted.schedule)
+        return Result(given, instruction, true, images(written)[0], tokenized)
     answer_ids = list(wanted.ids)
     if not context:  # A plain text has no question, so its beginning is the prompt.
         cut = min(_PROMPT_TOKENS, max(1, len(answer_ids) // 2))
@@ -71,8 +74,13 @@ def generate_result(
     return Result(given, instruction, generator.decode_text(answer_ids[:_ANSWER_TOKENS], True), answer)
 
 
+def _decode_input(generator: Generator, part: ImagePart) -> Image.Image:
+    """Decode an image of a context. Its input codes are used, because only those add up to the image."""
+    return replace(generator, schedule=part.schedule).pictures([part.inputs], len(part.schedule.grids))[0]
+
+
 def score_result(result: Result, judge: EncoderJudge | InceptionJudge | None) -> dict[str, float]:
-    """Compare a generated image with its target, and do the same for a copy of the input image.
+    """Compare a generated image with its target. Do the same for the input, before and after the tokenizer.
 
     `pixel_error` is the mean absolute difference, from 0 to 1, and `similarity` is the cosine of the judge's
     embeddings. The result is empty unless the example has both an input image and a target image.
@@ -80,11 +88,16 @@ def score_result(result: Result, judge: EncoderJudge | InceptionJudge | None) ->
     target, generated = result.target, result.generated
     if result.input is None or isinstance(target, str) or isinstance(generated, str):
         return {}
-    compared: Sequence[Image.Image] = [generated, result.input.resize(target.size)]
-    errors = [np.abs(np.asarray(one, np.float64) - np.asarray(target)).mean() / 255 for one in compared]
-    scores = {"pixel_error": float(errors[0]), "pixel_error_of_copy": float(errors[1])}
+    by_suffix = {"": generated, "_of_copy": result.input, "_of_tokenized_copy": result.tokenized_input}
+    compared = {suffix: image.resize(target.size) for suffix, image in by_suffix.items() if image}
+    scores = {f"pixel_error{suffix}": measure_pixel_error(one, target) for suffix, one in compared.items()}
     if judge:
-        embeddings_ND = judge.images([target, *compared]).double()
-        own, copy = torch.cosine_similarity(embeddings_ND[1:], embeddings_ND[:1]).tolist()
-        scores |= {"similarity": own, "similarity_of_copy": copy}
+        embeddings_ND = judge.images([target, *compared.values()]).double()
+        cosines = torch.cosine_similarity(embeddings_ND[1:], embeddings_ND[:1]).tolist()
+        scores |= {f"similarity{suffix}": cosine for suffix, cosine in zip(compared, cosines, strict=True)}
     return scores
+
+
+def measure_pixel_error(first: Image.Image, second: Image.Image) -> float:
+    """Return the mean absolute difference between two RGB images of the same size, from 0 to 1."""
+    return float(np.abs(np.asarray(first, np.float64) - np.asarray(second)).mean() / 255)

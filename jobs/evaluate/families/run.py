@@ -43,7 +43,10 @@ from nextscale.model.transformer.model import NextScaleTransformer
 
 EXAMPLES, LOSSES = "data/examples.parquet", "data/losses.parquet"
 
-_SCORES = ("similarity", "similarity_of_copy", "pixel_error", "pixel_error_of_copy")
+_SCORES = (
+    *("similarity", "similarity_of_copy", "pixel_error", "pixel_error_of_copy"),
+    *("similarity_of_tokenized_copy", "pixel_error_of_tokenized_copy"),
+)
 _TEXTS = ("example", "family", "record", "instruction", "target", "generated")
 _PATHS = ("input_path", "target_path", "path")
 _EXAMPLES_SCHEMA = pa.schema(
