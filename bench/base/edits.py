@@ -81,6 +81,7 @@ def _add_frame(scene: Scene, colour: str) -> Image.Image:
 
 def _recolour(scene: Scene, colour: str) -> Image.Image:
     """Paint the subject in a colour. Its light and shade remain, relative to its median brightness."""
+    assert scene.mask is not None
     grey_HW = np.asarray(scene.image.convert("L"), np.float32)
     shade_HW = 128 + 0.8 * (grey_HW - np.median(grey_HW[np.asarray(scene.mask) > 127]))
     shade = Image.fromarray(shade_HW.clip(0, 255).astype(np.uint8))

@@ -35,6 +35,7 @@ from nextscale.jobs.curate.subject.folder_names import name_subject
 from nextscale.jobs.evaluate.families.results import Result, measure_pixel_error, score_result
 from nextscale.jobs.evaluate.judges import load_judge
 from nextscale.jobs.evaluate.scores import precision_recall
+from nextscale.jobs.generation import output_files
 from nextscale.jobs.media.images import decode, fit
 from nextscale.jobs.media.tensors import to_images, to_tensor
 from nextscale.jobs.media.videos import Video
@@ -123,7 +124,7 @@ def generate_results(
     def generate(seed: int) -> Image.Image:
         parts = [part for part in (examples[seed].image, examples[seed].instruction) if part]
         # `edit` would also decode the input, to warn if the tokenizer garbles it.
-        return model.prepare([parts]).run([seed])[0][0]
+        return output_files.images(model.prepare([parts]).run([seed])[0])[0]
 
     def tokenize(image: Image.Image) -> Image.Image:
         codes = model.tokenizer.encode(to_tensor([image]), schedule)
@@ -142,6 +143,8 @@ def score_results(results: Sequence[Result]) -> dict[str, float]:
     judge = load_judge("facebook/dinov2-small")
     rows = [score_result(result, judge) for result in results]
     for row, result in zip(rows, results, strict=True):
+        assert isinstance(result.generated, Image.Image)
+        assert result.tokenized_input is not None
         row["just_the_input"] = measure_pixel_error(result.generated, result.tokenized_input) < SAME_IMAGE
         for copy in ("copy", "tokenized_copy"):
             row[f"nearer_than_{copy}_by_pixels"] = row["pixel_error"] < row[f"pixel_error_of_{copy}"]
@@ -156,14 +159,15 @@ def measure(datasets: Path, work: Path, name: str) -> dict[str, Any]:
     makers = [lambda seed=seed: model.generate(prompts[seed], seed=seed)[0] for seed in range(SAMPLES)]
     samples = make_images_once(work / "flowers", makers)
     metrics = {"flowers": kept(work, "flowers", partial(score_flowers, samples, kinds, datasets))}
-    cells = list(zip(samples, prompts, strict=True))[:SHOWN]
+    cells: list[tuple[Any, str]] = list(zip(samples, prompts, strict=True))[:SHOWN]
     tasks = {"edit": list_edits, "subject": list_subject_pairs, "next frame": list_frame_pairs}
     for task, list_examples in tasks.items():
         results = generate_results(model, schedule, list(list_examples(datasets)), work / task)
         metrics[task] = kept(work, task, partial(score_results, results))
         cells += [(result.input, f"{task}: input") for result in results[:SHOWN]]
         cells += [(result.generated, result.instruction or "generated") for result in results[:SHOWN]]
-    sheet = contact_sheet(*zip(*cells, strict=True), columns=SHOWN, label_lines=2)
+    images, labels = zip(*cells, strict=True)
+    sheet = contact_sheet(images, labels, columns=SHOWN, label_lines=2)
     Image.open(BytesIO(sheet)).convert("RGB").save(work / "unified-base.jpg", quality=88)
     return metrics
 

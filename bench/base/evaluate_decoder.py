@@ -37,10 +37,11 @@ PHOTOS = 20
 def score_reconstructions(originals: Sequence[Image.Image], decoded: Sequence[Image.Image]) -> dict[str, Any]:
     """Return the mean PSNR, and the mean cosine of DINOv2's features at 126 pixels."""
     errors_N = ((to_tensor(originals) - to_tensor(decoded)) / 2).square().mean(dim=(1, 2, 3))
-    features = (load_judge("facebook/dinov2-small").features(images, 126) for images in (originals, decoded))
+    judge = load_judge("facebook/dinov2-small")
+    cosines_N = torch.cosine_similarity(judge.features(originals, 126), judge.features(decoded, 126))
     return {
         "psnr": round(float(-10 * errors_N.log10().mean()), 1),
-        "similarity": round(float(torch.cosine_similarity(*features).mean()), 3),
+        "similarity": round(float(cosines_N.mean()), 3),
     }
 
 
@@ -50,6 +51,7 @@ def measure(datasets: Path, work: Path) -> dict[str, Any]:
     torch.set_num_threads(1)
     model, schedule = load_model("flowers-v2")
     small = load_small_decoder("small-decoder", model.tokenizer)
+    assert small is not None
     decoders = {"published": model.tokenizer.pixel_decoder, "small": small}
     sets = {
         "flowers": [one.load(datasets) for one in random.Random(0).sample(read_photos("held-out"), PHOTOS)],
@@ -58,7 +60,7 @@ def measure(datasets: Path, work: Path) -> dict[str, Any]:
     work.mkdir(parents=True, exist_ok=True)
     metrics, seconds = {}, defaultdict(list)
     for key, originals in sets.items():
-        decoded = defaultdict(list)
+        decoded = defaultdict[str, list[Image.Image]](list)
         for image in originals:
             codes = model.tokenizer.encode(to_tensor([image]), schedule)
             latents_1Phw = model.tokenizer.code_features(codes, schedule)

@@ -39,8 +39,8 @@ class Photo:
     def load(self, datasets: Path, side: int = SIDE) -> Image.Image:
         """Return the crop as a square of `side` pixels. A crop that is not square is squeezed."""
         image = decode((datasets / self.file).read_bytes())
-        fractions = map(float, self.box.split())
-        box = tuple(fraction * size for fraction, size in zip(fractions, image.size * 2, strict=True))
+        left, top, right, bottom = map(float, self.box.split())
+        box = left * image.width, top * image.height, right * image.width, bottom * image.height
         return image.resize((side, side), Image.Resampling.LANCZOS, box)
 
 

@@ -16,6 +16,7 @@ import json
 import random
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 import torch
 from PIL import Image
@@ -34,7 +35,7 @@ from nextscale.jobs.train.muon import Muon
 from nextscale.model.hub import local_file
 from nextscale.model.tokenizer.small_decoder import SmallDecoder
 
-SIZES = {"latent_channels": 4, "widths": [128, 64, 32], "blocks": [4, 3, 2]}
+SIZES: dict[str, Any] = {"latent_channels": 4, "widths": [128, 64, 32], "blocks": [4, 3, 2]}
 STEPS = 3500
 _BATCH, _CROP_CELLS, _CELL = 4, 12, 8
 _RATE, _WARMUP_STEPS, _SAVE_EVERY = 1.5e-3, 30, 250
@@ -91,13 +92,14 @@ class Trainer:
             torch.optim.Adam(others, betas=(0.9, 0.99)),
             torch.optim.Adam(self._heads.parameters(), betas=(0.5, 0.99)),
         ]
-        self.stateful = [self.decoder, self._heads, *self._optimizers]
+        self.stateful: list[Any] = [self.decoder, self._heads, *self._optimizers]
 
     def step(self, batch: Pair, rate: float, is_adversarial: bool) -> dict[str, float]:
         """Update the decoder and the discriminators on one batch, and return the losses."""
         decoded_BCHW, true_BCHW = self.decoder(batch[0]), batch[1]
         fake, real = self._extract_features(decoded_BCHW), self._extract_features(true_BCHW)
-        losses = {"pixels": l1_loss(decoded_BCHW, true_BCHW), "features": sum(map(mse_loss, fake, real)) / 2}
+        losses: dict[str, Any] = {"pixels": l1_loss(decoded_BCHW, true_BCHW)}
+        losses["features"] = sum(map(mse_loss, fake, real)) / 2
         if is_adversarial:
             losses["adversarial"] = _ADVERSARIAL_WEIGHT * self._compute_hinge_loss(fake, 1)
         sum(losses.values()).backward(inputs=list(self.decoder.parameters()))
@@ -106,6 +108,7 @@ class Trainer:
             losses["discriminators"] = self._compute_hinge_loss(real, 1) + self._compute_hinge_loss(fake, -1)
             losses["discriminators"].backward()
         for matrix, filters in zip(self._matrices, self._filters, strict=True):
+            assert filters.grad is not None
             matrix.grad, filters.grad = filters.grad.flatten(1), None
         for optimizer in self._optimizers:
             optimizer.param_groups[0]["lr"] = rate
