@@ -53,7 +53,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     if captioned and before and recipe.stages[last := list(recipe.stages)[-1]].packing.min_held_out:
         captioned.append(f"packs/{last}")  # Only the packs know which further images are held out.
     inputs = (*before, "tokenizer/joint", "tokenizer/decoder", *captioned, *_semantic_encoder(recipe).inputs)
-    rewards = _training_settings(recipe).reinforcement.rewards.items()
+    rewards = _keep_training_rewards(recipe.reinforcement).rewards.items()
     judges = "; ".join(f"{name} is {identity(reward, recipe.vlm)}" for name, reward in rewards)
     return [
         JobAsset(
@@ -126,12 +126,16 @@ def _semantic_encoder(recipe: Recipe) -> StageEncoder:
     return StageEncoder.of(recipe, Embedding() if is_used else None)
 
 
+def _keep_training_rewards(section: Reinforcement) -> Reinforcement:
+    """Return the section without the rewards that score only the comparison."""
+    rewards = {name: one for name, one in section.rewards.items() if one.weight or section.judge_rollouts}
+    return section.model_copy(update={"rewards": rewards})
+
+
 def _training_settings(recipe: Recipe) -> ReinforceSettings:
     """Build the settings of the training, with its small decoder and the rewards that score its rollouts."""
-    section = recipe.reinforcement
-    assert section is not None
-    rewards = {name: one for name, one in section.rewards.items() if one.weight or section.judge_rollouts}
-    settings = _settings(recipe, section.model_copy(update={"rewards": rewards}))
+    assert recipe.reinforcement is not None
+    settings = _settings(recipe, _keep_training_rewards(recipe.reinforcement))
     return settings.model_copy(update={"small_decoder": recipe.tokenizer.small_decoder})
 
 
