@@ -33,7 +33,7 @@ from bench.data.flowers_data import CAPTION_FORMS
 from nextscale.jobs.media import videos
 
 PHOTOS, EDITED_SCENES, SUBJECTS, CLIPS = 1200, 400, 140, 160
-"""The size of a round, whose images one core encodes in about 50 minutes."""
+"""The size of a round, which the time to encode its images limits."""
 _CANVAS = 144
 """The side of a captioned photo, from which extraction crops its views."""
 _CAPTION_FORMS = CAPTION_FORMS | {"{kind} photo": 1}
