@@ -32,7 +32,7 @@ from bench.base.scenes import (
 from bench.data.flowers_data import CAPTION_FORMS
 from nextscale.jobs.media import videos
 
-PHOTOS, EDITED_SCENES, SUBJECTS, CLIPS = 1200, 400, 140, 160
+PHOTOS, EDITED_SCENES, SUBJECTS, CLIPS = 1200, 300, 110, 120
 """The size of a round, which the time to encode its images limits."""
 _CANVAS = 144
 """The side of a captioned photo, from which extraction crops its views."""

@@ -112,6 +112,7 @@ def max_decode_batch(schedule: ScaleSchedule) -> int:
 def rows_per_image(sampling: Sampling) -> int:
     """Return the number of batch rows per generated image: one, plus one for each kind of guidance in use."""
     is_guided = {sampling.guidance, sampling.final_guidance} - {None} != {1}
+    is_guided |= sampling.edit_guidance not in (None, 1)
     return 1 + is_guided + (sampling.image_guidance is not None)
 
 

@@ -54,6 +54,7 @@ class Sampling(Section):
     top_p: float = SamplingOptions.top_p
     text_temperature: float | None = SamplingOptions.text_temperature
     skipped_scales: int = SamplingOptions.skipped_scales
+    edit_guidance: float | None = SamplingOptions.edit_guidance
 
 
 INCEPTION = "inception"

@@ -248,8 +248,9 @@ def _adjustments(order: Order, task: Task, max_text: int) -> Iterator[str]:
         if own != order.size:
             yield describe_resize(own, order.size)
     reads_images = order.mode == "interleaved" or has_images(task.request(0).context)
-    if "image_guidance" in order.sampling and not reads_images:
-        yield "image_guidance: has no effect without an input image"
+    for name in ("image_guidance", "edit_guidance"):
+        if name in order.sampling and not reads_images:
+            yield f"{name}: has no effect without an input image"
 
 
 def _preview_scales(scales: int, previews: int) -> set[int]:

@@ -8,12 +8,15 @@ loader's only state.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import cache
 from itertools import pairwise
+from typing import cast
 
 import torch
 
+from nextscale.infra.document import Family
 from nextscale.jobs.formats.schemas import DocumentTokens
 from nextscale.jobs.formats.sequences import to_parts
 from nextscale.jobs.formats.token_readers import PackReader
@@ -110,7 +113,8 @@ class PackLoader:
     reader: PackReader
     seed: int
     config: TransformerConfig
-    caption_dropout: float
+    caption_dropout: float | Mapping[Family, float]
+    """The probability of dropping a document's texts, for all families or for each listed family."""
     scale_reweight: float
     multiple: int | None
     """The multiple that batch lengths are padded to, to limit kernel compilation. None: no padding."""
@@ -129,11 +133,15 @@ class PackLoader:
             chance = drop_chance(self.seed, slot.epoch, document.sample_id, document.repeat)
             in_order = document.sample_id + document.repeat + slot.epoch
             view = document.view(choose_view(document, slot.epoch) if self.spreads_views else in_order)
-            parts = to_parts(view, schedules, drop=chance < self.caption_dropout)
+            parts = to_parts(view, schedules, drop=chance < self._get_dropout(document.family))
             if position_count(parts, self.config.context_mode):
                 laid_out = list(with_begin(parts, self.config))
                 documents.append(_Document(laid_out, document.family, document_flops(laid_out, self.config)))
         return documents
+
+    def _get_dropout(self, family: str) -> float:
+        dropout = self.caption_dropout
+        return dropout.get(cast(Family, family), 0.0) if isinstance(dropout, Mapping) else dropout
 
     def _divide(self, documents: list[_Document]) -> list[list[_Document]]:
         """Divide a pack's documents into parts of about equal cost, or return them as a single part."""

@@ -17,6 +17,8 @@ from nextscale.jobs.models.settings import Model, SmallDecoderName
 from nextscale.jobs.pack.settings import Packing, Portion
 from nextscale.jobs.tokenizer.settings import Level
 
+Probability = Annotated[float, Field(ge=0, le=1)]
+
 
 class Change(Section):
     """A change of a stage's settings that applies from a given step on."""
@@ -159,8 +161,12 @@ class Stage(Section):
     """The weight decay of matrices. Norms and biases are not decayed."""
     decay_embeddings: bool = False
     """Whether `weight_decay` also applies to embeddings."""
-    caption_dropout: float = Field(default=0.1, ge=0, le=1)
-    """The probability of dropping a caption, which trains the model for classifier-free guidance (CFG)."""
+    caption_dropout: Probability | dict[Family, Probability] = 0.1
+    """The probability of dropping a caption, which trains the model for classifier-free guidance (CFG).
+
+    A mapping such as `{t2i: 0.1}` gives the probability for each family, and the other families keep their
+    texts. Without its instruction, an edit looks like a video in which anything can happen.
+    """
     scale_reweight: float = Field(default=0.0, ge=0)
     """The exponent that reweights the loss towards coarse scales: alpha in the paper's equation 2.
 

@@ -103,6 +103,14 @@ class SamplingOptions:
         float | None,
         Option("Sampling temperature of text; 0 is greedy. If unset, it is 1.", for_text=True, ge=0),
     ] = None
+    edit_guidance: Annotated[
+        float | None,
+        Option(
+            "CFG scale of the prompt at every scale if there is an input image, as in edits; "
+            "if unset, `guidance` and `final_guidance` apply.",
+            ge=0,
+        ),
+    ] = None
 
     def __post_init__(self) -> None:
         for name, option in OPTIONS.items():
@@ -135,6 +143,8 @@ class SamplingOptions:
         if scale > scales - self.unguided_scales:
             return {"everything": 1.0}
         guidance = _interpolate(self.guidance, self.final_guidance, scale_progress(scale, scales))
+        if reads_images and self.edit_guidance is not None:
+            guidance = self.edit_guidance
         images = guidance if self.image_guidance is None or not reads_images else self.image_guidance
         guidance, images = min(guidance, _MAX_GUIDANCE), min(images, _MAX_GUIDANCE)
         weights: dict[Branch, float] = {

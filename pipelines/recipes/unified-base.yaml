@@ -40,7 +40,7 @@ tokens:
 
 model:
   pretrained: flowers-v2           # in later rounds, the previous round's export
-  extra_inputs: [position, neighbours, source, prompt]
+  extra_inputs: [position, neighbours, source, prompt, copy]
 
 stages:
   pretrain:
@@ -52,6 +52,7 @@ stages:
     learning_rate: 6e-3
     decay: 0.6
     final_learning_rate: 0.02
+    caption_dropout: {t2i: 0.1}
     scale_reweight: 0.5
     checkpoint_every: 250
     packing: {max_tokens: 3264, fill: 1.0, held_out: 0.02, min_held_out: 8, repeat_scarce: true, min_balance: 0}
@@ -63,7 +64,7 @@ evaluation:
   sampling:
     guidance: 1.2
     final_guidance: 2
-    image_guidance: 1  # training drops only texts, so guidance must not drop an input image
+    edit_guidance: 1   # training drops only captions, so nothing with an input image can be guided
     temperature: 0.6
     final_temperature: 0.35
     text_temperature: 0.1

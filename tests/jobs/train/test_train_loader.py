@@ -113,3 +113,9 @@ def test_a_file_that_is_gone_is_one_line(packs_folder: str, tmp_path: Path) -> N
     (folder / "data" / "packs-00001.parquet").unlink()
     with pytest.raises(UserError, match="no such file"):
         reader[6]
+
+
+@pytest.mark.parametrize(("dropout", "is_dropped"), [({"t2i": 1.0}, True), ({"edit": 1.0}, False)])
+def test_a_mapping_drops_the_captions_of_its_families_only(packs_folder, dropout, is_dropped) -> None:
+    (batch,) = read(loader(packs_folder, dropout), 0, packs_per_step=1)
+    assert {bool(batch.tokens_T[start] == CONFIG.boi) for start, _ in batch.spans} == {is_dropped}

@@ -90,3 +90,9 @@ def test_options_out_of_range_are_refused(options: dict[str, Any]) -> None:
     if options.keys() <= {"temperature", "top_k", "top_p"}:
         with pytest.raises(ValueError, match="out of range"):
             TextSampling(**options)
+
+
+def test_edit_guidance_replaces_the_guidance_only_with_an_input_image() -> None:
+    options = SamplingOptions(guidance=2.0, final_guidance=4.0, edit_guidance=1.0)
+    assert options.branch_weights(3, 3, True) == {"everything": 1.0}
+    assert options.branch_weights(3, 3, False) == {"everything": 4.0, "nothing": -3.0}
