@@ -1,4 +1,4 @@
-"""Compute example edits from photos: a flower in another colour, black and white, sepia, darker and brighter.
+"""Compute example edits from photos: another colour, black and white, sepia, darker and brighter.
 
 The operations are few and strong, so that a tiny model sees each of them often enough to learn it.
 
@@ -20,9 +20,10 @@ from PIL import Image
 
 from nextscale.jobs.curate.edit.operations.whole import Floats, expose, grayscale, sepia
 from nextscale.jobs.curate.edit.operations.wording import say
+from nextscale.jobs.example_data.datasets import PRODUCE
 
 _FLOWERS = frozenset({"dandelion", "roses", "sunflowers", "tulips"})
-"""The folders whose photos may be recoloured. Of a daisy, only the yellow centre would change."""
+"""The folders of flowers that may be recoloured. Of a daisy, only the yellow centre would change."""
 
 _HUES = {"red": 0, "yellow": 38, "blue": 160, "purple": 196}
 _LEAVES_AND_SKY = (50, 178)
@@ -37,6 +38,11 @@ class Photo:
 
     name: str
     image: Image.Image
+
+    @property
+    def kind(self) -> str:
+        """The name of the photo's folder."""
+        return PurePosixPath(self.name).parent.name
 
 
 @dataclass(frozen=True)
@@ -81,32 +87,39 @@ def compute_edits(photos: Iterable[Photo], count: int) -> Iterator[Edit]:
 
 def _edit(photo: Photo, operation: _Operation) -> Edit | None:
     after = operation.apply(photo)
-    return Edit(photo, after, say(random.Random(photo.name), *operation.wordings)) if after else None
+    if after is None:
+        return None
+    # The colour in a folder's name, as in `red peppers`, would be confused with the new colour.
+    noun = photo.kind.split()[-1] if photo.kind in PRODUCE else None
+    wording = say(random.Random(photo.name), *operation.wordings)
+    return Edit(photo, after, wording.format(whole=noun or "flower", part=noun or "petals"))
 
 
 def _recolour(photo: Photo, hue: int) -> Image.Image | None:
-    """Give a flower's petals another hue, keeping their light and shade.
+    """Give a flower's petals or a pile of produce another hue, keeping their light and shade.
 
-    The result is None unless bright petals of a clearly different hue fill much of the middle, and the
-    photo's edge is mostly background. White flowers and brown backgrounds are thus skipped.
+    The result is None unless bright pixels of a clearly different hue fill much of the middle. The edge of a
+    flower's photo must also be mostly background. White subjects and brown backgrounds are thus skipped.
     """
-    if PurePosixPath(photo.name).parent.name not in _FLOWERS:
+    is_flower = photo.kind in _FLOWERS
+    if not (is_flower or photo.kind in PRODUCE):
         return None
     hue_HW, saturation_HW, value_HW = np.moveaxis(np.asarray(photo.image.convert("HSV"), np.float32), 2, 0)
     low, high = _LEAVES_AND_SKY
     is_warm_HW = np.maximum(_ramp(hue_HW, low + 3, low - 3), _ramp(hue_HW, high - 4, high + 4))
-    petals_HW = is_warm_HW * _ramp(saturation_HW, 45, 90) * _ramp(value_HW, 35, 80)
+    is_vivid_HW = is_warm_HW * _ramp(saturation_HW, 45, 90) if is_flower else _ramp(saturation_HW, 110, 150)
+    subject_HW = is_vivid_HW * _ramp(value_HW, 35, 80)
     distance_HW = np.abs((hue_HW - hue + 128) % 256 - 128)
-    changed_HW = (petals_HW > 0.9) & (value_HW > 120) & (distance_HW > 24)
+    changed_HW = (subject_HW > 0.9) & (value_HW > (120 if is_flower else 80)) & (distance_HW > 24)
     height, width = changed_HW.shape
     in_middle = changed_HW[height // 4 : -height // 4, width // 4 : -width // 4].mean()
-    at_edge = np.concatenate([petals_HW[0], petals_HW[-1], petals_HW[:, 0], petals_HW[:, -1]]).mean()
-    if in_middle < 0.35 or at_edge > 0.25 or changed_HW.sum() < 0.6 * petals_HW.sum():
+    at_edge = np.concatenate([subject_HW[0], subject_HW[-1], subject_HW[:, 0], subject_HW[:, -1]]).mean()
+    if in_middle < 0.35 or (is_flower and at_edge > 0.25) or changed_HW.sum() < 0.6 * subject_HW.sum():
         return None
     lifted_HW = 255 * (value_HW / 255) ** 0.7  # A dark yellow would look olive.
     hsv_HW3 = np.stack([np.full_like(hue_HW, hue), np.maximum(saturation_HW, 170), lifted_HW], axis=2)
     painted = Image.frombytes("HSV", photo.image.size, hsv_HW3.astype(np.uint8).tobytes()).convert("RGB")
-    return Image.composite(painted, photo.image, Image.fromarray(np.rint(255 * petals_HW).astype(np.uint8)))
+    return Image.composite(painted, photo.image, Image.fromarray(np.rint(255 * subject_HW).astype(np.uint8)))
 
 
 def _ramp(values_HW: Floats, zero: float, one: float) -> Floats:
@@ -128,8 +141,8 @@ def _change_exposure(photo: Photo, stops: float) -> Image.Image | None:
 
 
 def _recolouring(colour: str) -> _Operation:
-    wordings = ("Make the flower {}", "Turn the flower {}", "Paint the petals {}", "Change the flower to {}")
-    return _Operation(partial(_recolour, hue=_HUES[colour]), tuple(one.format(colour) for one in wordings))
+    starts = ("Make the {whole}", "Turn the {whole}", "Paint the {part}", "Change the {whole} to")
+    return _Operation(partial(_recolour, hue=_HUES[colour]), tuple(f"{one} {colour}" for one in starts))
 
 
 _OPERATIONS = (

@@ -88,11 +88,11 @@ def choose_subjects(folder: Path, names: list[str]) -> list[str]:
 
 def read_licences(folder: Path) -> bytes:
     """Return the joined text of the licence and credit files at the top of a folder, which may be empty."""
-    paths = (path for path in sorted(folder.iterdir()) if is_licence(path.name) and path.is_file())
+    paths = (path for path in sorted(folder.iterdir()) if _is_licence(path.name) and path.is_file())
     return b"\n\n".join(storage.read_bytes(str(path), _MAX_LICENCE_BYTES) for path in paths)
 
 
-def is_licence(name: str) -> bool:
+def _is_licence(name: str) -> bool:
     """Return whether a path below a dataset's folder names a licence or credit file at its top."""
     return _LICENCE.fullmatch(name) is not None and not storage.is_leftover(name)
 

@@ -118,7 +118,7 @@ def _write(
         (destination.staged / licence).write_bytes(text)
     if isinstance(origin, Path):
         return destination.publish([str(origin)], None)
-    return destination.publish(list(origin.urls), origin.credit)
+    return destination.publish(origin.list_origins(), origin.credit)
 
 
 def _copy_with_captions(source: Path, names: list[str], target: Path, report: Reporter) -> None:

@@ -33,9 +33,9 @@ def example_data(
 ) -> None:
     """Download a small, openly licensed set of photos, edits, subjects and videos, with their credits.
 
-    The command writes 400 flower photos from TensorFlow's `flower_photos`, 200 edits that it computes from
-    further flower photos, the DreamBooth subjects, four short videos, and `CREDITS.md`. It then prints the
-    command that trains a model on all of them. It overwrites none of your files.
+    The command downloads about 20 MB. It writes 96 photos of four kinds of fruit and vegetable, 48 edits that
+    it computes from further photos, eight DreamBooth subjects, three short videos, and `CREDITS.md`. It then
+    prints the command that trains a model on all of them. It overwrites none of your files.
 
     If a download fails, the other data is still written, and the exit code is 1. Run the command again to
     continue. The downloads have been tested against a local server, but not against the publishers' servers.

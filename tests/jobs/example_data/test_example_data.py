@@ -1,12 +1,11 @@
 """The example data, downloaded from a real HTTP server on loopback or chosen from local folders."""
 
-import gzip
 import hashlib
 import io
 import pickle
+import re
 import shutil
 import sys
-import tarfile
 import threading
 from collections import Counter
 from dataclasses import replace
@@ -42,21 +41,14 @@ def flower(number):
     return buffer.getvalue()
 
 
-def archive(members):
-    """Build a compressed tar. A member is its content, or a dictionary of header fields."""
-    with tarfile.open(fileobj=(buffer := io.BytesIO()), mode="w") as tar:
-        for name, content in members.items():
-            header = tarfile.TarInfo(name)
-            for key, value in (content if isinstance(content, dict) else {"size": len(content)}).items():
-                setattr(header, key, value)
-            tar.addfile(header, None if isinstance(content, dict) else io.BytesIO(content))
-    return gzip.compress(buffer.getvalue(), mtime=0)
-
-
-FLOWERS = {f"flower_photos/{('roses', 'tulips')[n % 2]}/{n}.jpg": flower(n) for n in range(12)}
-FLOWERS["flower_photos/LICENSE.txt"] = b"roses/0.jpg CC-BY by Ann"
-SUBJECTS = {f"repo-1/dataset/{('dog', 'vase')[n % 2]}/{n}.jpg": flower(n) for n in range(4)}
-SUBJECTS |= {"repo-1/dataset/references_and_licenses.txt": b"dog: Bo", "repo-1/docs/a/0.jpg": flower(0)}
+FILES = {
+    "photos": {f"{('roses', 'tulips')[n % 2]}/{n}.jpg": flower(n) for n in range(12)}
+    | {"LICENSE": b"roses/0.jpg CC-BY by Ann"},
+    "subjects": {f"{('dog', 'vase')[n % 2]}/{n}.jpg": flower(n) for n in range(4)}
+    | {"references_and_licenses.txt": b"dog: Bo"},
+    "videos": {"a.mp4": b"a", "b.avi": b"b"},
+}
+DOG = "/subjects/dog/0.jpg"
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -95,13 +87,14 @@ class Handler(BaseHTTPRequestHandler):
 def server():
     """A stand-in for the publishers. Its `datasets` are the published ones, with addresses on loopback."""
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as http:
-        http.files = {"/f.tgz": archive(FLOWERS), "/s.tgz": archive(SUBJECTS), "/a.mp4": b"a", "/b.avi": b"b"}
+        http.files = {f"/{key}/{name}": body for key, files in FILES.items() for name, body in files.items()}
         http.requests, http.stalls = [], {}
-        paths = {"photos": ["/f.tgz"], "subjects": ["/moved/s.tgz"], "videos": ["/a.mp4", "/b.avi"]}
-        site = f"http://127.0.0.1:{http.server_port}"
+        site = f"http://127.0.0.1:{http.server_port}/moved"
         http.datasets = {
-            name: replace(dataset, urls=tuple(site + path for path in paths[name]), is_private=True)
-            for name, dataset in PUBLISHED.items()
+            key: replace(
+                dataset, files={name: f"{site}/{key}/{name}" for name in FILES[key]}, is_private=True
+            )
+            for key, dataset in PUBLISHED.items()
         }
         threading.Thread(target=http.serve_forever, args=(0.01,), daemon=True).start()
         yield http
@@ -133,13 +126,11 @@ def test_every_family_is_downloaded_with_its_credits_and_only_once(server, tmp_p
 @pytest.mark.parametrize(
     ("name", "path", "body", "words"),
     [
-        ("photos", "/f.tgz", None, "HTTP 404"),
-        ("photos", "/f.tgz", archive(FLOWERS)[:-200], "archive is unusable"),
-        ("photos", "/f.tgz", archive({"a/b.txt": b""}), "no images"),
-        ("subjects", "/s.tgz", b"no archive" * 99, "archive is unusable"),
-        ("videos", "/b.avi", b"<html>Log in</html>", "a web page"),
+        ("photos", "/photos/tulips/7.jpg", None, "HTTP 404"),
+        ("subjects", "/subjects/references_and_licenses.txt", None, "HTTP 404"),
+        ("videos", "/videos/b.avi", b"<html>Log in</html>", "a web page"),
     ],
-    ids=["missing", "cut off", "no images", "no archive", "web page"],
+    ids=["no photo", "no licence", "web page"],
 )
 def test_a_failed_download_spares_the_others_and_is_made_up_for(server, tmp_path, name, path, body, words):
     good, server.files[path] = server.files[path], body
@@ -158,29 +149,32 @@ def test_a_failed_download_spares_the_others_and_is_made_up_for(server, tmp_path
 @pytest.mark.integration
 @pytest.mark.parametrize("has_changed", [False, True])
 def test_a_killed_download_continues_unless_the_file_has_changed(server, tmp_path, has_changed):
-    server.stalls["/s.tgz"] = release = threading.Event()
+    server.stalls[DOG] = release = threading.Event()
     (tmp_path / "arguments").write_bytes(pickle.dumps((tmp_path / "a", {}, server.datasets)))
     program = (
         "import pickle, sys; from nextscale.jobs.example_data.write import write_example_data;"
         "write_example_data(*pickle.load(open(sys.argv[1], 'rb')))"
     )
-    half = len(server.files["/s.tgz"]) // 2
+    half = len(server.files[DOG]) // 2
     with child_process([sys.executable, "-c", program, tmp_path / "arguments"]) as process:
         work = tmp_path / "a/.example-data/subjects"
         wait_until(
-            lambda: [path.stat().st_size for path in work.glob("*.partial")] == [half],
-            "half of the archive",
+            lambda: (
+                len(list(work.glob("?" * 16))) == 4
+                and [one.stat().st_size for one in work.glob("*.partial")] == [half]
+            ),
+            "half of the photo",
             process=process,
         )
         with pytest.raises(UserError, match="another process"):
             write_example_data(tmp_path / "a", datasets=server.datasets)
     release.set()
     if has_changed:
-        server.files["/s.tgz"] = archive({"repo-1/dataset/dog/9.jpg": flower(9)} | SUBJECTS)
+        server.files[DOG] = flower(9)
     server.requests.clear()
     assert not write_example_data(tmp_path / "a", datasets=server.datasets).failures
-    assert [one for one in server.requests if one[0] in ("/f.tgz", "/s.tgz")] == [
-        ("/s.tgz", f"bytes={half}-")
+    assert [one for one in server.requests if one[0] in ("/photos/roses/0.jpg", DOG)] == [
+        (DOG, f"bytes={half}-")
     ]
     write_example_data(tmp_path / "b", datasets=server.datasets)
     assert read_files(tmp_path / "a") == read_files(tmp_path / "b")
@@ -201,30 +195,6 @@ def test_an_interruption_between_two_renames_is_completed(server, tmp_path, monk
     for folder in "ab":
         assert not write_example_data(tmp_path / folder, datasets=server.datasets).failures
     assert read_files(tmp_path / "a") == read_files(tmp_path / "b")
-
-
-@pytest.mark.parametrize(
-    "name", ["flower_photos/../../../../../out.jpg", "{}/out.jpg", "flower_photos/roses/0.jpg/out.jpg"]
-)
-def test_an_archive_with_an_unsafe_name_is_refused(server, tmp_path, name):
-    server.files["/f.tgz"] = archive(FLOWERS | {name.format(tmp_path): flower(0)})
-    result = write_example_data(tmp_path / "a", datasets=server.datasets)
-    assert "archive is unusable" in str(result.failures["photos"])
-    assert not list(tmp_path.rglob("out.jpg"))
-
-
-def test_links_in_an_archive_are_not_followed(server, tmp_path):
-    (tmp_path / "private.jpg").write_bytes(flower(20))
-    link = {"type": tarfile.SYMTYPE, "linkname": str(tmp_path / "private.jpg")}
-    server.files["/s.tgz"] = archive(SUBJECTS | {"repo-1/dataset/dog/link.jpg": link})
-    assert write_example_data(tmp_path / "a", datasets=server.datasets).counts["subjects"] == 4
-
-
-def test_an_oversized_member_is_refused_from_its_header(server, tmp_path):
-    header = tarfile.TarInfo("flower_photos/roses/huge.bin")
-    header.size = 10**9
-    server.files["/f.tgz"] = gzip.compress(header.tobuf() + bytes(20_000))
-    assert "too large" in str(write_example_data(tmp_path, datasets=server.datasets).failures["photos"])
 
 
 def test_a_public_dataset_is_not_fetched_from_loopback(server, tmp_path):
@@ -305,3 +275,18 @@ def test_only_coloured_flowers_are_recoloured(kind, petals):
     edits = list(compute_edits((Photo(f"{kind}/{n}.jpg", draw_flower(n, petals)) for n in range(8)), 8))
     assert len(edits) == 8
     assert "recolour" not in {task_by_words(edit.instruction) for edit in edits}
+
+
+def test_produce_is_recoloured_even_if_it_is_green_and_fills_the_photo():
+    (edit,) = compute_edits([Photo("limes/1.jpg", Image.new("RGB", (64, 64), (90, 170, 20)))], 1)
+    red, green, blue = edit.after.getpixel((32, 32))
+    assert blue > 2 * max(red, green)
+    assert {"limes", "blue"} <= set(edit.instruction.rstrip(".").split())
+
+
+def test_the_published_files_have_safe_distinct_names_and_pinned_addresses():
+    for dataset in PUBLISHED.values():
+        assert len(set(dataset.files.values())) == len(dataset.files)
+        for name, url in dataset.files.items():
+            assert re.fullmatch(r"(\w[\w ]*/)?\w[\w.-]*", name)
+            assert re.match(r"https://raw\.githubusercontent\.com/[^/]+/[^/]+/[0-9a-f]{40}/", url)
