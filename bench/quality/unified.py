@@ -3,7 +3,7 @@
 DATA is a folder that `nextscale example-data` has written. The command gets only its four subfolders, and is
 timed from outside in an empty home, so run this on an idle machine.
 
-    python -m bench.quality.unified DATA --home HOME
+    python -m bench.quality.unified DATA --home HOME --name example
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("data", type=Path)
     parser.add_argument("--home", type=Path, required=True, help="an empty one, which is kept")
+    parser.add_argument("--name", required=True, help="the name of the data, for the result file")
     options = parser.parse_args()
     if options.home.exists() and any(options.home.iterdir()):
         parser.error(f"{options.home} is not empty, so its run would reuse results")
@@ -35,7 +36,7 @@ def main() -> None:
         kind = one["asset"].partition("/")[0]
         parts[one["asset"] if kind == "training" else kind] += round(one["seconds"])
     parts["start and Dagster"] = figures["seconds_in_all"] - parts.total()
-    write_result("unified-run", figures | {"seconds_by_part": dict(parts)}, PACKAGES)
+    write_result(f"unified-run-{options.name}", figures | {"seconds_by_part": dict(parts)}, PACKAGES)
 
 
 if __name__ == "__main__":

@@ -94,7 +94,8 @@ def of_images(
         yield Notice(f"the model was not trained to describe images. For photographs, try {FOR_PHOTOS}")
     if families and mode != "text" and not inpaints and not families & _EDITING:
         yield Notice(
-            "the model was not trained to edit, and will ignore the image. With a mask, it can inpaint"
+            "the model was not trained to edit, and will ignore the image. With a mask, it can inpaint. "
+            "To edit photographs, try the shipped model unified-base"
         )
     # A pretrained autoencoder handles all kinds of image, and the check would take seconds on a CPU.
     if generator.tokenizer.config.autoencoder:

@@ -30,3 +30,6 @@ class SamplingKeywords(TypedDict, total=False):
     scales. Range: from 0."""
     text_temperature: float | None
     """Sampling temperature of text; 0 is greedy. If unset, it is 1. Range: from 0."""
+    edit_guidance: float | None
+    """CFG scale of the prompt at every scale if there is an input image, as in edits; if unset, `guidance`
+    and `final_guidance` apply. Range: from 0."""

@@ -52,6 +52,8 @@ class FitConditions(Section):
     """Whether the jobs must run on this machine's CPU, and that CPU must have native bf16 instructions."""
     min_images: int | None = Field(default=None, ge=1)
     """The source `t2i` must have at least this many images."""
+    has_images: bool = False
+    """If true, the rule applies only if some source has images or videos, and not only text."""
     model: str | None = None
     """This Hugging Face model must be cached, or available for download."""
     raft_unavailable: bool = False

@@ -44,13 +44,13 @@ model:
 
 stages:
   pretrain:
-    mixture: {t2i: 0.42, understanding: 0.05, edit: 0.37, subject: 0.1, video: 0.06}
-    steps: 1300
+    mixture: {t2i: 0.53, understanding: 0.04, edit: 0.3, subject: 0.07, video: 0.06}
+    steps: 2500
     packs_per_step: 1
     workers: 1
     optimizer: muon
     learning_rate: 6e-3
-    decay: 0.6
+    decay: 0.7
     final_learning_rate: 0.02
     caption_dropout: {t2i: 0.1}
     scale_reweight: 0.5

@@ -8,7 +8,8 @@
 # docs/tutorials/unified.md; demo.yaml explains each section.
 #
 # The values here suit a cluster of CPUs. The section `fit` at the end adapts them to GPUs or to a single CPU
-# machine, and sets the mixture from the sources: see docs/recipes.md.
+# machine, and sets the mixture from the sources: see docs/recipes.md. Without a GPU, it also makes the run
+# continue the shipped model `unified-base`. To train from scratch, add --set model.pretrained=null.
 
 format: 3
 name: unified
@@ -195,7 +196,7 @@ fit:
     all_gpus:          # one worker for each GPU, among which the fit splits each batch
       when: {device: cuda}
       values: {stages.pretrain_small.workers: $gpus, stages.pretrain_large.workers: $gpus, reinforcement.workers: $gpus}
-    cpu:               # two cores take under an hour for a few hundred records of each family
+    cpu:               # from scratch, two cores take an hour for a few hundred records of each family
       when: {device: cpu, cluster: false}
       values:
         curation.t2i.main_subject.max_images: 400   # the most typical ones
@@ -211,6 +212,37 @@ fit:
       when: {device: cpu, cluster: false}
       assumes: [tokenizer.autoencoder, tokenizer.pretrained, tokenizer.small_decoder]
       values: {reinforcement.steps: 36}
+    base:              # a CPU cannot train from scratch for long enough. The base brings both of its tokenizers.
+      when: {device: cpu, pixels: [128], has_images: true}
+      assumes: &base
+        - model
+        - levels
+        - tokenizer.pretrained
+        - tokenizer.autoencoder
+        - tokenizer.sizes
+        - tokenizer.level
+        - tokenizer.drops
+        - stages.pretrain_small.start_from
+      values:
+        model.pretrained: unified-base
+        stages.pretrain_small.level: large   # the base knows only 128 pixels
+        stages.pretrain_small.learning_rate: 2e-3
+        stages.pretrain_small.caption_dropout: {t2i: 0.1}
+        stages.pretrain_large.learning_rate: 2e-3
+        stages.pretrain_large.caption_dropout: {t2i: 0.1}
+        evaluation.sampling.edit_guidance: 1
+    short_run:         # more steps would only memorise a small dataset, and forget what the base knows
+      when: {device: cpu, cluster: false, pixels: [128], has_images: true}
+      assumes: *base
+      values:
+        curation.t2i.captions.max_asked: 8
+        curation.video.max_asked: 3
+        stages.pretrain_small.steps: 40
+        stages.pretrain_large.steps: 100
+        stages.pretrain_large.decay: 1
+        reinforcement.steps: 10
+        reinforcement.compare.samples: 16
+        evaluation.samples_per_prompt: 1
     threads:
       when: {device: cpu}
       assumes: [reinforcement.workers]

@@ -114,7 +114,7 @@ def describe_fit(draft: Draft, recipe: Recipe) -> str:
     note = (
         f"fit: {size}; {fit.reason}. To change it: --fit {', '.join(map(str, section.pixels))}, auto or off"
     )
-    note += _describe_growth(draft, fit)
+    note += _describe_growth(draft, fit) + _describe_base(draft, fit)
     fitted = {key for values in fit.parts.values() for key in values}
     if keys := [key for key in recipe.list_bf16_keys() if key in fitted and cpu_has_bf16()]:
         note += f"\nfit: bf16, since the CPU has instructions for it. To change it: {advise_fp32(keys)}"
@@ -129,6 +129,16 @@ def describe_fit(draft: Draft, recipe: Recipe) -> str:
     if recipe.tokenizer.is_frozen:
         return note
     return f"{note}\nfor photographs, --recipe photos gives far better images"
+
+
+def _describe_base(draft: Draft, fit: Fit) -> str:
+    """Return a further line of the fit's message if one of its rules names a base model, and otherwise ""."""
+    for name, values in fit.parts.items():
+        if model := values.get("model.pretrained"):
+            if key := draft.left_out.get(name):
+                return f"\nfit: does not continue the model {model}, since you changed {key}"
+            return f"\nfit: continues the model {model}. To train from scratch: --set model.pretrained=null"
+    return ""
 
 
 def _describe_growth(draft: Draft, fit: Fit) -> str:

@@ -9,6 +9,7 @@ from typing import Any
 
 from nextscale.assets.home.history.fit import Fit
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import TEXT_ONLY
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe.batch_split import split_batch
 from nextscale.jobs.recipe.fit_section import GPUS, THREADS, FitConditions, FitRule, FitSection
@@ -54,6 +55,8 @@ def choose_fit(
         if not _suits_machines(when, pixels, machines):
             continue
         if when.min_images and count() < when.min_images:
+            continue
+        if when.has_images and recipe.sources.given().keys() <= set(TEXT_ONLY):
             continue
         if when.raft_unavailable and not lacks_raft(recipe, machines):
             continue

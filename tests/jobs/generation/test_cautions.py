@@ -35,18 +35,18 @@ def said(call, *arguments, **options):
         (
             "scenes",
             "a white daisy among green leaves",
-            "Try the shipped model flowers or flowers-v2, which knows these words",
+            "Try the shipped model flowers or flowers-v2 or unified-base, which knows these words",
         ),
         ("scenes", "A Hedgehog!", "Try the shipped model emoji, which knows these words"),
         (
             "scenes",
             "a sunflower",
-            "Try the shipped model emoji or flowers or flowers-v2, which knows these words",
+            "Try the shipped model emoji or flowers or flowers-v2 or unified-base, which knows these words",
         ),
         (
             "scenes",
             "my dandelion among leaves",
-            "Try the shipped model flowers or flowers-v2, which knows more of these words",
+            "Try the shipped model flowers or flowers-v2 or unified-base, which knows more of these words",
         ),
         ("flowers", "two red circles", "Try the shipped model scenes or builtin, which knows these words"),
         ("flowers", "a portrait of Napoleon", "See its model card for what it knows"),

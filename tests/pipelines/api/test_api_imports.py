@@ -24,7 +24,7 @@ loaded("torch", "nextscale.pipelines.cli")
 from nextscale.jobs.fingerprints.shipped_models import shipped_models
 from nextscale.pipelines.cli.main import main
 
-names = [name for name in shipped_models() if not name.startswith(("emoji", "flowers"))]
+names = [name for name in shipped_models() if not name.startswith(("emoji", "flowers", "unified"))]
 for model in [[], *(["--model", name] for name in names)]:
     sys.argv[1:] = ["generate", "a", "-i", "in.png", "--mask", "in.png", "--prompt-kind=instruction", *model]
     assert main() == 0
@@ -36,7 +36,7 @@ loaded()
 
 @pytest.mark.integration
 def test_generating_with_a_shipped_model_loads_no_slow_library(tmp_path, monkeypatch):
-    """Except `emoji`, whose text tokenizer needs transformers, and the flowers, which need diffusers."""
+    """Except `emoji`, whose text tokenizer needs transformers, and the photo models, which need diffusers."""
     Image.new("RGB", (8, 8), "white").save(tmp_path / "in.png")
     monkeypatch.setenv("NEXTSCALE_HOME", str(tmp_path / "home"))
     done = subprocess.run([sys.executable, "-c", PROGRAM], cwd=tmp_path, capture_output=True, text=True)

@@ -52,12 +52,56 @@ def test_any_subset_is_trained_on_and_evaluated_without_other_settings(draft, fa
 
 def test_the_stages_grow_in_resolution_and_use_deepspeed(draft):
     for has_gpu, sides in ((False, [64, 128]), (True, [128, 256])):
-        recipe = draft(["edit"], has_gpu=has_gpu, gpus=2).recipe
+        recipe = draft(["edit"], "model.pretrained=null", has_gpu=has_gpu, gpus=2).recipe
         stages = recipe.stages.values()
         assert [recipe.levels[one.level].pixels for one in stages] == [side**2 for side in sides]
         assert {(one.workers, one.optimizer, one.packing.packer) for one in stages} == {
             (2, "sharded_muon", "balanced")
         }
+
+
+@pytest.mark.parametrize("more", [[], ["launcher=ray_jobs"], ["model.pretrained=unified-base", "seed=1"]])
+def test_a_cpu_continues_the_base_with_its_tokenizers_deepspeed_and_grpo(draft, more):
+    workspace = draft(["t2i", "edit"], *more)
+    recipe = workspace.recipe
+    assert {recipe.model.pretrained, recipe.tokenizer.pretrained} == {"unified-base"}
+    assert [(one.level, one.workers, one.optimizer) for one in recipe.stages.values()] == [
+        ("large", 2, "sharded_muon")
+    ] * 2
+    assets = {asset.key: asset for asset in job_assets(recipe)}
+    assert "training/rl" in assets
+    assert not assets["tokenizer/joint"].inputs
+
+
+def test_the_fit_says_how_to_train_from_scratch(draft):
+    assert "continues the model unified-base. To train from scratch: --set model.pretrained=null" in (
+        draft(["edit"]).fit_note
+    )
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [
+        "model.pretrained=null",
+        "model.sizes.layers=2",
+        "model.input_features=residual",
+        "levels.large.schedule=[1, 2, 4, 8]",
+        "tokenizer.autoencoder=other/vae",
+        "tokenizer.sizes.codebook_size=64",
+        "tokenizer.drops=[t2i-0000]",
+    ],
+)
+def test_a_setting_that_the_base_cannot_follow_trains_from_scratch_and_says_so(draft, setting):
+    workspace = draft(["t2i"], setting)
+    recipe = workspace.recipe
+    assert (recipe.model.pretrained, recipe.tokenizer.pretrained) == (None, None)
+    assert [(one.level, one.steps) for one in recipe.stages.values()] == [("small", 300), ("large", 1000)]
+    assert f"does not continue the model unified-base, since you changed {setting[:5]}" in workspace.fit_note
+
+
+def test_a_gpu_or_text_alone_trains_from_scratch(draft):
+    assert draft(["t2i"], has_gpu=True, gpus=1).recipe.model.pretrained is None
+    assert draft(["text"]).recipe.model.pretrained is None
 
 
 def test_the_mixture_is_printed_and_follows_later_sources_and_weights(draft):
@@ -141,7 +185,10 @@ def test_videos_that_are_added_later_also_fall_back_to_dis(draft):
 
 @pytest.mark.parametrize("change", ["autoencoder=other/vae", "pretrained=flowers-v2", "small_decoder=null"])
 def test_grpo_is_shorter_if_the_small_decoder_may_not_apply(draft, change):
-    changed, usual = (draft(["t2i"], *more).recipe.reinforcement for more in ([f"tokenizer.{change}"], []))
+    changed, usual = (
+        draft(["t2i"], "model.pretrained=null", *more).recipe.reinforcement
+        for more in ([f"tokenizer.{change}"], [])
+    )
     assert changed.steps < usual.steps
 
 
@@ -158,4 +205,5 @@ def test_without_grpo_the_last_stage_is_evaluated(draft):
     ],
 )
 def test_only_a_family_that_another_source_can_replace_may_be_left_out(draft, families, optional):
-    assert list(filter(draft(families).recipe.may_leave_out, FAMILIES)) == optional
+    recipe = draft(families, "model.pretrained=null").recipe
+    assert list(filter(recipe.may_leave_out, FAMILIES)) == optional
