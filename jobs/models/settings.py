@@ -101,9 +101,8 @@ class Model(Section):
     """Additional inputs for each image token, which the paper does not have and which help short trainings.
 
     The choices are the token's position in the image, its eight neighbours, the same location in the image
-    being edited, and the prompt's mean embedding. `copy` lets the output head copy from the image being
-    edited. A model that training starts from keeps its own extra inputs. New ones are initialised so that
-    they do not change its output.
+    being edited, and the prompt's mean embedding. A model that training starts from keeps its own extra
+    inputs. New ones are initialised so that they do not change its output.
     """
     separate_heads: bool | None = Field(default=None, exclude_if=is_none)
     """Whether text and image codes each have their own output head and softmax in training (Figure 9).

@@ -18,7 +18,7 @@ PositionOffset = Literal["scale", "none", "all"]
 InputFeatures = Literal["residual", "accumulated"]
 ContextMode = Literal["shifted", "native", "final"]
 AttentionBias = Literal["qkv", "none", "all"]
-ExtraInput = Literal["position", "neighbours", "source", "prompt", "copy"]
+ExtraInput = Literal["position", "neighbours", "source", "prompt"]
 Passes = Literal[1, 2, 4, 8, 16]
 
 _T = TypeVar("_T")
@@ -132,10 +132,9 @@ class TransformerConfig:
     extra_inputs: Option[tuple[ExtraInput, ...]] = ()
     """The additional features that are added to the input of each image cell.
 
-    `position` is the cell's position in the image, and `neighbours` are the surrounding cells. The others
+    `position` is the cell's position in the image, and `neighbours` are the surrounding cells. The other two
     apply only to predicted images: `source` is the same location in the document's previous image, and
-    `prompt` is the mean embedding of the text before the image. `copy` gives the previous image to the output
-    head instead; see `copy_head.py`.
+    `prompt` is the mean embedding of the text before the image.
     """
     separate_heads: Option[bool] = False
     """Whether training uses separate softmaxes for text ids and image codes, as generation does."""
@@ -200,11 +199,6 @@ class TransformerConfig:
     def head_width(self) -> int:
         """The number of channels of one attention head."""
         return self.head_channels or self.hidden // self.heads
-
-    @property
-    def reads_source(self) -> bool:
-        """Whether a predicted image is compared cell by cell with the previous image of its document."""
-        return "source" in self.extra_inputs or "copy" in self.extra_inputs
 
     @property
     def boi(self) -> int:

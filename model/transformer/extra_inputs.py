@@ -19,7 +19,6 @@ from torch.nn.functional import embedding, pad, unfold
 
 from nextscale.model.portable_ops import resize_by_area
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.copy_head import CopyHead
 from nextscale.model.transformer.layout import PackedBatch
 
 _WAVES = 16
@@ -35,8 +34,7 @@ class ExtraInputs(nn.ModuleDict):
     """The small networks that add optional features to the input embedding of each image token.
 
     There is one network for each of the config's `extra_inputs`: the token's position, its neighbours, the
-    previous image in the document, or the prompt. The network of `copy` is a `CopyHead`, which acts on the
-    output instead.
+    previous image in the document, or the prompt.
     """
 
     def __init__(self, config: TransformerConfig) -> None:
@@ -50,9 +48,6 @@ class ExtraInputs(nn.ModuleDict):
         self._of_cells = [name for name in config.extra_inputs if name in widths]
         self.widths = [widths[name] for name in self._of_cells]
         for name in config.extra_inputs:
-            if name == "copy":
-                self[name] = CopyHead(hidden, codes, widths["source"] + widths["neighbours"] + 1)
-                continue
             deeper = (
                 [] if name in ("position", "prompt") else [nn.GELU(), nn.Linear(hidden, hidden, bias=False)]
             )
@@ -132,15 +127,6 @@ def optional_source_features(sources: Sequence[Tensor | None], so_far_ICHW: Tens
         if source_CHW is not None:
             found_IMF[number] = source_features(source_CHW[None], so_far_ICHW[number, None])[0]
     return found_IMF
-
-
-def compare_with_source(source_ICHW: Tensor, so_far_ICHW: Tensor) -> Tensor:
-    """Build the comparison [I, M, F] that a `CopyHead` reads, for the cells of partial images with sources.
-
-    It holds the `source` input, the partial image's differences within each 3 x 3 window, and a one.
-    """
-    features = [source_features(source_ICHW, so_far_ICHW), _contrasts(so_far_ICHW)]
-    return pad(torch.cat(features, dim=2), (0, 1), value=1.0)
 
 
 def _contrasts(features_ICHW: Tensor) -> Tensor:

@@ -422,14 +422,14 @@ def _require_below(ids: npt.NDArray[np.integer], bound: int, what: str) -> None:
 def _group_images(rows: list[tuple[int, _Row]], config: TransformerConfig) -> tuple[ImageGroup, ...]:
     """Collect a pack's images into groups that can be embedded as one batch, in order of first appearance.
 
-    The images of a group share their schedule, input format and number of scales. If the model compares
-    images with their sources, the images that precede them in their documents also share a schedule.
+    The images of a group share their schedule, input format and number of scales. If the model has the extra
+    input `source`, the images that precede them in their documents also share a schedule.
     """
     found: dict[tuple[object, ...], list[tuple[int, ImagePart, ImagePart | None]]] = {}
     for start, row in rows:
         before: ImagePart | None = None
         for at, part in row.images:
-            source = before if config.reads_source and part.loss else None
+            source = before if "source" in config.extra_inputs and part.loss else None
             mode = image_mode(part, config.context_mode)
             kind = (part.schedule, mode, part.scales, source.schedule if source else None)
             found.setdefault(kind, []).append((start + at, part, source))

@@ -8,7 +8,7 @@ The loss is returned as a sum and a sum of weights, so that ranks with different
 global sum.
 
 Shapes: P supervised positions, p positions of one chunk, E hidden width, V rows of a head or of all heads
-together, L layers, X experts or further columns.
+together, L layers, X experts.
 """
 
 from __future__ import annotations
@@ -82,7 +82,6 @@ def weighted_loss(
     weights_P: Tensor,
     heads: Sequence[OutputHead],
     rows: slice = slice(None),
-    columns_VX: Tensor | None = None,
 ) -> LossReport:
     """Compute the weighted cross-entropy of the supervised positions, in chunks to limit memory use.
 
@@ -92,16 +91,12 @@ def weighted_loss(
         targets_P: the target of each position, as a row index that runs consecutively across the heads.
         heads: the output heads, which share one softmax.
         rows: the rows of the last head that take part in the softmax and in the numbering of targets.
-        columns_VX: further columns for all rows that take part, if the hidden states have further channels.
     """
     learning = torch.is_grad_enabled()
 
     def loss(hidden_PE: Tensor, *heads_VE: Tensor) -> Any:
         *others_VE, last_VE = heads_VE
         used_VE = [*others_VE, last_VE if rows == slice(None) else last_VE[rows]]
-        if columns_VX is not None:
-            by_head = zip(used_VE, torch.split(columns_VX, [len(one) for one in used_VE]), strict=True)
-            used_VE = [torch.cat([head_VE.to(own_VX.dtype), own_VX], dim=1) for head_VE, own_VX in by_head]
         parts_VE = [part_VE for head_VE in used_VE for part_VE in _split_aligned(head_VE.to(hidden_PE.dtype))]
         with suspend_autocast(hidden_PE):
             return _WeightedCrossEntropy.apply(hidden_PE, targets_P, weights_P, learning, *parts_VE)

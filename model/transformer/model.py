@@ -1,7 +1,7 @@
 """Define the whole transformer: text and image inputs, the decoder, and one output head over both.
 
 Shapes: T positions of a pack, P supervised positions, I images, N tokens of an image, V codes, C width of a
-code's row, E hidden width, L layers, X experts or terms of the copy head.
+code's row, E hidden width, L layers, X experts.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from nextscale.model.transformer.adapter import AdaptedLinear, adapted, adapter_
 from nextscale.model.transformer.attention import pack_attention
 from nextscale.model.transformer.checkpoint import MAX_FILE_BYTES, load_weights, save_model
 from nextscale.model.transformer.config import ExtraInput, Passes, TransformerConfig
-from nextscale.model.transformer.copy_head import build_columns, compute_copy_logits
 from nextscale.model.transformer.cpu_training import in_loss
 from nextscale.model.transformer.decoder import Decoder
 from nextscale.model.transformer.experts import BALANCE_WEIGHT, balance, upcycled
@@ -103,38 +102,23 @@ class NextScaleTransformer(nn.Module):
         """
         supervised_P, text_rows, code_rows = batch.supervised
         targets_P, weights_P = batch.targets_T[supervised_P], batch.weights_T[supervised_P]
-        texts, size = self.config.text_vocabulary, self.config.codebook_size
-        heads, states_PE, columns_VX = (self.lm_head, self.visual_head), hidden_PE, None
-        if self.visual.copy_head:
-            terms_PX, columns_VX = self.copy_terms(hidden_PE, batch, supervised_P)
-            states_PE = torch.cat([hidden_PE.float(), terms_PX], dim=1)
         if not self.config.separate_heads:
-            if columns_VX is not None:
-                columns_VX = nn.functional.pad(columns_VX, (0, 0, texts, 2))
-            return weighted_loss(states_PE, targets_P, weights_P, heads, columns_VX=columns_VX)
+            return weighted_loss(hidden_PE, targets_P, weights_P, (self.lm_head, self.visual_head))
 
-        def select(chosen: Tensor, all_PE: Tensor, labels_P: Tensor) -> tuple[Tensor, Tensor, Tensor]:
-            return all_PE.index_select(0, chosen), labels_P[chosen], weights_P[chosen]
+        def loss(chosen: Tensor, labels_P: Tensor, rows: slice, *heads: OutputHead) -> LossReport:
+            return weighted_loss(
+                hidden_PE.index_select(0, chosen), labels_P[chosen], weights_P[chosen], heads, rows
+            )
 
+        texts, size = self.config.text_vocabulary, self.config.codebook_size
         # In the text's softmax, `<boi>` directly follows the text ids.
-        text = weighted_loss(
-            *select(text_rows, hidden_PE, targets_P.clamp_max(texts)), heads, slice(size, size + 1)
+        text = loss(
+            text_rows, targets_P.clamp_max(texts), slice(size, size + 1), self.lm_head, self.visual_head
         )
-        codes = weighted_loss(
-            *select(code_rows, states_PE, targets_P - texts), heads[1:], slice(size), columns_VX
-        )
+        codes = loss(code_rows, targets_P - texts, slice(size), self.visual_head)
         losses_P = text.losses_P.new_empty(len(supervised_P))
         losses_P[text_rows], losses_P[code_rows] = text.losses_P, codes.losses_P
         return LossReport(text.loss_sum + codes.loss_sum, text.weight_sum + codes.weight_sum, losses_P)
-
-    def copy_terms(self, hidden_PE: Tensor, batch: PackedBatch, places_P: Tensor) -> tuple[Tensor, Tensor]:
-        """Return the copy head's terms [P, X] at some positions of a pack, and the codes' columns [V, X].
-
-        `hidden_PE` holds the hidden states at the positions `places_P`. The model must have a copy head.
-        """
-        assert self.visual.copy_head is not None
-        comparison_TF, codebook_VC = self.visual.compare_pack(batch.images, len(batch.tokens_T))
-        return self.visual.copy_head(hidden_PE, comparison_TF[places_P]), build_columns(codebook_VC)
 
     def _hidden_as_in_generation(
         self, batch: PackedBatch, places_P: Tensor, note: Callable[[Tensor], None]
@@ -186,15 +170,9 @@ class NextScaleTransformer(nn.Module):
         return torch.cat([self.lm_head(hidden), self.visual_head(hidden)], dim=-1)
 
     def code_logits(self, hidden: Tensor) -> Tensor:
-        """Return the logits over the image codes alone, which are all that a block can emit: [..., V].
-
-        The hidden states may be followed by the terms of the copy head, as a `Session` returns them.
-        """
-        head_VE, width = self.visual_head.weight[: self.config.codebook_size], self.config.hidden
-        if hidden.shape[-1] == width:
-            return nn.functional.linear(hidden, head_VE)
-        copied = compute_copy_logits(hidden[..., width:], build_columns(self.visual.codebook.weight))
-        return nn.functional.linear(hidden[..., :width].to(head_VE.dtype), head_VE) + copied
+        """Return the logits over the image codes alone, which are all that a block can emit: [..., V]."""
+        logits: Tensor = nn.functional.linear(hidden, self.visual_head.weight[: self.config.codebook_size])
+        return logits
 
     def text_logits(self, hidden: Tensor) -> Tensor:
         """Return the logits [..., text + 1] of the tokens that can follow text: text ids, then `<boi>`."""

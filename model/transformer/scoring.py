@@ -18,7 +18,6 @@ import torch
 from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.copy_head import compute_copy_logits
 from nextscale.model.transformer.layout import ImagePart, Part, pack, position_count, with_begin
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sampling import Branch, SamplingOptions, scale_progress
@@ -75,9 +74,6 @@ def code_log_probabilities(
     batch = pack(documents, model.config, -(-used // multiple) * multiple).to(model.visual_head.weight.device)
     hidden_RPE = model.hidden(batch)[batch.scale_T > 0].view(len(documents), -1, model.config.hidden)
     logits_RPV: Tensor = model.visual_head(hidden_RPE)[..., : model.config.codebook_size].float()
-    if model.visual.copy_head:
-        terms = model.copy_terms(hidden_RPE.flatten(0, 1), batch, batch.scale_T > 0)
-        logits_RPV = logits_RPV + compute_copy_logits(*terms).view_as(logits_RPV)
     weighted_RPV = logits_RPV * torch.stack(weights_RP)[..., None].to(logits_RPV.device)
     mixed_BPV = logits_RPV.new_zeros(len(contexts), *logits_RPV.shape[1:])
     mixed_BPV = mixed_BPV.index_add(0, torch.tensor(owners, device=mixed_BPV.device), weighted_RPV)

@@ -4,7 +4,7 @@ For guidance, a document may have several rows that see different parts of it. A
 on the other rows, so a call with many positions goes through the layers a few rows at a time.
 
 Shapes: B rows of a call, Q new positions of a row, T positions of a forward pass, N codes so far, V codes, E
-hidden width, L cells of a scale, C x H x W features of an image, F features of a cell.
+hidden width, L cells of a scale, C x H x W features of an image.
 """
 
 from __future__ import annotations
@@ -41,8 +41,6 @@ class PreparedScale:
     """The RoPE positions [L, 3] of the scale's cells in each row."""
     coarse_BCHW: Tensor | None
     """The features of the coarser scales. They are None for scale 1, and for a model without passes."""
-    comparison_BLF: Tensor | None = None
-    """The cells' comparison with their sources. It is None without a copy head, or if no row has a source."""
 
 
 class Session:
@@ -118,9 +116,9 @@ class Session:
     def set_source(self, row: int, image: ImagePart) -> None:
         """Remember the features of a sequence's latest image, to condition its next image on, as in editing.
 
-        This does nothing unless the model has the extra input `source` or `copy`.
+        This does nothing unless the model has the extra input `source`.
         """
-        if self.model.config.reads_source:
+        if "source" in self.model.config.extra_inputs:
             codes_1N = copy_to_device(torch.tensor(np.asarray(image.inputs, np.int64))[None], self.device)
             self._sources[row] = self.model.visual.summed(codes_1N, image.schedule)[0]
 
@@ -196,32 +194,18 @@ class Session:
             positions = self._cells(rows, schedule, scale)
         if visual.extra and "prompt" in visual.extra:
             inputs_BLE = inputs_BLE + visual.extra["prompt"](self._mean_texts(rows))[:, None]
-        comparison_BLF = None
-        if visual.copy_head and any(source is not None for source in sources):
-            comparison_BLF = visual.compare_scale(codes_BN, schedule, scale, sources, sum_BCHW)
-        coarse_BCHW = coarse_BCHW if visual.passes else None
-        return PreparedScale(rows, inputs_BLE, positions, coarse_BCHW, comparison_BLF)
+        return PreparedScale(rows, inputs_BLE, positions, coarse_BCHW if visual.passes else None)
 
     def append_pass(self, prepared: PreparedScale, cells: Indices, codes_BL: Tensor) -> Tensor:
         """Append one pass (a group of a scale's cells that are sampled together) to each cached sequence.
 
-        Returns the final hidden states [B, Q, E] of those cells, followed by any terms of the copy head. Call
-        this for each pass in order.
+        Returns the final hidden states [B, Q, E] of those cells. Call this for each pass in order.
 
         Args:
             prepared: the result of `prepare_scale`.
             cells: the cells of the pass, from `list_pass_cells`.
             codes_BL: the codes of this scale. Only the codes of earlier passes affect the result.
         """
-        hidden_BQE = self._extend_by_pass(prepared, cells, codes_BL)
-        if prepared.comparison_BLF is None:
-            return hidden_BQE
-        assert self.model.visual.copy_head is not None
-        comparison_BQF = prepared.comparison_BLF[:, copy_to_device(torch.from_numpy(cells), self.device)]
-        return torch.cat([hidden_BQE.float(), self.model.visual.copy_head(hidden_BQE, comparison_BQF)], dim=2)
-
-    def _extend_by_pass(self, prepared: PreparedScale, cells: Indices, codes_BL: Tensor) -> Tensor:
-        """Embed the cells of one pass and run them through the decoder: [B, Q, E]."""
         if prepared.coarse_BCHW is None:
             return self._extend(prepared.rows, prepared.inputs_BLE, prepared.positions)
         earlier_BQE = self.model.visual.embed_pass(

@@ -5,15 +5,12 @@ small MLP that maps code features to the hidden width.
 
 Shapes: I images of one schedule, N tokens of an image, M positions of an image, P positions of several
 images, L labels, H x W cells of a grid, C width of a code's row, E hidden width, K residual convolutions of
-the tokenizer, F parameters of one convolution or features of a cell, Q cells of a pass, T positions of a
-pack, V codes.
+the tokenizer, F parameters of one convolution, Q cells of a pass.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from itertools import accumulate
-from typing import cast
 
 import torch
 from torch import Tensor, nn
@@ -23,13 +20,7 @@ from nextscale.model.portable_ops import copy_to_device, resize_by_area
 from nextscale.model.residual_convolutions import convolve, filter_width
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
-from nextscale.model.transformer.copy_head import CopyHead
-from nextscale.model.transformer.extra_inputs import (
-    ExtraInputs,
-    compare_with_source,
-    optional_source_features,
-    source_features,
-)
+from nextscale.model.transformer.extra_inputs import ExtraInputs, optional_source_features, source_features
 from nextscale.model.transformer.layout import ImageGroup
 from nextscale.model.transformer.passes import Indices, PassInputs
 
@@ -61,11 +52,6 @@ class VisualEmbedding(nn.Module):
             self.filters = nn.Embedding(config.residual_convolutions, filter_width(config.codebook_width))
         self.extra = ExtraInputs(config) if config.extra_inputs else None
         self.passes = PassInputs(config) if config.passes > 1 else None
-
-    @property
-    def copy_head(self) -> CopyHead | None:
-        """The network of the extra input `copy`, or None if the model lacks that input."""
-        return cast(CopyHead, self.extra["copy"]) if self.extra and "copy" in self.extra else None
 
     def reset_parameters(self) -> None:
         """Initialise the connector for features of unit size, with the scale-count embedding at zero."""
@@ -210,57 +196,6 @@ class VisualEmbedding(nn.Module):
             self.passes.features(coarse_ICHW, own_ICHW, cells).to(own_ICHW.dtype)
         )
         return inputs_IQE
-
-    def compare_pack(self, images: Sequence[ImageGroup], length: int) -> tuple[Tensor, Tensor]:
-        """Compare a pack's predicted images with their sources, for the copy head.
-
-        Returns the comparison [T, F] at each of the pack's `length` positions, and the codebook [V, C].
-        Positions that predict no code from a source get zeros.
-        """
-        assert self.copy_head is not None
-        # Calling the layer gathers sharded weights.
-        every_V = torch.arange(self.codebook.num_embeddings, device=self.markers.weight.device)
-        codebook_VC, filters_KF = self.codebook(every_V), self._filters()
-        comparison_TF = codebook_VC.new_zeros(length, self.copy_head.features, dtype=torch.float32)
-        for group in images:
-            if group.source is None:
-                continue
-            source_ICHW = _sum(codebook_VC[group.source[1]], filters_KF, group.source[0])
-            grids = group.schedule.grids[: group.scales]
-            added = _contributions(codebook_VC[group.inputs_IN], filters_KF, group.schedule, len(grids) - 1)
-            sums = [source_ICHW.new_zeros(*source_ICHW.shape[:2], 1, 1), *accumulate(added)]
-            by_scale = [
-                compare_with_source(source_ICHW, resize_by_area(sum_ICHW, grid))
-                for sum_ICHW, grid in zip(sums, grids, strict=True)
-            ]
-            places_P = group.places_IM[:, :-1].flatten()
-            comparison_TF = comparison_TF.index_copy(0, places_P, torch.cat(by_scale, dim=1).flatten(0, 1))
-        return comparison_TF, codebook_VC
-
-    def compare_scale(
-        self,
-        codes_IN: Tensor,
-        schedule: ScaleSchedule,
-        scale: int,
-        sources: Sequence[Tensor | None],
-        sum_ICHW: Tensor | None,
-    ) -> Tensor:
-        """Compare the cells of one scale with their sources, for the copy head: [I, H * W, F].
-
-        `block` describes the arguments. An image without a source gets zeros.
-        """
-        assert self.copy_head is not None
-        if scale == 1:
-            shape = len(codes_IN), self.codebook.embedding_dim, 1, 1
-            sum_ICHW = codes_IN.new_zeros(shape, dtype=torch.float32)
-        elif sum_ICHW is None:
-            sum_ICHW = _sum(self.codebook(codes_IN), self._filters(), schedule, scale - 1)
-        so_far_ICHW = resize_by_area(sum_ICHW, schedule.grids[scale - 1])
-        found_IMF = so_far_ICHW.new_zeros(len(codes_IN), schedule.lengths[scale - 1], self.copy_head.features)
-        for number, source_CHW in enumerate(sources):
-            if source_CHW is not None:
-                found_IMF[number] = compare_with_source(source_CHW[None], so_far_ICHW[number, None])[0]
-        return found_IMF
 
     def contribution(self, codes_IN: Tensor, schedule: ScaleSchedule, scale: int) -> Tensor:
         """Return the features [I, C, H, W] on the last grid that one scale adds to the sum of all scales."""

@@ -40,7 +40,7 @@ tokens:
 
 model:
   pretrained: flowers-v2           # in later rounds, the previous round's export
-  extra_inputs: [position, neighbours, source, prompt, copy]
+  extra_inputs: [position, neighbours, source, prompt]
 
 stages:
   pretrain:

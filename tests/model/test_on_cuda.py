@@ -73,11 +73,7 @@ def write(model: NextScaleTransformer, requests: list[Request], **more: Any) -> 
     return [[described(part) for part in parts] for parts in written]
 
 
-EXTRAS = {
-    "extra_inputs": ("position", "neighbours", "source", "prompt", "copy"),
-    "separate_heads": True,
-    "passes": 4,
-}
+EXTRAS = {"extra_inputs": ("position", "neighbours", "source", "prompt"), "separate_heads": True, "passes": 4}
 
 
 @pytest.mark.integration

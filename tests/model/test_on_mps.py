@@ -62,7 +62,7 @@ def test_resizing_by_area_has_the_bytes_of_torchs_pooling(size):
 
 ARCHITECTURES = {
     "paper": {"begin_id": 5, "qk_norm": True, "rope_slowdown": 8.0, "read_again": True},
-    "passes": {"extra_inputs": ("position", "neighbours", "source", "prompt", "copy"), "passes": 4},
+    "passes": {"extra_inputs": ("position", "neighbours", "source", "prompt"), "passes": 4},
     "var": {"input_features": "accumulated", "residual_convolutions": 2},
     "experts": {"experts": 4, "active_experts": 2},
 }
