@@ -52,8 +52,8 @@ def test_the_base_learns_new_scripts_and_new_photos_leave_its_tokenizer_alone(pu
     assert torch.equal(base.tokenizer.codebook(), trained.tokenizer.codebook())
     assert measure_colour_error(trained) < 70 < measure_colour_error(base)
 
-    tokenizer, latents = project.folders("tokenizer/joint"), set(tmp_path.glob("home/**/latents/*/*"))
+    tokenizer, latents = project.folders("tokenizer/joint"), set(tmp_path.glob("home/cache/latents*/*/*"))
     write_photos(tmp_path / "photos", [3])
     project.build("tokens/t2i")
     assert project.folders("tokenizer/joint") == tokenizer
-    assert len(set(tmp_path.glob("home/**/latents/*/*")) - latents) == len(CAPTIONS)
+    assert len(set(tmp_path.glob("home/cache/latents*/*/*")) - latents) == len(CAPTIONS)
