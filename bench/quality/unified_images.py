@@ -1,9 +1,6 @@
-"""Write the images of the README and of the tutorial from the home of `bench.quality.unified`.
+"""Write the README's image of curated records, from a home of `bench.quality.unified` on the example data.
 
-The sheets of held-out examples are copied as they are. The README's image has a curated record of each kind.
-The photographers of the flower photos that are shown go into `unified-credits.txt`.
-
-    python -m bench.quality.unified_images DATA HOME
+python -m bench.quality.unified_images HOME
 """
 
 from __future__ import annotations
@@ -13,7 +10,6 @@ import io
 from collections.abc import Callable
 from pathlib import Path
 
-import pyarrow.parquet as pq
 from PIL import Image, ImageOps
 
 from nextscale.infra.document import Document, TextSegment
@@ -25,34 +21,21 @@ IMAGES = Path(__file__).parents[2] / "docs/pictures"
 CELL = 144
 
 RECORDS: dict[str, tuple[str, Callable[[str, list[str]], bool]]] = {
-    "image": ("t2i/captioned", lambda _, texts: "single white daisy" in texts[0]),
-    "edit": ("edit/mixed", lambda source, texts: "tulips" in source and "yellow" in texts[0]),
+    "image": ("t2i/captioned", lambda _, texts: not texts[0].endswith(" photo")),
+    "edit": ("edit/mixed", lambda source, texts: "peppers" in source and "yellow" in texts[0]),
     "subject pair": ("subject/confirmed", lambda source, _: source.startswith("dog/")),
-    "video": ("video/interleaved", lambda source, texts: source.startswith("vtest") and len(texts) > 1),
+    "video": ("video/interleaved", lambda source, _: source.startswith("car")),
 }
 """The asset of each kind of record, and the test of its name and texts that selects the record to show."""
 
 
 def main() -> None:
-    """Write the images and their credits to `docs/pictures`."""
+    """Write the image to `docs/pictures`."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("data", type=Path)
     parser.add_argument("home", type=Path)
-    options = parser.parse_args()
-    (evaluation,) = options.home.glob("evals/*/families/*")
-    for sheet in (evaluation / "pictures").iterdir():
-        Image.open(sheet).convert("RGB").save(IMAGES / f"unified-{sheet.stem}.jpg", quality=88)
-    records = {kind: _find_record(options.home, *how) for kind, how in RECORDS.items()}
+    home = parser.parse_args().home
+    records = {kind: _find_record(home, *how) for kind, how in RECORDS.items()}
     _draw_records(records).save(IMAGES / "unified-records.jpg", quality=90)
-    shown = pq.read_table(evaluation / "data/examples.parquet")["record"].to_pylist()
-    shown += [document.metadata["source"] for document, _ in records.values()]
-    names = {name.removeprefix("target/") for name in shown}
-    licence = (options.data / "LICENSE-photos.txt").read_text(encoding="utf-8").splitlines()
-    heading = (
-        "The flower photos in unified-*.jpg are under CC BY 2.0. They were cropped, and some recoloured.\n"
-    )
-    credits = [line for line in licence if line.partition(" ")[0] in names]
-    (IMAGES / "unified-credits.txt").write_text("\n".join([heading, *credits, ""]), encoding="utf-8")
 
 
 def _find_record(
