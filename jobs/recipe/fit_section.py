@@ -73,6 +73,8 @@ class FitRule(Section):
     the `workers` of a stage, of `tokenizer` or of `reinforcement`, the fit also splits that training's batch
     among the GPUs.
     """
+    mixture: dict[Family, Annotated[float, Field(gt=0)]] = Field(default={})
+    """Weights that replace those of the same families in `fit.mixture`, while the rule applies."""
 
 
 class FittedSource(Section):

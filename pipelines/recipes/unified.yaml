@@ -214,35 +214,44 @@ fit:
       values: {reinforcement.steps: 36}
     base:              # a CPU cannot train from scratch for long enough. The base brings both of its tokenizers.
       when: {device: cpu, pixels: [128], has_images: true}
-      assumes: &base
-        - model
-        - levels
-        - tokenizer.pretrained
-        - tokenizer.autoencoder
-        - tokenizer.sizes
-        - tokenizer.level
-        - tokenizer.drops
-        - stages.pretrain_small.start_from
+      assumes: &base [
+        model.pretrained, model.preset, model.sizes, model.input_features, model.text_tokenizer,
+        levels.small.schedule, levels.small.scales, levels.small.cell,
+        levels.large.schedule, levels.large.scales, levels.large.cell,
+        tokenizer.pretrained, tokenizer.autoencoder, tokenizer.sizes.codebook_size, tokenizer.level, tokenizer.drops,
+        stages.pretrain_small.start_from,
+      ]
       values:
         model.pretrained: unified-base
+        model.text_tokenizer: unified-base
+        tokenizer.pretrained: unified-base
         stages.pretrain_small.level: large   # the base knows only 128 pixels
-        stages.pretrain_small.learning_rate: 2e-3
+        stages.pretrain_small.learning_rate: 1e-3
+        stages.pretrain_small.embedding_learning_rate: 1e-2   # for the words that the base has not seen
         stages.pretrain_small.caption_dropout: {t2i: 0.1}
-        stages.pretrain_large.learning_rate: 2e-3
+        stages.pretrain_large.learning_rate: 1e-3
+        stages.pretrain_large.embedding_learning_rate: 1e-2
         stages.pretrain_large.caption_dropout: {t2i: 0.1}
         evaluation.sampling.edit_guidance: 1
+      # Real subject pairs and clips are too hard for the base, and many of them teach it to ignore its input.
+      mixture: {t2i: 0.6, edit: 0.25, subject: 0.05, video: 0.05}
     short_run:         # more steps would only memorise a small dataset, and forget what the base knows
       when: {device: cpu, cluster: false, pixels: [128], has_images: true}
       assumes: *base
       values:
         curation.t2i.captions.max_asked: 8
         curation.video.max_asked: 3
-        stages.pretrain_small.steps: 40
-        stages.pretrain_large.steps: 100
-        stages.pretrain_large.decay: 1
+        stages.pretrain_small.steps: 30
+        stages.pretrain_small.warmup_steps: 10
+        stages.pretrain_large.steps: 110
+        stages.pretrain_large.warmup_steps: 0
         reinforcement.steps: 10
         reinforcement.compare.samples: 16
         evaluation.samples_per_prompt: 1
+    more_photos:
+      when: {device: cpu, cluster: false, pixels: [128], min_images: 300}
+      assumes: *base
+      values: {stages.pretrain_large.steps: 200}
     threads:
       when: {device: cpu}
       assumes: [reinforcement.workers]

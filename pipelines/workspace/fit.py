@@ -88,6 +88,8 @@ def apply_fit(
         draft = draft.with_fit(fit) if fit else choose_fit(draft, asked or "auto", downloads, has_gpu, gpus)
         is_kept = fit is not None
         _require_stages(draft)
+        if any(rule.mixture for rule in section.rules.values()):
+            draft = adapt_to_sources_and_model(draft)
     if is_kept and draft.stored and draft.stored.recipe.sources.video is None:
         draft = add_rules_for_videos(draft)
     if asked not in (None, "off") and (key := draft.find_changed(draft.fit_section.assumes)):

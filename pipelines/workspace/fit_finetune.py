@@ -44,6 +44,8 @@ def adapt_to_sources_and_model(draft: Draft) -> Draft:
     earlier = draft.known.current if draft.is_named else draft.layers
     adaptations = mix_sources(bare) if section.mixture else _join_sources(bare, earlier)
     adapted = bare.with_layers(adaptations=adaptations)
+    if not (section.pad or section.recommendations):  # The recipe may be valid only once it has its fit.
+        return adapted
     recipe = adapted.without_min_workers().resolve()
     padding = {f"levels.{stage.level}.pad": True for stage in recipe.stages.values() if section.pad}
     recommendations = _find_recommendations(draft, recipe) if section.recommendations else None

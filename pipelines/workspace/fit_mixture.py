@@ -29,7 +29,7 @@ def mix_sources(draft: Draft) -> dict[str, Any]:
     values, _ = apply_anchors(draft.unfitted.values, draft.anchors)
     given = [family for family in FAMILIES if get_value(values, f"sources.{family}") is not None]
     weights = {
-        family: weight for family, weight in section.mixture.items() if _has_data(family, given, values)
+        family: weight for family, weight in _find_weights(draft).items() if _has_data(family, given, values)
     }
     if not weights:  # Validation explains what is missing.
         return {}
@@ -59,6 +59,16 @@ def describe_mixture(recipe: Recipe, had_reinforcement: bool) -> list[str]:
     if had_reinforcement and recipe.sources.t2i is None and recipe.reinforcement is None:
         lines.append("fit: no GRPO, since its prompts are the captions of sources.t2i, which is not set")
     return lines
+
+
+def _find_weights(draft: Draft) -> dict[Family, float]:
+    """Return the weights of `fit.mixture`, with the changes of the rules that apply."""
+    section, fit = draft.fit_section, draft.layers.fit
+    weights = dict(section.mixture)
+    for name, rule in section.rules.items():
+        if rule.mixture and fit and name in fit.parts and name not in draft.left_out:
+            weights |= {family: weight for family, weight in rule.mixture.items() if family in weights}
+    return weights
 
 
 def _has_data(family: str, given: list[Family], values: Values) -> bool:

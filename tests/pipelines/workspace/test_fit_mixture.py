@@ -60,7 +60,14 @@ def test_the_stages_grow_in_resolution_and_use_deepspeed(draft):
         }
 
 
-@pytest.mark.parametrize("more", [[], ["launcher=ray_jobs"], ["model.pretrained=unified-base", "seed=1"]])
+@pytest.mark.parametrize(
+    "more",
+    [
+        [],
+        ["launcher=ray_jobs"],
+        ["model.pretrained=unified-base", "model.experts=null", "levels.photo.cell=8"],
+    ],
+)
 def test_a_cpu_continues_the_base_with_its_tokenizers_deepspeed_and_grpo(draft, more):
     workspace = draft(["t2i", "edit"], *more)
     recipe = workspace.recipe
@@ -71,6 +78,17 @@ def test_a_cpu_continues_the_base_with_its_tokenizers_deepspeed_and_grpo(draft, 
     assets = {asset.key: asset for asset in job_assets(recipe)}
     assert "training/rl" in assets
     assert not assets["tokenizer/joint"].inputs
+
+
+def test_the_base_has_its_own_mixture_until_it_is_switched_off(draft):
+    def read_mixture(workspace):
+        return workspace.recipe.stages["pretrain_large"].mixture
+
+    first = draft(["edit", "subject"])
+    first.keep_recipe()
+    assert read_mixture(first) == {"edit": 0.25, "subject": 0.05}
+    assert read_mixture(draft(["video"], recipe=None)) == {"edit": 0.25, "subject": 0.05, "video": 0.05}
+    assert read_mixture(draft([], "model.pretrained=null", recipe=None)) == {"edit": 0.25, "subject": 0.15}
 
 
 def test_the_fit_says_how_to_train_from_scratch(draft):
@@ -105,10 +123,10 @@ def test_a_gpu_or_text_alone_trains_from_scratch(draft):
 
 
 def test_the_mixture_is_printed_and_follows_later_sources_and_weights(draft):
-    first = draft(["edit", "video"], explains=True)
+    first = draft(["edit", "video"], "model.pretrained=null", explains=True)
     assert first.notes[0].startswith("mixture: 71% edit, 29% video.")
     assert "no GRPO" in first.notes[1]
-    assert not any("derived" in note for note in first.notes)
+    assert not any("derived: sources" in note for note in first.notes)
     first.keep_recipe()
     later = draft(["t2i"], "stages.pretrain_large.mixture.video=0", recipe=None, explains=True)
     assert later.notes[0].startswith("mixture: 60% t2i, 7% understanding, 33% edit.")
