@@ -43,6 +43,7 @@ from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluation
 from nextscale.jobs.evaluate.settings import Evaluation, Metrics
 from nextscale.jobs.extract.settings import FrameLevel, Tokens
+from nextscale.jobs.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.models.card_settings import Card
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.recipe.added_stages import adapt_packing_defaults, check_added_stages
@@ -213,7 +214,9 @@ class Recipe(Section):
             return self
         curation, rl = self.curation, self.reinforcement
         encoder = curation.subject.embedding(curation.t2i.embedding).encoder
-        trains_encoder = not (self.tokenizer.semantic.pretrained or self.tokenizer.pretrained)
+        shipped = find_shipped(self.tokenizer.pretrained or "")
+        brings_encoder = (shipped / "semantic").is_dir() if shipped else self.tokenizer.pretrained
+        trains_encoder = not (self.tokenizer.semantic.pretrained or brings_encoder)
         needs = {
             "training a tokenizer": not self.tokenizer.is_frozen,
             "diffusion": self.diffusion,

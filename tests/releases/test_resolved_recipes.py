@@ -60,7 +60,7 @@ for _name in (name for name in CASES_SINCE_0_5 if name.startswith("unified")):
     _grpo = "" if _name == "unified, only edits" else "reinforcement"
     CHANGED_SINCE_0_5[_name] = f"{CHANGED_SINCE_0_5.get(_name, '')} tokenizer.small_decoder {_grpo}"
 
-# At 128 pixels on CPUs, `unified` continues the base model. A single machine also does less of everything else.
+# At 128 pixels on CPUs, `unified` continues the base model. A single machine also asks the VLM less.
 FROM_BASE = "model levels.photo tokenizer.pretrained stages evaluation"
 for _name in ("unified", "unified, many", "unified, edits too", "unified, only edits", "unified, workers"):
     CHANGED_SINCE_0_5[_name] += f" {FROM_BASE} curation.t2i.captions.max_asked curation.video.max_asked"
