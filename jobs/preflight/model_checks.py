@@ -14,6 +14,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.settings import MetricsSettings
 from nextscale.jobs.fingerprints.named_models import ModelReference, named_models
 from nextscale.jobs.fingerprints.pins import apply_pins, find_pin, find_usable_pin, pin, replace_unserved_pins
+from nextscale.jobs.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.preflight.architecture_checks import fit_checks
 from nextscale.jobs.preflight.benchmarks import require_benchmarks, retired_models
 from nextscale.jobs.recipe import Recipe
@@ -87,12 +88,27 @@ def _listing_all_downloads(models: Iterable[ModelReference]) -> Iterator[None]:
     try:
         yield
     except UserError as error:
-        names = _list_unreachable(models) if isinstance(error.__cause__, UnreachableError) else []
+        names = (
+            _list_unreachable(_add_autoencoders(models))
+            if isinstance(error.__cause__, UnreachableError)
+            else []
+        )
         if len(names) < 2:
             raise
         what = f"{len(names)} models are not cached, and cannot be downloaded from Hugging Face"
         fix = f"With network access, run: {'; '.join(map(download_command, names))}"
         raise UserError(what, "the model cache", fix) from error.__cause__
+
+
+def _add_autoencoders(models: Iterable[ModelReference]) -> Iterator[ModelReference]:
+    """Yield the models, and the published autoencoder of any shipped image tokenizer among them."""
+    from nextscale.model.tokenizer.config import TokenizerConfig
+
+    for model in models:
+        yield model
+        shipped = model.setting == "tokenizer.pretrained" and find_shipped(f"{model.name}/joint")
+        if shipped and (name := TokenizerConfig.load(shipped).autoencoder_weights):
+            yield ModelReference(model.setting, name, "model")
 
 
 def _list_unreachable(models: Iterable[ModelReference]) -> list[str]:
