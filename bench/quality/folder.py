@@ -86,7 +86,8 @@ def _noted(line: str, seconds: int) -> dict[str, Any]:
     The result is empty for any other line.
     """
     if line.startswith(FIT):
-        name = "fit_of_flow" if "RAFT" in line else "fit_of_precision" if "bf16" in line else "fit"
+        names = {"RAFT": "fit_of_flow", "bf16": "fit_of_precision", "the model": "fit_of_base"}
+        name = next((name for words, name in names.items() if words in line), "fit")
         return {name: line.removeprefix(FIT)}
     if line.startswith(MIXTURE):
         return {"mixture": line.removeprefix(MIXTURE).partition(". ")[0]}
