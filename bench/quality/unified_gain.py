@@ -59,7 +59,7 @@ def score_results(results: Sequence[Result]) -> dict[str, float]:
         assert isinstance(generated, Image.Image)
         assert isinstance(target, Image.Image)
         embeddings_2D = judge.images([generated, target])
-        row = {"similarity": float(torch.cosine_similarity(*embeddings_2D, dim=0))}
+        row = {"similarity": float(torch.cosine_similarity(embeddings_2D[0], embeddings_2D[1], dim=0))}
         row["pixel_error"] = measure_pixel_error(generated, target)
         rows.append(
             row | ({"just_the_input": measure_pixel_error(generated, copy) < SAME_IMAGE} if copy else {})
