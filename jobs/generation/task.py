@@ -57,6 +57,10 @@ class Task:
             schedule = self._frame.schedule
         self.generator = replace(generator, schedule=schedule, show_scales=bool(options.get("show_scales")))
         changes = {name: value for name, value in options.items() if name in Sampling.model_fields}
+        if changes.keys() & {"guidance", "final_guidance"}:
+            changes.setdefault(
+                "edit_guidance", None
+            )  # The model's default would hide the requested guidance.
         self._settings = sampling.model_copy(update=changes)
         self.sampling, self.text_sampling = of_images(self._settings), generator.of_texts(self._settings)
         _require_skippable(self.sampling.skipped_scales, len(schedule.grids), mode, options)
@@ -116,7 +120,7 @@ class Task:
     def _set_negative_prompt(self, negative: str, read: Sequence[Image.Image]) -> None:
         """Use a negative prompt, after the input images `read`, as the unconditional input of guidance."""
         scales = len(self.generator.schedule.grids)
-        weights = (self.sampling.branch_weights(scale, scales, False) for scale in range(1, scales + 1))
+        weights = (self.sampling.branch_weights(scale, scales, bool(read)) for scale in range(1, scales + 1))
         if all(one.get("everything", 0) <= 1 for one in weights):
             raise UserError("has no effect without guidance", "negative_prompt", "Set guidance above 1")
         self._request = replace(self._request, negative=self.generator.read([[*read, negative]], "picture"))

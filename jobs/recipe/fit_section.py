@@ -74,7 +74,7 @@ class FitRule(Section):
     among the GPUs.
     """
     mixture: dict[Family, Annotated[float, Field(gt=0)]] = Field(default={})
-    """Weights that replace those of the same families in `fit.mixture`, while the rule applies."""
+    """The mixture weights by family, which override the weights in `fit.mixture` while the rule applies."""
 
 
 class FittedSource(Section):
