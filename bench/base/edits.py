@@ -1,7 +1,7 @@
 """Compute edits of a scene, each with an instruction in one of many wordings.
 
 Encoding an image costs more than training on it several times. So an edited image also serves as the input of
-the opposite edit, and of the other edits of its kind. No edit moves the image's content.
+the opposite edit, and of the other edits of its kind. Only pasted cutouts ever move.
 
 Shapes: H W pixels, 3 channels.
 """
@@ -56,6 +56,16 @@ _WORDINGS = {
     "Put the {name} on a {colour} background",
     "remove": "Remove the {name}|Erase the {name}|Take the {name} out of {it}",
 }
+_MOTIONS = (
+    "The {name} moves to the {side}.",
+    "A {name} is moving {side}, and the rest of the scene stays the same.",
+    "In the second frame, the {name} is further to the {side}.",
+    "The camera is still while a {name} goes {side}.",
+    "The image shows a {name} in front of a {scene}. It has moved {side}.",
+    "There is a {name} near the {scene}, on its way to the {side}.",
+    "Move the {name} to the {side}.",
+)
+"""Most of these texts resemble a VLM's text between two frames, after which the scene must stay as it is."""
 
 
 def _expose(image: Image.Image, stops: float) -> Image.Image:
@@ -137,6 +147,16 @@ def compute_removal(scene: Scene, cutout: Cutout, rng: random.Random) -> Edit:
     """Paste a cutout into a scene, and return the edit that removes the cutout again."""
     pasted = cutout.place(scene.image, rng.randint(40, 60), (rng.randint(28, 100), rng.randint(28, 100)))
     return Edit("remove", pasted.image, scene.image, _write_instruction("remove", rng, cutout.name))
+
+
+def compute_motions(scene: Scene, cutout: Cutout, rng: random.Random) -> Iterator[Edit]:
+    """Paste a cutout into a scene, and yield the edits that move it right, move it left and remove it."""
+    size, x, y = rng.randint(28, 44), rng.randint(24, 88), rng.randint(28, 100)
+    left, right = (cutout.place(scene.image, size, (x + moved, y)).image for moved in (0, 16))
+    for side, before, after in (("right", left, right), ("left", right, left)):
+        text = rng.choice(_MOTIONS).format(name=cutout.name, side=side, scene=scene.name)
+        yield Edit("move", before, after, correct_articles(text))
+    yield Edit("remove", left, scene.image, _write_instruction("remove", rng, cutout.name))
 
 
 def _write_instruction(kind: str, rng: random.Random, name: str = "", colour: str = "") -> str:

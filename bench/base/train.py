@@ -32,7 +32,7 @@ _CREDITS = [
 ]
 _LIMITS = [
     "It generates and describes five kinds of flower, ten kinds of fruit and vegetable, and six garments.",
-    "Its edits were computed, and none of them moves anything. Its subject pairs and clips were composited, "
+    "Its edits were computed, and move only pasted objects. Its subject pairs and clips were composited, "
     "so it has never seen a subject in a second pose, or real motion.",
     "The colours and settings in its captions are model-labelled, by SigLIP.",
 ]

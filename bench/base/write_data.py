@@ -18,7 +18,13 @@ from pathlib import Path
 import numpy as np
 from PIL import Image, ImageOps
 
-from bench.base.edits import KINDS_FOR_ANY_IMAGE, KINDS_WITH_MASK, compute_edits, compute_removal
+from bench.base.edits import (
+    KINDS_FOR_ANY_IMAGE,
+    KINDS_WITH_MASK,
+    compute_edits,
+    compute_motions,
+    compute_removal,
+)
 from bench.base.photos import SIDE, Photo, correct_articles, read_photos
 from bench.base.scenes import (
     BACKDROPS,
@@ -98,6 +104,8 @@ def write_edits(material: Material, folder: Path, count: int, rng: random.Random
         edits = [edit for kind in kinds for edit in compute_edits(scene, kind, rng)]
         if rng.random() < 0.15:
             edits.append(compute_removal(scene, rng.choice(material.cutouts), rng))
+        elif rng.random() < 0.3:
+            edits += compute_motions(scene, rng.choice(material.cutouts), rng)
         for index, edit in enumerate(edits):
             name = f"{number:04}-{index:02}-{edit.kind}.png"
             _save(edit.before, folder / "control" / name)
