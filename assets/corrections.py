@@ -8,13 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import cast
 
 from nextscale.assets.checks import CONSERVATION, DOCUMENTS, UNIQUE_IDS, UNIQUE_SOURCES
 from nextscale.assets.checks.kept_records import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.families import SOURCE_SPECS
+from nextscale.jobs.curate.corrections.follow import MEASURED_BY
+from nextscale.jobs.curate.corrections.log import is_current_edition
 from nextscale.jobs.curate.corrections.settings import CORRECTED_IMAGES, CorrectSettings
 from nextscale.jobs.curate.scores.settings import score_key
+from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import without_fetch
 
@@ -65,6 +69,12 @@ def _build_asset(
     block_lists = list_block_lists(recipe, family) if source else []
     measures = [SOURCE_SPECS[family].measuring_stage] if source else []
     measures += [key for name in block_lists if (key := score_key(family, name)) in known]
+    topics = None
+    if is_current_edition(recipe._corrections.get(family)):
+        measures += [MEASURED_BY[documents.key]] if documents.key in MEASURED_BY else []
+        if family == "t2i":
+            topics = cast(TopicSettings, known["t2i/topics"].settings(recipe, None))
+            measures += [key for key in ("t2i/embedded", *known["t2i/topics"].inputs[1:]) if key in known]
     settings = CorrectSettings(
         corrections=recipe._corrections.get(family),
         documents=documents.key,
@@ -72,11 +82,12 @@ def _build_asset(
         source=without_fetch(source) if source else None,
         captions=recipe.curation.t2i.captions if family == "t2i" else None,
         block_lists=tuple(block_lists),
+        topics=topics,
     )
     asset = stage(
         f"{family}/corrected" + f"_{documents.tokens}" * (documents.tokens != family),
         "curate.corrections.run",
-        (documents.key, *filter(None, [parent]), *measures),
+        (documents.key, *filter(None, [parent]), *dict.fromkeys(measures)),
         settings,
         "The curated documents after your corrections.",
         tokens=documents.tokens,

@@ -65,6 +65,11 @@ def _side_needed(level: Level) -> int:
     return math.ceil(float(_sizes_of(level).min(axis=1).max()) / MAX_ENLARGEMENT)
 
 
+def is_too_small(width: int, height: int, level: Level) -> bool:
+    """Return whether token extraction will reject an image of this size for a level."""
+    return bool(_count_too_small(np.array([[width, height]], np.float64), level))
+
+
 def _count_too_small(images: Sizes, level: Level) -> int:
     """Count the images that token extraction will reject as too small for a level.
 

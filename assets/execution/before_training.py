@@ -15,6 +15,7 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Output, read_table
+from nextscale.jobs.curate.corrections.settings import CORRECTED_IMAGES
 from nextscale.jobs.evaluate.settings import CAPTIONS
 from nextscale.jobs.fingerprints.pins import apply_pins
 from nextscale.jobs.tokenizer.settings import Level
@@ -28,12 +29,13 @@ _HEAVY_CROP_FRACTION = 0.25
 
 
 def sample_captioned_folders(locator: Locator, drops: Drops) -> list[str]:
-    """Return the folders of the finished `t2i/captioned` outputs for a few evenly spaced drops.
+    """Return the folders of the captioned images, after any corrections, for a few evenly spaced drops.
 
     These are the same drops that an evaluation with `prompts: captions` reads.
     """
     spread = drops["t2i"][:: math.ceil(len(drops["t2i"]) / CAPTIONS) or 1]
-    places = (locator.find("t2i/captioned", drop) for drop in spread)
+    key = CORRECTED_IMAGES if "t2i" in locator.project.recipe._corrections else "t2i/captioned"
+    places = (locator.find(key, drop) for drop in spread)
     return [place.folder for place in places if place and place.manifest]
 
 

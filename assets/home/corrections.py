@@ -15,7 +15,7 @@ from nextscale.infra.alive import in_turn
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILIES, Family
 from nextscale.infra.settings import prepare_dagster_home
-from nextscale.jobs.curate.corrections.log import FILE, Action, Kind, Log, Target, read_log
+from nextscale.jobs.curate.corrections.log import EDITION, FILE, Action, Contents, Kind, Log, Target, read_log
 from nextscale.jobs.recipe import Recipe
 
 MAX_RECORDS = 100_000
@@ -33,8 +33,13 @@ def read_corrections(home: str) -> Log:
     return read_log(storage.join(home, FILE))
 
 
-def add_actions(home: str, family: Family, actions: Sequence[tuple[Kind, Mapping[str, Target]]]) -> None:
-    """Add pending actions, each with its records by sample id.
+def add_actions(
+    home: str,
+    family: Family,
+    actions: Sequence[tuple[Kind, Mapping[str, Target]]],
+    contents: Sequence[Contents] = (),
+) -> None:
+    """Add pending actions, each with its records by sample id. `contents` has each action's content keys.
 
     Raises:
         UserError: an action has too many records, or the file is damaged.
@@ -45,13 +50,21 @@ def add_actions(home: str, family: Family, actions: Sequence[tuple[Kind, Mapping
         )
 
     def add(log: Log) -> Log:
+        keys = iter(contents)
         new = [
-            Action(number=number, family=family, kind=kind, records=dict(records))
+            Action(
+                number=number,
+                family=family,
+                kind=kind,
+                records=dict(records),
+                contents=next(keys, {}),
+                edition=EDITION,
+            )
             for number, (kind, records) in enumerate(actions, log.last_number + 1)
         ]
         return Log(last_number=log.last_number + len(new), actions=(*log.actions, *new))
 
-    _change(home, add)
+    change_log(home, add)
 
 
 def undo_action(home: str, number: int, *, is_redo: bool = False) -> None:
@@ -77,7 +90,7 @@ def undo_action(home: str, number: int, *, is_redo: bool = False) -> None:
         )
         return Log(last_number=log.last_number, actions=tuple(actions))
 
-    _change(home, undo)
+    change_log(home, undo)
 
 
 def mark_applied(home: str) -> None:
@@ -87,7 +100,7 @@ def mark_applied(home: str) -> None:
         left = (one.model_copy(update={"state": "applied"}) for one in log.actions if one.state != "undone")
         return Log(last_number=log.last_number, actions=tuple(left))
 
-    _change(home, apply)
+    change_log(home, apply)
 
 
 def hash_applied_corrections(home: str) -> dict[str, str]:
@@ -125,7 +138,8 @@ def _find_later_rewrite(log: Log, action: Action) -> Action | None:
     return None
 
 
-def _change(home: str, change: Callable[[Log], Log]) -> None:
+def change_log(home: str, change: Callable[[Log], Log]) -> None:
+    """Replace a home's corrections with the result of `change`, under the lock."""
     with _writing, in_turn(Path(prepare_dagster_home(home), "correcting")):
         log = change(read_corrections(home))
         storage.publish_bytes(storage.join(home, FILE), log.model_dump_json(indent=1).encode())

@@ -7,6 +7,7 @@ signatures too.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
 
@@ -18,6 +19,7 @@ from nextscale.infra import storage
 from nextscale.infra.document import parse_id
 from nextscale.infra.families import SOURCE_SPECS, families_with_records
 from nextscale.infra.manifest import read_table, table_bytes
+from nextscale.jobs.curate.content_keys import is_among, list_stored_outputs, read_keys, read_probes
 from nextscale.jobs.curate.forgotten import SCHEMA, read_signatures
 
 SIGNATURES = "forgotten-images.parquet"
@@ -35,10 +37,12 @@ def update_signatures(home: str) -> str | None:
     uri, ids = storage.join(home, SIGNATURES), set(map(parse_id, read_forgotten(home)))
     stored = read_signatures(uri)
     rows = {row["sample_id"]: row for row in stored.to_pylist()}
-    has_clips = "clip" in stored.column_names
-    if ids != rows.keys() or not has_clips:
+    has_clips, has_keys = (name in stored.column_names for name in ("clip", "content_keys"))
+    if ids != rows.keys() or not has_keys:
+        keyed = _find_content_keys(home, ids - rows.keys() if has_keys else ids)
         clips = _find_clips(home, ids - rows.keys() if has_clips else ids)
         rows |= {row["sample_id"]: row for row in signatures_of(home, ids - rows.keys()).to_pylist()} | clips
+        rows |= {id_: rows.get(id_, {}) | row for id_, row in keyed.items()}
         table = pa.Table.from_pylist([rows.get(one, {"sample_id": one}) for one in sorted(ids)], SCHEMA)
         storage.publish_bytes(uri, table_bytes(table))
     return uri if ids else None
@@ -65,6 +69,29 @@ def _find_clips(home: str, ids: set[int]) -> dict[int, dict[str, Any]]:
                 if row["sha256"] or row["sample_id"] not in found:
                     clip = {"clip": row["source"], "video_sha256": row["sha256"]}
                     found[row["sample_id"]] = clip | {"sample_id": row["sample_id"]}
+    return found
+
+
+def _find_content_keys(home: str, ids: set[int]) -> dict[int, dict[str, Any]]:
+    """Return the content keys and the siblings of each given edit, dialogue or clip, by sample id."""
+    found = dict[int, dict[str, Any]]()
+    for family in families_with_records("edit", "dialogue", "video") if ids else ():
+        folders = list_stored_outputs(storage.join(home, "curated", SOURCE_SPECS[family].measuring_stage))
+        own = (rows.filter(is_among(rows["sample_id"], ids)) for rows in map(read_probes, folders))
+        probes = {probe for rows in own for probe in rows["probe"].to_pylist()}
+        keys, groups, drops = defaultdict[int, set[str]](set), defaultdict[str, set[int]](set), set[str]()
+        for folder in folders if probes else ():
+            rows, drop = read_probes(folder), folder.rpartition("/")[0]
+            for record in read_keys(folder, rows.filter(is_among(rows["probe"], probes))):
+                if record.sample_id in ids:
+                    keys[record.sample_id].update(record.keys)
+                # An older output of the drop may list the record itself, with an earlier text.
+                for key in () if drop in drops else record.keys:
+                    groups[key].add(record.sample_id)
+            drops.add(drop)
+        for id_, some in keys.items():
+            siblings = set[int]().union(*(groups[key] for key in some)) - ids
+            found[id_] = {"sample_id": id_, "content_keys": sorted(some), "siblings": sorted(siblings)}
     return found
 
 

@@ -3,6 +3,7 @@
 A home keeps a table with a row for each forgotten sample id. For an image, the row also has the file's
 checksum and the visual signature that deduplication compares (see `pictures.looks`). For a video clip, the
 row has the clip's name and its video's checksum, because a clip's id changes whenever its start or end moves.
+For an edit, a dialogue or a clip, the row has its content keys, which survive an edit of its texts.
 
 Shapes: N forgotten images.
 """
@@ -21,6 +22,7 @@ import pyarrow as pa
 from nextscale.infra import storage
 from nextscale.infra.formats import require_format
 from nextscale.infra.manifest import read_table
+from nextscale.jobs.curate.content_keys import compute_keys
 from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks
 from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord
 from nextscale.jobs.sources.places import CLIP_TIMES
@@ -37,6 +39,8 @@ SCHEMA = pa.schema(
         ("luminance", pa.binary()),
         ("clip", pa.string()),
         ("video_sha256", pa.string()),  # null if the clip had been purged before this row was written
+        ("content_keys", pa.list_(pa.string())),
+        ("siblings", pa.list_(pa.uint64())),  # the records that had the same images, and may stay
     ],
     {_FORMAT_KEY: str(_FORMAT)},
 )
@@ -68,10 +72,13 @@ class ForgottenImages:
         self._ids = set(signatures["sample_id"].to_pylist())
         self._checksums = set(signatures["sha256"].drop_null().to_pylist())
         self._looks = Looks.of(signatures.filter(signatures["luminance"].is_valid()))
+        self._siblings = dict[str, set[int]]()
         self._spans = defaultdict[str, list[tuple[float, float]]](list)
         for row in signatures.select(
-            [name for name in SCHEMA.names[-2:] if name in signatures.column_names]
+            [name for name in SCHEMA.names[-4:] if name in signatures.column_names]
         ).to_pylist():
+            for key in row.get("content_keys") or ():
+                self._siblings.setdefault(key, set()).update(row["siblings"])
             if clip := _CLIP.fullmatch(row.get("clip") or ""):
                 self._spans[row["video_sha256"] or clip["video"]].append(
                     (float(clip["start"]), float(clip["end"]))
@@ -86,6 +93,9 @@ class ForgottenImages:
         if isinstance(checksum := row.get("sha256"), str):  # The row of an edit has a list here.
             checksums.append(checksum)
         if row["sample_id"] in self._ids or self._checksums.intersection(checksums):
+            return True
+        keys = self._siblings.keys() & compute_keys(row) if self._siblings else ()
+        if any(row["sample_id"] not in self._siblings[key] for key in keys):
             return True
         if self._spans and self._overlaps_clip(row):
             return True

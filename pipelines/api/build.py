@@ -45,6 +45,7 @@ from nextscale.pipelines.api.launch_label import LaunchLabel
 from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.suggested_commands import command
 from nextscale.pipelines.api.views import make_view
+from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.variants import Run, runs_of
 
@@ -83,7 +84,7 @@ class RunResult:
     Each has `asset`, `partition`, `counts`, `seconds`, `reused` and `folder`.
     """
     warnings: list[str]
-    """The messages of the non-blocking checks that failed."""
+    """The messages of the non-blocking checks that failed, and about corrections that have no effect."""
     broken: list[str]
     """One message for each output that received a different number of records than its inputs kept."""
     made_by_others: int = 0
@@ -281,7 +282,8 @@ def _build(
         touched = {(result.asset, result.partition) for result in results}
         places = all_places(replace(workspace.project(), listings=project.listings), drops)
         broken = broken_links(p for p in places if (p.asset.key, p.partition) in touched)
-        return RunResult(workspace.home, workspace.recipe, results, warnings.summary(), broken)
+        lines = [*warnings.summary(), *read_correction_warnings(workspace)]
+        return RunResult(workspace.home, workspace.recipe, results, lines, broken)
 
 
 def _print_notes(workspace: Workspace, warns: bool) -> None:

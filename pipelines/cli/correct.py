@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import sys
 from typing import Annotated
 
 import typer
@@ -42,6 +43,7 @@ def correct(
     from nextscale.assets.home.corrections import read_corrections, undo_action
     from nextscale.pipelines.workspace import corrections
     from nextscale.pipelines.workspace.correction_tables import import_corrections, read_correction_table
+    from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
     from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
@@ -57,6 +59,8 @@ def correct(
         print(f"{action.number:>4}  {action.state:<7}  {action.description}")
     if not actions:
         print("this home has no corrections")
+    for line in read_correction_warnings(workspace):
+        print(f"warning: {line}", file=sys.stderr)
     if affected:
         command = "run" if apply else "correct --apply"
         print(f"to be built again: {', '.join(affected)}")

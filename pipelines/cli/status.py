@@ -48,6 +48,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from nextscale.jobs.sources.discover import inventories
     from nextscale.pipelines.api.announcements import describe_training_caveats, explain_stale_outputs
     from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
+    from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
     from nextscale.pipelines.workspace.home import resume
     from nextscale.pipelines.workspace.running import mark_running
     from nextscale.pipelines.workspace.source_changes import read_current_statuses
@@ -64,12 +65,13 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         for summary in summaries
     ]
     metrics = read_metrics(workspace.recipe, (output for output, _ in rows))
-    runs = _runs(workspace)
+    runs, warnings = _runs(workspace), read_correction_warnings(workspace)
     if as_json:
         assets = [_as_json(output) | published for output, published in rows]
         files = [{"family": family, "inventory": uri} | one.model_dump() for family, uri, one in sources]
         about = {"home": workspace.home, "recipe": workspace.recipe.name, "changes": changes}
-        contents = {"assets": assets, "sources": files, "metrics": metrics, "runs": runs}
+        contents: dict[str, Any] = {"assets": assets, "sources": files, "metrics": metrics, "runs": runs}
+        contents |= {"correction_warnings": warnings} if warnings else {}
         print(json.dumps(about | contents | {"running": [_job_as_json(job) for job in jobs]}))
         return
     first = f", run 1 of {len(runs)} ({_title(runs[0])})" if runs else ""
@@ -79,6 +81,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         print(*summary.lines(f"raw/{family} {summary.part}".strip()), sep="\n")
     for line in (*changes, *explain_stale_outputs(outputs), *describe_training_caveats(project, outputs)):
         print(line)
+    for line in warnings:
+        print(f"warning: {line}")
     print_metrics(metrics)
     _print_runs(runs, workspace.home)
     if pictures := [uri for _, published in rows for uri in published["pictures"]]:

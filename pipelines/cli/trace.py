@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from typing import Annotated
 
 import typer
@@ -46,12 +47,15 @@ def trace(
     from nextscale.assets.lineage.forget import checkpoints_before
     from nextscale.pipelines.api.console import make_console
     from nextscale.pipelines.cli.lineage import to_json, to_trees
+    from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
     from nextscale.pipelines.workspace.home import resume
     from nextscale.pipelines.workspace.labels import read_labels
     from nextscale.pipelines.workspace.lineage import trace_lineage
 
     workspace = resume(home)
     project = workspace.project()
+    for line in read_correction_warnings(workspace):
+        print(f"warning: {line}", file=sys.stderr)
     found = trace_lineage(workspace, what)
     forgotten = checkpoints_before(project)
     if as_json:

@@ -22,6 +22,7 @@ from nextscale.jobs.data_cards.markdown import render_dataset_readme
 from nextscale.jobs.sources.listings.changes import changes_of
 from nextscale.pipelines.datasets.records import ASSETS, NOUNS, Records
 from nextscale.pipelines.datasets.writers import DATA, IMAGES, METADATA, WRITERS
+from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
 from nextscale.pipelines.workspace.fit_finetune import has_placeholder
 from nextscale.pipelines.workspace.home import Workspace
 
@@ -62,6 +63,8 @@ def export(
         warn(f"the export lacks the corrections that are not applied yet ({pending:,}). {fix}")
     # Synthetic edits and written dialogues show the images of the text-to-image source.
     read = families_read(known := job_assets(recipe), [one for one in known if one.key in assets])
+    for line in read_correction_warnings(workspace, {family, *read}):
+        warn(line)
     removed: dict[str, Collection[str]] = {
         one: _removed_files(workspace, one, assets[0], warn) for one in read
     }

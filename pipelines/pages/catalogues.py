@@ -230,13 +230,6 @@ class Catalogues:
             made, CATALOGUE, _ON_WALLS, f"file_row_number IN ({', '.join('?' * len(rows))})", rows
         )
 
-    def find_missing(self, outputs: Sequence[Made], ids: Sequence[int]) -> list[int]:
-        """Return the sample ids that are in no catalogue of the outputs."""
-        listed = "SELECT sample_id FROM read_parquet(?, union_by_name = true)"
-        query = f"SELECT id FROM ({_IDS} AS id) ANTI JOIN ({listed}) ON id = sample_id"
-        paths = [self.local(*file) for file in self._files(outputs)]
-        return [row["id"] for row in self._ask(query, [_as_list(ids), paths])]
-
     def find_texts(self, outputs: Sequence[Made], ids: Sequence[int]) -> dict[int, list[str]]:
         """Return the texts of the documents with some sample ids. Of several outputs, the last one counts."""
         query = (

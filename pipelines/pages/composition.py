@@ -1,7 +1,7 @@
 """Serve the Composition page: the distribution of topics, editing tasks and subjects over all drops.
 
 It corresponds to Figures 14 and 15 of the paper. Only manifests are read, so the page costs no more for a
-billion records than for a few.
+billion records than for a few. Only a corrected family is counted from its catalogues, once per output.
 """
 
 from __future__ import annotations
@@ -9,13 +9,18 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 
 from fastapi import APIRouter, HTTPException, Response
 
+from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.manifest import read_table
+from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.edit.settings import TASKS
 from nextscale.pipelines.pages.chart_lock import CHART_LOCK
-from nextscale.pipelines.pages.home import Snapshot
+from nextscale.pipelines.pages.home import Made, Snapshot, Stage
 from nextscale.pipelines.pages.site import Here, link
 
 routes = APIRouter()
@@ -60,14 +65,33 @@ _PARTS = {
 }
 
 
+def _choose_stage(home: Snapshot, key: str) -> Stage:
+    """Return the stage that a chart counts: the family's correcting stage if it is built, or else `key`."""
+    corrected = home.stages.get(f"{key.partition('/')[0]}/corrected")
+    return corrected if corrected and corrected.outputs else home.stages[key]
+
+
+@lru_cache(maxsize=4096)
+def _count_corrected(made: Made) -> _Counts:
+    """Count the documents of a correcting stage's output by category and subcategory."""
+    columns = ["status", "topic", "subtopic", "task", "subject_type"]
+    rows = kept_rows(read_table(storage.join(made.folder, CATALOGUE), columns))
+    counts = rows.group_by(rows.column_names).aggregate([([], "count_all")]).to_pylist()
+    if made.asset.tokens == "edit":
+        return [(TASKS.get(row["task"], "other"), row["task"], row["count_all"]) for row in counts]
+    name = "topic" if made.asset.tokens == "t2i" else "subject_type"
+    return [(row[name] or "other", row.get("subtopic") or "", row["count_all"]) for row in counts]
+
+
 def _groups(home: Snapshot, key: str) -> dict[str, Counter[str]]:
     """Sum a stage's record counts over all drops, by category (such as topic) and subcategory.
 
     The largest category comes first.
     """
     groups: dict[str, Counter[str]] = defaultdict(Counter)
-    for made in home.stages[key].outputs.values() if key in home.stages else ():
-        for group, member, count in _PARTS[key].counts(made.manifest.metadata):
+    for made in _choose_stage(home, key).outputs.values() if key in home.stages else ():
+        counts = _count_corrected(made) if made.asset.corrects else _PARTS[key].counts(made.manifest.metadata)
+        for group, member, count in counts:
             if count:
                 groups[group][member] += count
     return dict(sorted(groups.items(), key=lambda item: (-item[1].total(), item[0])))
@@ -80,7 +104,7 @@ def composition(site: Here) -> Response:
     sections = [
         {
             "part": part,
-            "stage": home.stages[key],
+            "stage": _choose_stage(home, key),
             "groups": groups,
             "total": sum(members.total() for members in groups.values()),
             "chart": link(f"/composition/{key}", v=home.version),

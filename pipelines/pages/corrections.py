@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from typing import Annotated, Literal, cast
 
 from fastapi import APIRouter, Form, Request, Response
 from fastapi.responses import RedirectResponse
 
-from nextscale.assets.home.corrections import MAX_RECORDS, add_actions, read_corrections, undo_action
-from nextscale.infra.document import format_id, parse_id
+from nextscale.assets.home.corrections import MAX_RECORDS, read_corrections, undo_action
+from nextscale.infra.document import parse_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import Family
-from nextscale.jobs.curate.corrections.log import Correction, Kind, Log, Target
+from nextscale.jobs.curate.corrections.log import Correction, Kind, Target
 from nextscale.pipelines.pages.catalogues import Record, Search, hash_text
 from nextscale.pipelines.pages.data_filters import read_filters
 from nextscale.pipelines.pages.home import Snapshot, Stage
 from nextscale.pipelines.pages.launch_request import LaunchRequest
+from nextscale.pipelines.pages.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.workspace.corrections import (
     apply_corrections,
@@ -28,6 +28,7 @@ from nextscale.pipelines.workspace.corrections import (
     may_be_copy,
 )
 from nextscale.pipelines.workspace.home import Workspace, resume
+from nextscale.pipelines.workspace.matched_corrections import MatchedCorrections
 
 _ACTIONS_SHOWN, _NAMES_SHOWN = 200, 3
 
@@ -36,15 +37,8 @@ Ids = Annotated[list[Annotated[str, Form(pattern="^([0-9a-f]{16}){1,2}$")]], For
 routes = APIRouter(prefix="/corrections")
 
 
-def read_log_or_empty(site: Site) -> Log:
-    """Return the home's corrections for display, or none if their file is damaged, which a notice reports."""
-    with suppress(UserError):
-        return read_corrections(site.home.uri)
-    return Log()
-
-
 def read_current_texts(
-    site: Site, home: Snapshot, family: str, records: Sequence[Record], log: Log
+    site: Site, home: Snapshot, family: str, records: Sequence[Record], log: MatchedCorrections
 ) -> dict[int, list[str]]:
     """Return the texts of each record's document as they will be after all corrections, by sample id.
 
@@ -92,7 +86,6 @@ def corrections(site: Here) -> Response:
         names_shown=_NAMES_SHOWN,
         forgotten=home.forgotten,
         affected=affected,
-        unmatched=_list_unmatched(site, home, log),
         trainings=[key for key in affected if key.startswith("training/")],
     )
 
@@ -119,7 +112,10 @@ def add(
     response leads back to the gallery, or to the page of the `record` that the URL names.
     """
     home = site.home.look()
-    stage, log = home.stage(key), read_corrections(site.home.uri)
+    stage, log = (
+        home.stage(key),
+        MatchedCorrections(home.project, home.places, read_corrections(site.home.uri)),
+    )
     chosen = _select_records(site, home, stage, request.query_params, None if everything else sample)
     family, records = cast(Family, stage.family), _select_allowed(home, chosen, change)
     actions: list[tuple[Kind, dict[str, Target]]] = []
@@ -138,7 +134,7 @@ def add(
         if typed:
             actions.append(("text", {records[0].sample_id: make_target(records[0].row["source"], typed)}))
     if actions:
-        add_actions(site.home.uri, family, actions)
+        log.add(family, actions)
     query = {**request.query_params, "skipped": str(len(chosen) - len(records) or "")}
     return RedirectResponse(_link_back(key, query, record), 303)
 
@@ -223,25 +219,6 @@ def _replace_in_texts(
         if changed := {at: new for at, old in texts if (new := old.replace(find, replacement)) != old}:
             targets[one.sample_id] = make_target(one.row["source"], changed)
     return targets
-
-
-def _list_unmatched(site: Site, home: Snapshot, log: Log) -> list[str]:
-    """Return the stored names of the corrected records that no curated dataset lists any more."""
-    names: list[tuple[str, str]] = []
-    for family, corrections in log.wanted.items():
-        stages = [one for one in home.stages.values() if one.family == family and one.asset.tokens]
-        datasets = [one for one in stages if not one.asset.corrects]
-        if not datasets or not all(one.has_records and one.is_usable for one in datasets):
-            continue
-        # The dataset of subjects lists pairs, but single images can be corrected too.
-        measured = [home.stage("subject/scored")] if family == "subject" else []
-        outputs = [made for one in (*datasets, *measured) for made in one.outputs.values()]
-        missing = set(map(format_id, site.catalogues.find_missing(outputs, list(corrections))))
-        own = (action.records for action in log.actions if missing and action.family == family)
-        names += {
-            id_: one.name or id_ for records in own for id_, one in records.items() if id_ in missing
-        }.items()
-    return [name for id_, name in names if id_ not in home.forgotten]
 
 
 def _link_back(key: str, query: Mapping[str, str], record: str) -> str:

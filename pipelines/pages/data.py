@@ -15,7 +15,7 @@ from nextscale.infra.document import format_id
 from nextscale.infra.families import SOURCE_SPECS, families_with_records
 from nextscale.pipelines.pages.catalogues import TEXTS, Record, Search, hash_text
 from nextscale.pipelines.pages.content_search import IMAGES_PER_CORE_SECOND, find_text_encoder
-from nextscale.pipelines.pages.corrections import read_current_texts, read_log_or_empty
+from nextscale.pipelines.pages.corrections import read_current_texts
 from nextscale.pipelines.pages.data_filters import read_filters
 from nextscale.pipelines.pages.dataset_export import FORMATS
 from nextscale.pipelines.pages.document_texts import has_further_texts
@@ -24,6 +24,7 @@ from nextscale.pipelines.pages.home_models import open_for_request
 from nextscale.pipelines.pages.launch_request import LaunchRequest
 from nextscale.pipelines.pages.lineage_graph import build_record_graph
 from nextscale.pipelines.pages.pictures import Card, address, cards, segments
+from nextscale.pipelines.pages.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.thresholds import limits_of
 from nextscale.pipelines.workspace.corrections import explain_refusal

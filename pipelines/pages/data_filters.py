@@ -7,13 +7,13 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from nextscale.assets.home.corrections import read_corrections
 from nextscale.assets.lineage.reads import find_reading
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.pages.catalogues import FACETS, Search
 from nextscale.pipelines.pages.content_search import rank_by_image, rank_by_text
 from nextscale.pipelines.pages.home import Made, Snapshot, Stage
 from nextscale.pipelines.pages.home_models import find_home_model, open_for_request
+from nextscale.pipelines.pages.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Site
 from nextscale.pipelines.workspace.corrections import ONE_TEXT
 from nextscale.pipelines.workspace.stored_model import StoredModel
@@ -73,11 +73,9 @@ def read_filters(site: Site, home: Snapshot, stage: Stage, given: Mapping[str, s
 
 def _add_corrected_texts(site: Site, search: Search, family: str) -> Search:
     """Let a search for words see the corrected texts, which the gallery shows before they are applied."""
-    with suppress(UserError):  # A notice reports a damaged file.
-        corrections = read_corrections(site.home.uri).wanted.get(family, {})
-        texts = tuple((id_, " ".join(one.texts.values())) for id_, one in corrections.items() if one.texts)
-        return replace(search, corrected=texts, are_replaced=family in ONE_TEXT)
-    return search
+    corrections = read_log_or_empty(site).wanted.get(family, {})
+    texts = tuple((id_, " ".join(one.texts.values())) for id_, one in corrections.items() if one.texts)
+    return replace(search, corrected=texts, are_replaced=family in ONE_TEXT)
 
 
 def _parse_limit(field: str, text: str) -> float | None:

@@ -10,7 +10,7 @@ from fastapi.responses import RedirectResponse
 
 from nextscale.infra import storage
 from nextscale.infra.settings import dagster_home
-from nextscale.pipelines.pages.corrections import read_log_or_empty
+from nextscale.pipelines.pages.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, link
 
 FORMATS = {

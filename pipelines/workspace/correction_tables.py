@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import math
 import re
+import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, cast
 
-from nextscale.assets.home.corrections import add_actions
 from nextscale.assets.lineage.home import files
 from nextscale.assets.lineage.match import Among, Condition, matching
 from nextscale.infra import storage
@@ -16,11 +16,14 @@ from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILIES, SOURCE_SPECS, Family
+from nextscale.infra.terminal_text import printable
 from nextscale.jobs.curate.corrections.log import Kind, Target
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import Listed, Mix
+from nextscale.pipelines.workspace.correction_warnings import list_unmatched
 from nextscale.pipelines.workspace.corrections import ONE_TEXT, Row, explain_refusal, make_target, may_be_copy
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.matched_corrections import MatchedCorrections
 
 _ID = re.compile("[0-9a-f]{16}")
 _EXPORTED_NAME = re.compile(r"(?:.*/)?([0-9a-f]{16})\.\w+")
@@ -53,32 +56,62 @@ def read_correction_table(path: str) -> list[Row]:
 def import_corrections(workspace: Workspace, family: str, rows: Iterable[Row]) -> int:
     """Add a table's corrections as pending actions, and return the number of corrected records.
 
+    A warning on standard error names the columns that are not used.
+
     Raises:
         UserError: a row is invalid, or names a record that is unknown or cannot be kept. Nothing is added.
     """
     if family not in FAMILIES:
         raise UserError(f"there is no family {family!r}", "--family", f"Use {', '.join(FAMILIES)}")
+    rows = list(rows)
     entries = [_parse_row(number, row) for number, row in enumerate(rows, 1)]
     if not entries:
         raise UserError("the table has no rows", fix=f"Add rows with the columns {', '.join(_COLUMNS)}")
     if family in ONE_TEXT and (beyond := [record for record, _, texts in entries if any(texts)]):
         raise UserError(f"a {family} document has only one text", beyond[0], "Leave its `segment` empty")
     found = _find_records(workspace, family, [one[0] for one in entries])
-    if unknown := [record for record, _, _ in entries if record not in found]:
+    matched = MatchedCorrections.of(workspace)
+    resets = {record for record, action, _ in entries if action == "reset"}
+    lost = _find_lost(matched, family, resets, found)
+    known = {*found, *lost, *(one.name for one in lost.values())}
+    if unknown := [one for one, action, _ in entries if one not in (known if action == "reset" else found)]:
         others = f", nor {len(unknown) - 1:,} more of the table" * (len(unknown) > 1)
         fix = "Use its name or its id, as `nextscale trace` prints them, or give another --family"
         raise UserError(f"the curated {family} data has no such record{others}", unknown[0][:200], fix)
     actions = _group_by_kind(workspace.project().recipe, entries, found)
+    actions["reset"] |= lost
     ordered = [(kind, actions[kind]) for kind in (*_ACTIONS, "text") if actions[kind]]
-    add_actions(workspace.home, family, ordered)
+    matched.add(family, ordered)
+    if unused := list(dict.fromkeys(name for row in rows for name in _list_unused_columns(row))):
+        names = printable(", ".join(repr(name[:80]) for name in unused))
+        print(
+            f"warning: columns that are not used: {names}. Corrections use {', '.join(_COLUMNS)}",
+            file=sys.stderr,
+        )
     return len({id_ for records in actions.values() for id_ in records})
+
+
+def _find_lost(
+    matched: MatchedCorrections, family: str, records: set[str], found: _Found
+) -> dict[str, Target]:
+    """Return the corrected records with some names or ids that the data no longer has, by sample id."""
+    names = records | {row["source"] for one in records for _, row in found.get(one, {}).values()}
+    unmatched = list_unmatched(matched, family).items() if names else ()
+    return {format_id(id_): Target(name=name) for id_, name in unmatched if names & {name, format_id(id_)}}
+
+
+def _list_unused_columns(row: Row) -> list[str]:
+    """Return the names of a row's columns that `_parse_row` does not read."""
+    spellings = {str(name).strip().lower(): name for name in row}
+    used = {spellings.get(name) for name in (*_COLUMNS, "text" if "text" in spellings else "caption")}
+    return [str(name) for name in row if name not in used]
 
 
 def _group_by_kind(recipe: Recipe, entries: Iterable[_Entry], found: _Found) -> dict[Kind, dict[str, Target]]:
     """Return the records of each kind of action. Raise a `UserError` if a record cannot be kept."""
     actions = defaultdict[Kind, dict[str, Target]](dict)
     for record, action, texts in entries:
-        for id_, (key, row) in found[record].items():
+        for id_, (key, row) in found.get(record, {}).items():
             if action == "keep" and (why := explain_refusal(recipe, key, row)):
                 raise UserError(f"cannot be kept, because {why}", record, "Remove its row")
             if action and not (action == "reject" and may_be_copy(key, row)):

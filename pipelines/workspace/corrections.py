@@ -13,7 +13,7 @@ from nextscale.assets.home.corrections import mark_applied, read_corrections, wi
 from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.jobs.curate.corrections.log import MAX_TEXT, Target, hash_corrections
+from nextscale.jobs.curate.corrections.log import MAX_TEXT, Target
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.home import Workspace
 
@@ -70,7 +70,7 @@ def list_affected_assets(workspace: Workspace) -> list[str]:
     """Return the keys of the assets that applying the pending corrections will make stale or new."""
     log = read_corrections(workspace.home)
     now = {one.key: one for one in job_assets(workspace.recipe)}
-    after = with_corrections(workspace.recipe, hash_corrections(log.wanted))
+    after = with_corrections(workspace.recipe, log.wanted_hashes)
     affected: list[str] = []
     for asset in job_assets(after):
         before, family = now.get(asset.key), asset.key.partition("/")[0]

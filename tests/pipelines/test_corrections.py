@@ -402,7 +402,7 @@ def test_corrections_without_an_effect_are_pointed_out(project, tmp_path, capsys
         assert "only the corrections that you have" in visitor.read("/dataset/t2i")
         assert 'id="unmatched"' not in visitor.read("/corrections")
         add_actions(project.home, "t2i", [("reject", {"0" * 16: Target(name="edited.png")})])
-        assert "1, such as <bdi>edited.png" in visitor.read("/corrections")
+        assert "1, such as edited.png" in visitor.read("/corrections")
         # Without embeddings, a search must not show every record as a match.
         assert "0 records, because some images" in visitor.read("/data/t2i/captioned", content="a bee")
 

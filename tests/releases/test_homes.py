@@ -252,6 +252,17 @@ def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_
     keys = ("curation.video.max_asked", "vlm.kind", "stages.pretrain_large.decay")
     assert [project.recipe(key)[0]["layer"] for key in keys] == ["fit", "user", "file"]
 
+    # The release stored only sample ids, which a caption changes.
+    for name in CORRECTIONS:
+        Path("unified/photos", name).with_suffix(".txt").write_text("a caption that was added later")
+    assert not [line for line in project.run("t2i/corrected").warnings if "correction" in line]
+    rows = {row["source"]: row for row in project.catalogue("t2i/corrected").to_pylist()}
+    assert {rows[name]["caption"] for name in CORRECTIONS} == {"a caption that was added later"}
+    assert (rows[rejected]["reason"], rows[reworded]["text"]) == (
+        "rejected_by_user",
+        CORRECTIONS[reworded][1],
+    )
+
 
 def browse_models(home):
     """Open the pages of the last pretraining with its curves, records and lineage, and name it."""

@@ -1,14 +1,14 @@
 """Define `corrections.json`, the list of the actions by which users have corrected a home's records.
 
-Records are identified by their sample ids, which are hashes of their content. An action starts as `pending`,
-and affects the pipeline once it is `applied`. If an applied action is undone, it stays in effect with the
-state `undone` until the corrections are applied again.
+Records are stored by their sample ids, and by content keys that survive an edit of their texts (see
+`follow.py`). An action starts as `pending`, and affects the pipeline once it is `applied`. If an applied
+action is undone, it stays in effect with the state `undone` until the corrections are applied again.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from operator import not_
@@ -18,7 +18,7 @@ from pydantic import BaseModel, Field, NonNegativeInt, ValidationError
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import Family
+from nextscale.infra.families import FAMILIES, Family
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import digest
 
@@ -27,19 +27,30 @@ FILE = "corrections.json"
 MAX_TEXT = 100_000
 """The maximum number of characters in a corrected text."""
 
-_FORMAT = 1
+EDITION = 2
+"""The `edition` of new actions."""
+
+_FORMAT = 2
+
+_SampleId = Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
+
+Contents = dict[Annotated[str, Field(pattern="^[0-9a-f]{1,16}-")], tuple[_SampleId, ...]]
+"""The sample ids of all records that had a content key when an action was added, by that key."""
 
 Kind = Literal["reject", "keep", "text", "reset"]
 """What an action does to its records. `reset` removes all their earlier corrections."""
 
 State = Literal["pending", "applied", "undone"]
 
+_APPLIED: tuple[State, ...] = ("applied", "undone")
+_WANTED: tuple[State, ...] = ("applied", "pending")
+
 
 class Target(BaseModel, frozen=True, extra="forbid"):
     """A record that an action corrects."""
 
     name: str = ""
-    """The name that the record had at the time. It is only displayed, so renaming the file is safe."""
+    """The name that the record had at the time. It only tells apart records with the same images."""
     texts: dict[NonNegativeInt, Annotated[str, Field(pattern=r"\S", max_length=MAX_TEXT)]] = Field(
         default={}, exclude_if=not_
     )
@@ -53,7 +64,13 @@ class Action(BaseModel, frozen=True, extra="forbid"):
     state: State = "pending"
     family: Family
     kind: Kind
-    records: dict[Annotated[str, Field(pattern="^[0-9a-f]{16}$")], Target]
+    records: dict[_SampleId, Target]
+    contents: Contents = Field(default={}, exclude_if=not_)
+    edition: int = 1
+    """While all corrections of a family have edition 1, their texts are not cleaned and no topic is updated.
+
+    Format 1 of the file has such actions. Changing their documents would train the home's models again.
+    """
 
     @property
     def description(self) -> str:
@@ -68,6 +85,17 @@ class Correction:
 
     decision: Literal["reject", "keep"] | None = None
     texts: Mapping[int, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Identity:
+    """The values by which a corrected record is recognised, from the latest action on that record."""
+
+    name: str
+    keys: tuple[str, ...]
+    group: frozenset[int]
+    """The sample ids of the records that had the same images, including this record."""
+    edition: int
 
 
 Corrections = dict[str, dict[int, Correction]]
@@ -85,17 +113,32 @@ class Log(BaseModel, frozen=True, extra="forbid"):
     @cached_property
     def applied(self) -> Corrections:
         """The corrections that the pipeline uses."""
-        return self._replay(("applied", "undone"))
+        return self._replay(_APPLIED)
 
     @cached_property
     def wanted(self) -> Corrections:
         """The corrections that the pipeline will use once the pending changes are applied."""
-        return self._replay(("applied", "pending"))
+        return self._replay(_WANTED)
 
     @cached_property
     def hashes(self) -> dict[str, str]:
         """The hash of the applied corrections of each family that has any."""
-        return hash_corrections(self.applied)
+        return {family: _hash(own, self.applied_identities[family]) for family, own in self.applied.items()}
+
+    @cached_property
+    def wanted_hashes(self) -> dict[str, str]:
+        """The value of `hashes` once the pending changes are applied."""
+        return {family: _hash(own, self.wanted_identities[family]) for family, own in self.wanted.items()}
+
+    @cached_property
+    def applied_identities(self) -> dict[str, dict[int, Identity]]:
+        """The identity of each record in `applied`, in the order of their latest actions."""
+        return self._identify(_APPLIED)
+
+    @cached_property
+    def wanted_identities(self) -> dict[str, dict[int, Identity]]:
+        """The identity of each record in `wanted`, in the order of their latest actions."""
+        return self._identify(_WANTED)
 
     @property
     def unapplied(self) -> list[Action]:
@@ -113,15 +156,45 @@ class Log(BaseModel, frozen=True, extra="forbid"):
                     own[int(id_, 16)] = Correction(decision, {**before.texts, **target.texts})
         return {family: own for family, own in found.items() if own}
 
+    def _identify(self, states: Collection[State]) -> dict[str, dict[int, Identity]]:
+        found: dict[str, dict[int, Identity]] = {family: {} for family in FAMILIES}
+        for action in (one for one in self.actions if one.state in states):
+            for id_, identity in _list_identities(action):
+                before = found[action.family].pop(id_, identity)
+                if action.kind != "reset":
+                    # An action has no keys if it was added while its records were waiting to be measured.
+                    known = identity if identity.keys else before
+                    found[action.family][id_] = Identity(
+                        identity.name, known.keys, known.group, action.edition
+                    )
+        return found
 
-def hash_corrections(corrections: Corrections) -> dict[str, str]:
-    """Return a hash of each family's corrections, which depends on neither their order nor their names."""
-    return {
-        family: digest(sorted((id_, one.decision, sorted(one.texts.items())) for id_, one in own.items()))[
-            :16
-        ]
-        for family, own in corrections.items()
-    }
+
+def is_current_edition(corrections: str | None) -> bool:
+    """Return whether a family's corrections, given by their hash, include one of the current `EDITION`."""
+    return (corrections or "").startswith(f"{EDITION}-")
+
+
+def _list_identities(action: Action) -> Iterator[tuple[int, Identity]]:
+    keys, groups = defaultdict[str, tuple[str, ...]](tuple), dict[str, frozenset[int]]()
+    for key, ids in action.contents.items():
+        groups[key] = frozenset(int(id_, 16) for id_ in ids)
+        for id_ in ids:
+            keys[id_] += (key,)
+    for id_, target in action.records.items():
+        # Equal files have equal pixels, so the largest group contains the others.
+        group = max((groups[key] for key in keys[id_]), key=len, default=frozenset[int]())
+        yield int(id_, 16), Identity(target.name, keys[id_], group, action.edition)
+
+
+def _hash(corrections: Mapping[int, Correction], identities: Mapping[int, Identity]) -> str:
+    """Return a hash of a family's corrections, which does not depend on their order."""
+    effects = sorted((id_, one.decision, sorted(one.texts.items())) for id_, one in corrections.items())
+    if not (new := {id_: one for id_, one in identities.items() if one.edition == EDITION}):
+        return digest(effects)[:16]
+    records = sorted((id_, one.keys, one.name * (len(one.group) > 1)) for id_, one in new.items())
+    groups = sorted(map(sorted, {one.group for one in new.values()}))
+    return f"{EDITION}-{digest([effects, records, groups])[:16]}"
 
 
 def read_log(uri: str) -> Log:

@@ -67,7 +67,7 @@ def plan_restoring(
     family, units = spec.asset.partition("/")[0], list[Unit[Batch]]()
     if spec.settings.source is None or not ids:
         return units
-    latest = {row["source"]: row for row in _select_rows(catalogue, ids)}
+    latest = {row["source"]: row for row in select_rows(catalogue, ids)}
     settled = {row["sample_id"] for row in latest.values() if row["status"] != "rejected"}
     forgotten = set(read_signatures(spec.forgotten)["sample_id"].to_pylist()) if spec.forgotten else set()
     wanted = set(ids) - settled - forgotten
@@ -78,11 +78,11 @@ def plan_restoring(
         planned: Sequence[Unit[Any]]
         if family == "subject":
             pairs = [row for row in latest.values() if row["sample_id"] in wanted]
-            refused = {row["source"] for row in _select_rows(measured, forgotten)} | blocked
+            refused = {row["source"] for row in select_rows(measured, forgotten)} | blocked
             pairs = [row for row in pairs if refused.isdisjoint((row["reference"], row["target"]))]
             planned = confirm.plan_units(pairs, measured, shards, UNIT_BYTES)
         else:
-            rows = {row["sample_id"]: row for row in reversed(_select_rows(measured, wanted))}
+            rows = {row["sample_id"]: row for row in reversed(select_rows(measured, wanted))}
             wanted -= rows.keys()
             merged = [
                 {"bytes": 0} | _merge_rows(row, latest.get(row["source"], {}))
@@ -121,7 +121,8 @@ def build_documents(
         yield from builders[family](batch, source)
 
 
-def _select_rows(catalogue: pa.Table, ids: Collection[int]) -> list[Row]:
+def select_rows(catalogue: pa.Table, ids: Collection[int]) -> list[Row]:
+    """Return the rows of a catalogue that have one of the sample ids."""
     rows: list[Row] = catalogue.filter(
         pc.is_in(catalogue["sample_id"], pa.array(ids, pa.uint64()))
     ).to_pylist()

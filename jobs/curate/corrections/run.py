@@ -26,9 +26,18 @@ from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import merge, read_catalogue, set_column, with_stage
-from nextscale.jobs.curate.corrections.log import Correction, read_log
-from nextscale.jobs.curate.corrections.restore import Batch, build_documents, list_rows, plan_restoring
+from nextscale.jobs.curate.corrections.follow import follow_records, list_listings
+from nextscale.jobs.curate.corrections.labels import label_images
+from nextscale.jobs.curate.corrections.log import Correction, is_current_edition, read_log
+from nextscale.jobs.curate.corrections.restore import (
+    Batch,
+    build_documents,
+    list_rows,
+    plan_restoring,
+    select_rows,
+)
 from nextscale.jobs.curate.corrections.settings import CORRECTION, REJECTED_BY_USER, CorrectSettings
+from nextscale.jobs.curate.corrections.texts import finish_texts
 from nextscale.jobs.curate.faces.blur import blur_documents
 from nextscale.jobs.curate.originals import Row
 from nextscale.jobs.curate.redaction.apply import redact, redact_documents
@@ -53,13 +62,14 @@ def run(spec: JobSpec[CorrectSettings], report: Reporter) -> Manifest:
         UserError: the file of corrections is damaged, or other corrections were applied in the meantime.
     """
     output, folder = Output(spec.output), only_input(spec, spec.settings.documents)
-    corrections, catalogue = _read_corrections(spec), read_catalogue(folder)
-    wanted = {id_ for id_, one in corrections.items() if one.decision == "keep"}
-    restoring = plan_restoring(spec, catalogue, wanted)
+    (corrections, followed), catalogue = _read_corrections(spec), read_catalogue(folder)
+    restoring = plan_restoring(spec, catalogue, _choose_restored(catalogue, corrections, followed))
+    rows = [row for unit in restoring for row in list_rows(unit.payload)]
+    labels = label_images(spec, catalogue, rows, corrections)
     tars = [file for file in read_manifest(folder).files if file.path.endswith(".tar")]
     units = [Unit[FileEntry | Batch](PurePosixPath(one.path).stem, one, max(1, one.rows)) for one in tars]
     units += (Unit(one.name, one.payload, one.size) for one in restoring)
-    worker = _Corrector(spec, folder, corrections, _read_parent_changes(spec))
+    worker = _Corrector(spec, folder, _finish_all(spec, corrections), labels, _read_parent_changes(spec))
     receipts = run_units(output, units, worker.correct_unit, report, spec.resources, noun="documents")
     changes = [change for receipt in receipts for change in receipt.metadata["changes"]]
     built = {id_ for receipt in receipts for id_ in receipt.metadata.get("restored", ())}
@@ -69,13 +79,12 @@ def run(spec: JobSpec[CorrectSettings], report: Reporter) -> Manifest:
         for row in list_rows(unit.payload)
         if format_id(row["sample_id"]) in built
     ]
-    rows = (row for unit in restoring for row in list_rows(unit.payload))
     if unmet := [row["source"] for row in rows if format_id(row["sample_id"]) not in built]:
         report.log(
             f"records that could not be restored: {len(unmet):,}, such as {unmet[0]}. A record needs a text, "
             "must not show a forgotten image, and must be unchanged in the source"
         )
-    own, earlier = _correct_catalogue(catalogue, spec, changes, restored)
+    own, earlier = _correct_catalogue(catalogue, spec, changes, restored, labels)
     stored = [change | {"sample_id": parse_id(change["sample_id"])} for change in changes]
     files = [
         output.publish_table(CATALOGUE, merge([own, earlier])),
@@ -90,12 +99,36 @@ def run(spec: JobSpec[CorrectSettings], report: Reporter) -> Manifest:
     return commit(spec, files, count_rows(own), metrics)
 
 
-def _read_corrections(spec: JobSpec[CorrectSettings]) -> Mapping[int, Correction]:
+def _read_corrections(spec: JobSpec[CorrectSettings]) -> tuple[dict[int, Correction], dict[int, int]]:
+    """Return the family's corrections by current sample id, and the stored id of each edited record."""
     assert spec.corrections is not None
     log, family = read_log(spec.corrections), spec.asset.partition("/")[0]
     if log.hashes.get(family) != spec.settings.corrections:
         raise UserError("other corrections were applied during the run", spec.corrections, "Run again")
-    return log.applied.get(family, {})
+    stored = log.applied.get(family, {})
+    followed = follow_records(list_listings(family, spec.inputs), log.applied_identities[family])
+    return stored | {now: stored[then] for now, then in followed.items()}, followed
+
+
+def _choose_restored(
+    catalogue: pa.Table, corrections: Mapping[int, Correction], followed: Mapping[int, int]
+) -> set[int]:
+    """Return the ids of the records to keep. If a record has gained copies since, only one copy is kept."""
+    wanted = {id_ for id_, one in corrections.items() if one.decision == "keep"}
+    rows = select_rows(catalogue, wanted & {*followed, *followed.values()})
+    kept = {row["sample_id"] for row in rows if row["status"] == "kept"}
+    absent = set(followed.values()) - {row["sample_id"] for row in rows}
+    ranked = sorted(wanted - absent, key=lambda id_: (id_ in kept, id_ not in followed, id_))
+    return set({followed.get(id_, id_): id_ for id_ in ranked}.values())
+
+
+def _finish_all(spec: JobSpec[CorrectSettings], corrections: dict[int, Correction]) -> dict[int, Correction]:
+    """Return the corrections with cleaned texts, and with the template around each caption."""
+    if not is_current_edition(spec.settings.corrections):
+        return corrections
+    family, captions = spec.asset.partition("/")[0], spec.settings.captions
+    template = captions.template if captions else None
+    return {id_: finish_texts(one, family, template) for id_, one in corrections.items()}
 
 
 def _read_parent_changes(spec: JobSpec[CorrectSettings]) -> dict[str, list[Row]]:
@@ -119,6 +152,7 @@ class _Corrector:
     spec: JobSpec[CorrectSettings]
     folder: str
     corrections: Mapping[int, Correction]
+    labels: Mapping[int, Row]
     parent_changes: Mapping[str, Sequence[Row]]
 
     def correct_unit(self, unit: Unit[FileEntry | Batch]) -> Receipt:
@@ -171,7 +205,9 @@ class _Corrector:
             if number in own.texts:
                 text = redact(own.texts[number], self.spec.settings.redact)
             segments[at] = segment.model_copy(update={"text": text})
-        return document.model_copy(update={"segments": tuple(segments)})
+        labels = self.labels.get(document.sample_id, {})
+        metadata = {name: labels.get(name, value) for name, value in document.metadata.items()}
+        return document.model_copy(update={"segments": tuple(segments), "metadata": metadata})
 
 
 def replace_phrase(text: str, old: str, new: str) -> str:
@@ -204,10 +240,14 @@ def _link_file(source: str, target: str) -> None:
 
 
 def _correct_catalogue(
-    catalogue: pa.Table, spec: JobSpec[CorrectSettings], changes: Iterable[Row], restored: Sequence[Row]
+    catalogue: pa.Table,
+    spec: JobSpec[CorrectSettings],
+    changes: Iterable[Row],
+    restored: Sequence[Row],
+    labels: Mapping[int, Row],
 ) -> tuple[pa.Table, pa.Table]:
     """Return this stage's catalogue rows, and the rows of the records that earlier stages have not kept."""
-    by_id = dict[int, list[Row]]()
+    by_id: dict[int, list[Row]] = {id_: [] for id_ in labels}
     for change in changes:
         by_id.setdefault(parse_id(change["sample_id"]), []).append(change)
     # The offsets into the tars no longer hold.
@@ -223,6 +263,7 @@ def _correct_catalogue(
     for row in restored:
         detail = f"kept by a correction, against {row['reason'] or 'a filter'}"
         rows.append(row | {"status": "kept", "reason": None, "detail": detail, CORRECTION: "restored"})
+    rows = [row | labels.get(row["sample_id"], {}) for row in rows]
     corrected = [_correct_row(row, by_id.get(row["sample_id"], [])) for row in rows]
     unchanged = catalogue.filter(pc.and_not(is_kept, is_changed))
     own = pa.concat_tables([unchanged, pa.Table.from_pylist(corrected, catalogue.schema)])
@@ -240,4 +281,6 @@ def _correct_row(row: Row, changes: Sequence[Row]) -> Row:
                 row = row | {name: change["new"]}
             elif name == "opening" and change["old"].split()[:3] == row[name].split()[:3]:
                 row = row | {name: change["new"][: len(row[name])]}
-    return row if row[CORRECTION] else row | {"detail": "a correction changed its text", CORRECTION: "text"}
+    if row[CORRECTION] or not changes:
+        return row
+    return row | {"detail": "a correction changed its text", CORRECTION: "text"}

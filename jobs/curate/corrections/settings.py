@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.redaction.settings import Redacting
+from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.sources.settings import Source
 
 CORRECTED_IMAGES = "t2i/corrected"
@@ -31,9 +32,11 @@ class CorrectSettings(Redacting, Blurring):
     source: Source | None = None
     """The source from which rejected records are restored. None for documents without their own source."""
     captions: Captions | None = None
-    """The settings that give a restored image its caption."""
+    """The settings that give a restored image its caption, and a corrected caption its template."""
     block_lists: tuple[str, ...] = ()
     """The names of the scores that mark a record as blocked. No correction restores such a record."""
+    topics: TopicSettings | None = None
+    """The settings that give a restored or rewritten image its topic."""
 
 
 def captioned_folders(inputs: Mapping[str, Sequence[str]]) -> Sequence[str]:

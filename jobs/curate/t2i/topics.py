@@ -47,7 +47,7 @@ def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:
         probabilities = [verdict.probability for verdict in verdicts]
         catalogue = set_column(catalogue, "topic_probability", probabilities, pa.float64())
     else:
-        found = _classify_by_text(catalogue, read_classes(folder), spec.settings.topics)
+        found = classify_by_text(catalogue, read_classes(folder), spec.settings.topics)
         subtopics = [subtopic for _, subtopic in found]
         catalogue = set_column(catalogue, "topic", [topic for topic, _ in found], pa.string())
     if spec.settings.topics._has_subtopics:
@@ -60,7 +60,7 @@ def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:
     return publish_decided(spec, report, catalogue, folder, figures, noun)
 
 
-def _classify_by_text(
+def classify_by_text(
     catalogue: pa.Table, classes: Mapping[str, str], topics: Topics
 ) -> list[tuple[str, str | None]]:
     """Return each image's topic and subtopic, from its caption or else from its class."""

@@ -12,6 +12,7 @@ from nextscale.infra.document import sample_id
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate.content_keys import PIXEL_HASH
 from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.settings import CheckDialoguesSettings
@@ -49,6 +50,8 @@ def run(spec: JobSpec[CheckDialoguesSettings], report: Reporter) -> Manifest:
         lambda shard: read_dialogues(settings.source, shard, settings.max_bytes),
         lambda record, shard: _row(record, shard, settings.max_pixels),
         SCHEMA,
+        hidden=(PIXEL_HASH.name,),
+        optional=(PIXEL_HASH,),
     )
     catalogue, files = measure(spec, report, measures, "dialogues")
     return commit(spec, files, count_rows(catalogue), {})
@@ -69,6 +72,7 @@ def _row(record: DialogueRecord, shard: Shard, max_pixels: int) -> dict[str, Any
     if reason is not None:
         return row | {"reason": reason, "detail": detail}
     return row | {
+        PIXEL_HASH.name: "".join(one.pop(PIXEL_HASH.name) for one in row["pictures"]) or None,
         "turns": len(record.turns),
         "characters": sum(len(turn.text) for turn in record.turns),
         "bytes": sum(map(len, record.images)),
@@ -91,4 +95,5 @@ def _picture(image: bytes, max_pixels: int) -> dict[str, Any]:
         "format": picture_format(image),
         "width": picture.width,
         "height": picture.height,
+        PIXEL_HASH.name: hashlib.sha256(f"{picture.size}".encode() + picture.tobytes()).hexdigest()[:16],
     }
