@@ -43,6 +43,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             checks=(FINITE, RESUMABLE),
             thresholds={"stage": HOW_IT_RUNS | {"pictures_at_once"}},
             resources=Resources(gpus=GPUS[recipe.device]),
+            freezes=True,
         )
         trainings.append(training)
     evaluation = JobAsset(

@@ -101,6 +101,8 @@ class JobAsset:
     """Whether the job imports, copies or derives weights instead of training them."""
     corrects: str = ""
     """The key of the asset whose documents this asset replaces with corrected ones, if there is one."""
+    freezes: bool = False
+    """Whether a finished output stays in use when the source's files change; see `home/frozen_outputs.py`."""
 
     @property
     def is_training(self) -> bool:

@@ -85,6 +85,7 @@ def semantic_assets(recipe: Recipe) -> list[JobAsset]:
             thresholds={"semantic": HOW_IT_RUNS},
             resources=Resources(gpus=GPUS[recipe.device]),
             version="2",
+            freezes=True,
         )
     ]
 
@@ -137,6 +138,7 @@ def assets(recipe: Recipe, curated: Sequence[JobAsset] = ()) -> list[JobAsset]:
             thresholds={"tokenizer": {"min_psnr", "min_codebook_use", "micro_batch"} | HOW_IT_RUNS},
             resources=Resources(gpus=GPUS[recipe.device]),
             version="3",
+            freezes=True,
         )
         if stage in recipe.tokenizer.trainings
         else copy_asset(stage, before[stage][0])
@@ -173,6 +175,7 @@ def _codebook(recipe: Recipe, images: tuple[str, ...]) -> JobAsset:
         description="A published autoencoder, frozen, with a multi-scale codebook fitted to its latents.",
         resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
         is_import=True,
+        freezes=True,
     )
 
 

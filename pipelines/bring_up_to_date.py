@@ -42,7 +42,8 @@ class BringUpToDate(dg.Config):
         "tokens. More examples: `t2i/*`, `+tokens/edit`, `group:packing`. Fresh assets are not rebuilt.",
     )
     rebuild: str = Field(
-        default="", description="Assets to rebuild if they are outdated. Same syntax as `selection`."
+        default="",
+        description="Assets to rebuild if they are outdated or frozen. Same syntax as `selection`.",
     )
     refresh_selection: bool = Field(
         default=False,

@@ -202,6 +202,8 @@ def _materialize(
     timing = {} if reused else {SECONDS: round(time.monotonic() - start, 2)}
     metadata = {REUSED: reused, **timing, **_describe_provenance(asset, place, project)}
     passed = all(verdict.passed for check, verdict in verdicts if check.blocks)
+    if passed:
+        place.freeze(project.home)
     if passed and project.on_result:
         seconds = time.monotonic() - start
         project.on_result(StageResult(asset.key, partition, manifest.counts, seconds, reused, place.folder))

@@ -15,6 +15,9 @@ from nextscale.assets.execution.killed import living
 LOCATION = "nextscale.pipelines.definitions"
 """The name of a home's own Dagster code location. Dagster's records of runs and sensors refer to it."""
 
+_LAUNCHER_TAGS = ("dagster/sensor_name", "dagster/schedule_name")
+"""The run tags from which Dagster's UI shows what launched a run. Without them, it shows "Manual"."""
+
 _QUIET = {"loggers": {"console": {"config": {"log_level": "CRITICAL"}}}}
 
 
@@ -30,8 +33,10 @@ def execute(
     """Materialise the assets `keys` in one in-process run of the Dagster job `name`, bypassing the queue.
 
     An exception in a step is raised to the caller. `graph` comes from `Definitions.resolve_asset_graph()`.
-    The run is listed under the code location of the run `parent`, or else under `LOCATION`.
+    The run is listed under the code location of the run `parent`, or else under `LOCATION`. It is also
+    attributed to the sensor or schedule that launched `parent`.
     """
+    tags = {name: parent.tags[name] for name in _LAUNCHER_TAGS if parent and name in parent.tags}
     place = LOCATION, "__repository__"
     if parent and parent.remote_job_origin:
         origin = parent.remote_job_origin.repository_origin
@@ -48,4 +53,5 @@ def execute(
             # Without this selection, "Re-execute" would build all assets of the Dagster job.
             asset_selection=keys,
             run_id=run_id,
+            tags=tags,
         )

@@ -2,7 +2,7 @@
 
 An output's folder is named by a fingerprint of its settings and its inputs' manifests, so the folder is known
 as soon as the inputs are finished. If an older version of the job has built the output from the same settings
-and inputs, that folder is used instead.
+and inputs, that folder is used instead. A frozen tokenizer keeps its folder when its data changes.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from nextscale.assets.compat.legacy_home import adopt_legacy_outputs
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.drop_chains import ChainLink, cut_chain, read_chain, write_chain
+from nextscale.assets.home.frozen_outputs import FrozenOutput, compute_freeze_key, read_frozen, write_frozen
 from nextscale.assets.home.input_partitions import NotReadyError as NotReadyError
 from nextscale.assets.home.input_partitions import input_partitioning as input_partitioning
 from nextscale.assets.home.input_partitions import partitions_read
@@ -60,6 +61,19 @@ class Place:
     """The asset's output for the preceding drop, if the asset reads its own outputs for earlier drops."""
     older: str | None = None
     """The older job version that built or began this output, or None if the current version applies."""
+    freeze_key: str | None = field(default=None, compare=False)
+    """The key under which `freeze` records this output, or None if the output cannot be frozen."""
+    is_frozen: bool = field(default=False, compare=False)
+    """Whether the output stays in use when its data changes. `upstream` may then name stale outputs."""
+
+    def freeze(self, home: str) -> None:
+        """Keep this finished output in use when the source's files change, if its asset `freezes`."""
+        if self.freeze_key and not self.is_frozen:
+            inputs = {
+                key: [one.removeprefix(f"{home}/") for one in some] for key, some in self.upstream.items()
+            }
+            output = FrozenOutput(fingerprint=self.fingerprint, version=self.version, inputs=inputs)
+            write_frozen(home, self.freeze_key, output)
 
     @property
     def version(self) -> str:
@@ -177,6 +191,28 @@ class Locator:
         if old := self._adopted.get((asset.key, partition)):
             name = old.folder.rpartition("/")[2]
             return Place(asset, partition, old.folder, name, old.upstream, find, older=old.version)
+        if not asset.freezes:
+            return self._locate_by_inputs(asset, partition)
+        models = (key for key in asset.inputs if self._assets[key].area.startswith("checkpoints/"))
+        weights = {key: self._require_finished(key, None)[1] for key in models}
+        key = compute_freeze_key(asset, list(self._assets.values()), self.project.recipe, weights)
+        place = self._find_frozen(asset, key) or self._locate_by_inputs(asset, partition)
+        return replace(place, freeze_key=key)
+
+    def _find_frozen(self, asset: JobAsset, freeze_key: str) -> Place | None:
+        """Return the location of an asset's frozen output, unless it was removed or is to be rebuilt."""
+        home, find = self.project.home, self.project.find_manifest
+        if asset.key in self.project.rebuild or (frozen := read_frozen(home, freeze_key)) is None:
+            return None
+        if not find(folder := asset.folder(home, None, frozen.fingerprint)):
+            return None
+        inputs = {key: [storage.join(home, one) for one in some] for key, some in frozen.inputs.items()}
+        older = None if frozen.version == asset.version else frozen.version
+        return Place(asset, None, folder, frozen.fingerprint, inputs, find, older=older, is_frozen=True)
+
+    def _locate_by_inputs(self, asset: JobAsset, partition: str | None) -> Place:
+        """Return the location of the output that an asset's current inputs and settings give."""
+        find = self.project.find_manifest
         found: dict[str, list[tuple[str, str]]] = {}
         for key in asset.inputs:
             keys = self._partitions(asset, partition, key)

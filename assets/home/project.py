@@ -38,7 +38,7 @@ class Project:
     home: str
     watch: Watch | None = None
     rebuild: frozenset[str] = frozenset()
-    """The keys of the assets whose outputs are rebuilt if an older version of their job built them."""
+    """The keys of the assets whose outputs are rebuilt if older code built them, or if they are frozen."""
     models_checked: bool = False
     """Whether the caller has already checked the models of all assets that will be built."""
     namespace: Namespace = UNPREFIXED

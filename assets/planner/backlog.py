@@ -1,8 +1,7 @@
 """This module finds the outputs that must still be built before the packs contain every discovered drop.
 
 It separates the work that can start automatically from the work that needs a training, and it writes nothing.
-If the image tokenizer is trained on the new data, the tokenizer and all tokens become stale. The user decides
-when that is worth another training.
+Fitting a codebook counts as a training, because a new codebook makes all tokens and models stale.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from dataclasses import dataclass
 import dagster as dg
 
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home.locate import data_version, data_versions, find_drops
+from nextscale.assets.home.locate import Locator, data_version, data_versions, find_drops
 from nextscale.assets.home.pinned_listings import pin_listings
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
@@ -30,11 +29,12 @@ PACKS = "+packs/*"
 TRAININGS = frozenset(
     {
         "nextscale.jobs.semantic.train:run",
+        "nextscale.jobs.tokenizer.fit:run",
         "nextscale.jobs.tokenizer.train:run",
         "nextscale.jobs.train.run:run",
     }
 )
-"""The entry points of the jobs that train weights. Only a user starts these jobs, and never a sensor."""
+"""The entry points of the jobs that train or fit weights. Only a user starts these jobs, never a sensor."""
 
 
 @dataclass(frozen=True)
@@ -61,7 +61,10 @@ def find_backlog(project: Project, instance: dg.DagsterInstance) -> Backlog:
     keys = {status.asset for status in behind}
     # An output that is built again in place may make the fresh outputs after it stale.
     if repeated := {f"{status.asset}+" for status in behind if status.why == FILES_CHANGED}:
-        keys |= {asset.key for asset in select(assets, ",".join(repeated))}
+        locator = Locator(project, find_drops(project, instance))
+        places = (locator.find(asset.key, None) for asset in assets if asset.freezes)
+        frozen = {place.asset.key for place in places if place and place.is_frozen}
+        keys |= {asset.key for asset in select(assets, ",".join(repeated))} - frozen
     # Collect the pending trainings and their downstream assets. Inputs come first, so one pass is enough.
     waiting: set[str] = set()
     for asset in assets:

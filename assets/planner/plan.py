@@ -99,6 +99,7 @@ def materialize_stale(
                 if usable[asset.key]:
                     place = locator.place(asset.key, partition)
                     assert place.manifest is not None
+                    place.freeze(project.home)
                     counts = place.manifest.counts
                     yield StageResult(asset.key, partition, counts, 0.0, True, place.folder)
             _refuse_failed_inputs(stale, partition, records, locator)

@@ -268,8 +268,8 @@ class Tokenizer(TokenizerShared):
     drops: list[str] | None = Field(default=None, min_length=1)
     """The drops (data partitions) of images to train on, such as `t2i-0000`.
 
-    Null: all drops, so adding a drop retrains the tokenizer and extracts all tokens again. Set it once the
-    tokenizer is good.
+    Null: all drops. A finished tokenizer is frozen either way: it stays in use when the source's files
+    change, until `nextscale run --rebuild 'tokenizer/*'`.
     """
     semantic: SemanticEncoder = SemanticEncoder()
     keep_semantic: bool = Field(default=False, exclude_if=not_)

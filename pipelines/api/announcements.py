@@ -15,6 +15,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home.dagster_records import InstanceRecords
 from nextscale.assets.home.history.judges import describe_judges
 from nextscale.assets.home.incomplete_outputs import is_incomplete
+from nextscale.assets.home.locate import Locator, find_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.status import StageStatus, all_statuses
 from nextscale.infra.errors import StoppedError
@@ -63,9 +64,27 @@ def print_reuse_report(
             and standing.step
         ):
             lines.append(f"continuing {one.asset} from step {standing.step:,}")
+    lines += _describe_frozen(project, instance, outputs)
     lines += [f"left to do: {_names(left)}"] if left else []
     print("\n".join(lines), file=sys.stderr)
     return len(outputs), left
+
+
+def _describe_frozen(
+    project: Project, instance: dg.DagsterInstance, outputs: Sequence[StageStatus]
+) -> Iterator[str]:
+    """Yield a note if frozen weights stay in use although the data that they learnt from has changed."""
+    locator, behind = Locator(project, find_drops(project, instance)), []
+    keys = {one.asset for one in outputs}
+    for asset in (one for one in job_assets(project.recipe) if one.freezes and one.key in keys):
+        if (place := locator.find(asset.key, None)) and place.is_frozen:
+            learnt_from = {folder for folders in place.upstream.values() for folder in folders}
+            inputs = {one.folder for one in outputs if one.asset in asset.inputs}
+            if not (learnt_from <= inputs if asset.drops else learnt_from == inputs):
+                behind.append(asset.key)
+    if behind:
+        again = command(project.home, "run", "--rebuild", ",".join(behind))
+        yield f"the data has changed, and the tokenizer stays frozen; to fit it to the new data: {again}"
 
 
 def report_kept_outputs_on_failure(results: Iterable[StageResult], home: str) -> Iterator[StageResult]:

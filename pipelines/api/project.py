@@ -95,7 +95,7 @@ class Project:
         Args:
             select: keys (`t2i/captioned`), patterns (`packs/*`) or groups (`group:curation_t2i`); `key+`
                 adds everything downstream. Default: all assets.
-            rebuild: assets to recompute if older code made them.
+            rebuild: assets to recompute if older code made them, or if they are frozen on earlier data.
             name: a name for the last selected training, which works wherever a model is named.
             note: a note on that training.
             experiment: whether to leave the home's recipe and its current model as they are.

@@ -93,8 +93,8 @@ def run(
         str | None,
         typer.Option(
             "--rebuild",
-            help="Recompute these assets if older code built them. Same syntax as `--select`. "
-            "The old outputs stay in the home.",
+            help="Recompute these assets if older code built them, or if they are frozen and their data has "
+            "changed. Same syntax as `--select`. The old outputs stay in the home.",
             metavar="SELECTION",
         ),
     ] = None,
@@ -146,6 +146,7 @@ def run(
     - `nextscale run --recipe demo --set stages.sft.learning_rate=1e-4 --name low-rate`
     - `nextscale run --unset stages.pretrain.steps`: go back to the steps of the recipe or its fit
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
+    - `nextscale run --rebuild 'tokenizer/*'`: fit the frozen tokenizer to the current data, and train anew
     """
     require_family(family)
     if folder is not None:

@@ -10,6 +10,7 @@ from pathlib import Path
 import dagster as dg
 
 from nextscale.assets.home.forgotten import read_forgotten
+from nextscale.assets.home.frozen_outputs import unfreeze
 from nextscale.assets.lineage.purge import purge
 from nextscale.infra import storage
 from nextscale.infra.document import parse_id
@@ -22,6 +23,7 @@ def purge_home(workspace: Workspace, instance: dg.DagsterInstance) -> list[str]:
     """Erase the data of every record on the home's forget list, and return the changed output folders."""
     ids = set(map(parse_id, read_forgotten(workspace.home)))
     touched, incomplete = purge(workspace.home, [one.place for one in workspace.stored()], ids)
+    unfreeze(workspace.home, {place.fingerprint for place in touched})
     for place in reversed(workspace.places()):
         if place.folder in incomplete:  # Otherwise the recipe would keep using the incomplete output.
             remove(place.folder)

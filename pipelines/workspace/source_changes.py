@@ -36,6 +36,8 @@ def read_current_statuses(workspace: Workspace) -> tuple[list[StageStatus], list
             notes.append(printable(f"the files of {raw_asset(family)} changed since the last run: {changes}"))
             why |= dict.fromkeys(changes.listings, f"the files of {raw_asset(family)} changed")
     for place in workspace.places() if why else ():
+        if place.is_frozen:
+            continue
         if cause := next((why[one] for some in place.inputs.values() for one in some if one in why), None):
             why[place.folder] = cause
     return [
