@@ -16,6 +16,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Output, Receipt, digest
 from nextscale.jobs.fetch.rounds import Pointer, read_pointer
 from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.runtime.unit_progress import count_reused
 from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.sources.read import has_changed_files
 from nextscale.jobs.sources.settings import Source
@@ -65,6 +66,7 @@ def _run_cached(
         found = [(file, storage.join(made.output, file.path)) for file in made.receipt.files]
         # Reuse the result only if the copied files still match their entries in the receipt.
         if all(output.publish(file.path, storage.read_bytes(uri), file.rows) == file for file, uri in found):
+            count_reused(made.receipt.counts.total)
             return made.receipt
     receipt = work()
     if receipt.counts.errored or not is_reusable():  # A retry may succeed, so do not cache this result.

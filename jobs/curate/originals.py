@@ -113,6 +113,11 @@ def crop_image(row: Row, data: bytes, box: Box | None) -> tuple[Row, bytes]:
     return row | {"format": suffix, "width": image.width, "height": image.height, "sha256": checksum}, data
 
 
+def remove_padding(row: Row, data: bytes) -> tuple[Row, bytes]:
+    """Crop off the bars of a padded image, and return its updated row and its bytes."""
+    return crop_image(row, data, row.get(UNPADDED_BOX.name))
+
+
 def read_originals(
     part: ShardRows, source: Source, *, skip_changed: bool = False, keep_padding: bool = False
 ) -> Iterator[tuple[Row, bytes]]:
@@ -132,7 +137,7 @@ def read_originals(
     records = read_pictures(source, part.shard, largest, part.sources)
     for row, record in match(part, records, same, "image", skip_changed=skip_changed):
         assert record.image is not None
-        yield crop_image(row, record.image, None if keep_padding else row.get(UNPADDED_BOX.name))
+        yield (row, record.image) if keep_padding else remove_padding(row, record.image)
 
 
 def match(

@@ -11,6 +11,7 @@ changes during the run is also `errored`, with the reason `source_changed`, but 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
@@ -44,11 +45,12 @@ from nextscale.jobs.curate.catalogue import (
     set_column,
     with_stage,
 )
-from nextscale.jobs.curate.faces.blur import FACES, blur_documents, index_blurred_documents
+from nextscale.jobs.curate.faces.blur import FACES, blur_documents
 from nextscale.jobs.curate.faces.settings import FaceBlur
 from nextscale.jobs.curate.forgotten import REASON, ForgottenImages, read_signatures
 from nextscale.jobs.curate.once import once
 from nextscale.jobs.curate.originals import ShardRows, list_unread, plan_units
+from nextscale.jobs.curate.record_keys import hash_record
 from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.formats.curated_tars import Media, tar_bytes
@@ -63,17 +65,20 @@ from nextscale.jobs.runtime.attempts import (
     die,
     new_session,
 )
-from nextscale.jobs.runtime.earlier import Earlier
-from nextscale.jobs.runtime.unit_progress import track
+from nextscale.jobs.runtime.earlier import ROW_RANGES, Earlier, earlier_row_ranges
+from nextscale.jobs.runtime.unit_progress import count_reused, track
 from nextscale.jobs.runtime.units import TRIES_IF_COUNTED, Unit, run_units
 from nextscale.jobs.sources import AnyRecord, VideoRecord
 from nextscale.jobs.sources.listings.changed_files import is_missing_file, make_changed_record
+from nextscale.jobs.sources.places import CLIP_TIMES
 from nextscale.jobs.sources.selection.rows import has_content
 from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, without_versions
 
 SUFFIX = ".scores.parquet"
 
 _SPLIT = pa.field(SPLIT, pa.string())
+_RANGE = pa.field("range", pa.list_(pa.uint64()))
+"""A column that is never published. In a reusable record's first row, it has the hash and the row count."""
 
 Row = dict[str, Any]
 R = TypeVar("R", bound=AnyRecord)
@@ -106,6 +111,8 @@ class Measures(Generic[R]):
     """A function that splits a record into records that are measured separately, such as a video's clips."""
     optional: tuple[pa.Field, ...] = ()
     """Further columns, which are stored only if some row has a value. Other outputs then keep their bytes."""
+    find_earlier: Callable[[R, int], list[Row] | None] = lambda _record, _key: None
+    """A function that returns a record's rows in an earlier output, given its `hash_record`, or else None."""
 
     @property
     def full_schema(self) -> pa.Schema:
@@ -130,8 +137,11 @@ def measure(
     output = Output(spec.output)
     ((folder,),) = spec.inputs.values()
     shards = read_shards(folder)
-    if spec.forgotten:
-        images = ForgottenImages(read_signatures(spec.forgotten))
+    images = ForgottenImages(read_signatures(spec.forgotten)) if spec.forgotten else None
+    measures = replace(
+        measures, find_earlier=partial(_find_earlier, earlier_row_ranges(spec.earlier), images)
+    )
+    if images:
         measures = replace(measures, row=partial(_measure_unless_forgotten, measures, images))
     units = [Unit(shard.name, shard, max(1, shard.records)) for shard in shards]
     work = once(spec, partial(measure_shard, output=output, measures=measures, session=new_session()))
@@ -194,6 +204,7 @@ def write(
     noun: str,
     complete: Callable[[pa.Table], pa.Table] = lambda own: own,
     redact: Redaction | None = None,
+    earlier: Earlier[tuple[Document, Media]] | None = None,
 ) -> tuple[pa.Table, FileEntry, list[FileEntry]]:
     """Publish the kept rows as documents, in one tar per shard or part of a shard.
 
@@ -205,6 +216,7 @@ def write(
         documents: a function that re-reads a unit's original records and builds their documents.
         complete: a function that adds columns to the rows once they have the column `unit`.
         redact: the redaction to apply to the documents. The rows are not redacted.
+        earlier: earlier documents by sample id, whose blurred images are reused.
 
     Returns:
         The catalogue, its file entry, and the entries of the tars. The catalogue has this stage's rows, with
@@ -215,7 +227,6 @@ def write(
     output = Output(spec.output)
     units = plan_units(kept_rows(own).to_pylist(), read_shards(folder))
     blur = getattr(spec.settings, "blur_faces", None)
-    earlier = index_blurred_documents(spec.earlier) if blur and spec.asset.startswith("t2i/") else None
     work = partial(_write_unit, output=output, documents=documents, redact=redact, blur=blur, earlier=earlier)
     receipts = run_units(output, units, work, report, spec.resources, noun=noun)
     changed = {source for receipt in receipts for source in receipt.metadata.get(SOURCE_CHANGED, ())}
@@ -264,13 +275,18 @@ def measure_shard(unit: Unit[Shard], output: Output, measures: Measures[Any], se
     """Measure the records of one shard and publish their table, holding one record in memory at a time."""
     attempts = Attempts(output, unit.name, session)
     if attempts.died_before:
-        table = pa.concat_tables(_measure_isolating_crashes(unit, output, measures, attempts))
+        table = pa.concat_tables(
+            _measure_isolating_crashes(unit, output, measures, attempts), promote_options="default"
+        )
     else:
         attempts.begin("shard")
         table = _measure_span(measures, unit.payload)
+    ranges = [[one[0], start, one[1]] for start, one in enumerate(table[_RANGE.name].to_pylist()) if one]
+    table = table.drop_columns(_RANGE.name)
     table = drop_empty_columns(table, [SPLIT, *(field.name for field in measures.optional)])
     entry = output.publish_table(f"data/{unit.name}{SUFFIX}", table)
-    return Receipt(unit=unit.name, files=(entry,), counts=count_rows(_set_status(table)))
+    counts = count_rows(_set_status(table))
+    return Receipt(unit=unit.name, files=(entry,), counts=counts, metadata={ROW_RANGES: ranges})
 
 
 def _measure_isolating_crashes(
@@ -298,8 +314,40 @@ def _measure_isolating_crashes(
 def _measure_span(measures: Measures[Any], shard: Shard, start: int = 0, end: int | None = None) -> pa.Table:
     """Measure a shard's records from index `start` to `end`, holding one record in memory at a time."""
     records = islice(measures.read(shard), start, end)
-    rows = [row for record in track(records) for row in _measure_record(measures, record, shard)]
-    return pa.Table.from_pylist(rows, schema=measures.full_schema)
+    rows = [row for record in track(records) for row in _reuse_or_measure(measures, record, shard)]
+    return pa.Table.from_pylist(rows, schema=measures.full_schema.append(_RANGE))
+
+
+def _reuse_or_measure(measures: Measures[Any], record: AnyRecord, shard: Shard) -> list[Row]:
+    """Return a record's rows from an earlier output if the record is unchanged, or else measure it."""
+    key = hash_record(record, shard.part)
+    if key is not None and (earlier := measures.find_earlier(record, key)):
+        rows = [row | {"shard": shard.name} for row in earlier]
+        count_reused(len(rows))
+    else:
+        rows = list(_measure_record(measures, record, shard))
+        # Only a video is read again while it is measured, so its file may have changed since the hash.
+        if isinstance(record, VideoRecord) and hash_record(record, shard.part) != key:
+            return rows
+    if key is not None and rows and all(row.get("reason") not in (*ERRORED, REASON) for row in rows):
+        rows[0][_RANGE.name] = [key, len(rows)]
+    return rows
+
+
+def _find_earlier(
+    earlier: Earlier[list[Row]], images: ForgottenImages | None, record: AnyRecord, key: int
+) -> list[Row] | None:
+    """Return a record's rows in an earlier output under its current name, unless it has since been taken down."""
+    if not (rows := earlier.get(key)):
+        return None
+    name = rows[0]["source"]
+    name = re.sub(f"{CLIP_TIMES}$", "", name) if isinstance(record, VideoRecord) else name
+    if name != record.source:
+        # The sample id and the detail of an unusable record may depend on its name.
+        if any(row["reason"] not in (None, REASONS[TEST]) for row in rows):
+            return None
+        rows = [row | {"source": record.source + row["source"].removeprefix(name)} for row in rows]
+    return None if images and any(images.has(row, record) for row in rows) else rows
 
 
 def _measure_record(measures: Measures[Any], record: AnyRecord, shard: Shard) -> Iterator[Row]:
@@ -358,7 +406,8 @@ def _make_crashed_rows(measures: Measures[Any], shard: Shard, sources: Iterator[
     """Build errored rows with the reason `worker_died` for records that repeatedly crashed workers."""
     detail = f"{DEATHS_OF_ONE} workers died while {doing}; a worker with more memory may succeed"
     lost = (measures.record(source, reason=WORKER_DIED, detail=detail) for source in sources)
-    return pa.Table.from_pylist([measures.row(record, shard) for record in lost], schema=measures.full_schema)
+    rows = [measures.row(record, shard) for record in lost]
+    return pa.Table.from_pylist(rows, schema=measures.full_schema.append(_RANGE))
 
 
 def _identity(table: pa.Table) -> pa.Table:

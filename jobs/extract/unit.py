@@ -23,6 +23,7 @@ from nextscale.jobs.models.load import load_text, load_tokenizer
 from nextscale.jobs.runtime.attempts import DEATHS_OF_ONE, WORKER_DIED, Attempts, Parts, Span, check_deaths
 from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.runtime.earlier import Earlier, Row, key_of
+from nextscale.jobs.runtime.unit_progress import count_reused
 from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.tokenizer.latents import cache_latents
 from nextscale.model.tokenizer import Correction
@@ -114,7 +115,9 @@ class Extractor:
                 else:
                     yield document, media
 
-        return join([encoder.encode(needed(), self._plan.settings.tokens.prefetch), others])
+        encoded = encoder.encode(needed(), self._plan.settings.tokens.prefetch)
+        count_reused(len(others.rows))
+        return join([encoded, others])
 
     def _load(self, attempts: Attempts) -> Encoder:
         """Return the encoder, loading it on first use so that worker crashes during loading are counted."""

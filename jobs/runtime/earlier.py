@@ -20,10 +20,16 @@ import pyarrow as pa
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import find_manifest, read_table
+from nextscale.infra.manifest import Output, Receipt, find_manifest, read_table
 
 T = TypeVar("T")
 Row = dict[str, Any]
+
+ROW_RANGES = "row_ranges"
+"""The key in a receipt's metadata that locates each reusable record in the unit's first table.
+
+An entry is the hash of the record's inputs, the index of its first row, and its number of rows.
+"""
 
 _UNREADABLE = (UserError, OSError, ValueError, pa.ArrowException, tarfile.TarError)
 """The errors from reading an earlier output that are ignored.
@@ -79,6 +85,26 @@ def earlier_rows(folders: Sequence[str], suffix: str, column: str = "sample_id")
     keys = partial(_load_or_empty, partial(rows_by, column=column, columns=[column, "reason"]))
     found = storage._concurrently(keys, uris, folders[0]) if uris else []
     return Earlier(dict(zip(uris, found, strict=True)), partial(rows_by, column=column))
+
+
+def earlier_row_ranges(folders: Sequence[str]) -> Earlier[list[Row]]:
+    """Index the rows of earlier outputs by the hashes in their receipts' `ROW_RANGES`."""
+    keys = {
+        storage.join(folder, f"units/{name}.json"): [
+            key for key, _, _ in receipt.metadata.get(ROW_RANGES, ())
+        ]
+        for folder in folders
+        for name, receipt in Output(folder).receipts().items()
+    }
+    return Earlier(keys, _read_row_ranges)
+
+
+def _read_row_ranges(receipt_uri: str) -> dict[int, list[Row]]:
+    receipt = Receipt.model_validate_json(storage.read_bytes(receipt_uri))
+    rows = read_table(storage.join(receipt_uri.rpartition("/units/")[0], receipt.files[0].path)).to_pylist()
+    if len(rows) != receipt.files[0].rows:  # A purge has removed rows, so the indices are wrong.
+        return {}
+    return {key: rows[start : start + count] for key, start, count in receipt.metadata.get(ROW_RANGES, ())}
 
 
 def rows_by(uri: str, column: str = "sample_id", columns: list[str] | None = None) -> dict[int, Row]:

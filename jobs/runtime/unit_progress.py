@@ -32,7 +32,7 @@ class _RunningUnit:
 
     def __init__(self, uri: str, size: int) -> None:
         self.uri, self.size = uri, size
-        self.fraction = 0.0
+        self.fraction, self.reused = 0.0, 0
         self.ended = threading.Event()
 
     def publish_until_ended(self) -> None:
@@ -57,14 +57,14 @@ _running: list[_RunningUnit] = []
 
 
 @contextmanager
-def tracking_unit(output: str, name: str, size: int) -> Iterator[None]:
-    """Make `track` and `advance_to` report on the named unit inside a `with` block. Workers call this."""
+def tracking_unit(output: str, name: str, size: int) -> Iterator[_RunningUnit]:
+    """Make `track`, `advance_to` and `count_reused` report on the named unit inside a `with` block."""
     unit = _RunningUnit(storage.join(output, FOLDER, name), size)
     thread = threading.Thread(target=unit.publish_until_ended, name="unit-progress", daemon=True)
     _running.append(unit)
     thread.start()
     try:
-        yield
+        yield unit
     finally:
         _running.remove(unit)
         unit.ended.set()
@@ -78,6 +78,12 @@ def advance_to(done: int, total: int | None = None) -> None:
     """
     for unit in _running[-1:]:
         unit.fraction = max(unit.fraction, done / max(1, total or unit.size))
+
+
+def count_reused(records: int = 1) -> None:
+    """Report that the running unit took the results of some records from an earlier output."""
+    for unit in _running[-1:]:
+        unit.reused += records
 
 
 def track(items: Iterable[T], total: int | None = None) -> Iterator[T]:

@@ -74,6 +74,17 @@ class Unit(Generic[P]):
 
 
 @dataclass(frozen=True)
+class _Success:
+    """A finished unit's receipt, and the number of records whose earlier results the unit reused.
+
+    The receipt does not hold that number, because its bytes must not depend on the home's history.
+    """
+
+    receipt: Receipt
+    reused: int
+
+
+@dataclass(frozen=True)
 class _Failure:
     """The traceback of a worker's error that is not a `UserError`."""
 
@@ -87,7 +98,7 @@ _DEATHS = (
     ray.exceptions.ActorDiedError,
     ray.exceptions.ActorUnavailableError,
 )
-_Outcome = Receipt | UserError | _Failure
+_Outcome = _Success | UserError | _Failure
 _Outcomes = Generator[tuple[Unit[Any], _Outcome], None, None]
 
 
@@ -134,7 +145,7 @@ def run_units(
     """
     receipts = output.receipts()
     pending = [unit for unit in units if unit.name not in receipts]
-    total = sum(unit.size for unit in units)
+    total, reused = sum(unit.size for unit in units), 0
     with (
         JobCounter(output.uri, {unit.name: unit.size for unit in pending}, total, report, noun) as counter,
         # The generator is closed explicitly, because a traceback would keep a failed run's workers alive.
@@ -145,8 +156,11 @@ def run_units(
                 raise outcome
             if isinstance(outcome, _Failure):
                 raise RuntimeError(f"unit {unit.name} failed in a worker\n{outcome.trace}")
-            receipts[unit.name] = outcome
+            receipts[unit.name] = outcome.receipt
+            reused += outcome.reused
             counter.finish_unit(unit.name)
+    if reused:
+        report.log(f"reused the earlier results of {reused:,} unchanged record{'s' * (reused > 1)}")
     return [receipts[unit.name] for unit in units]
 
 
@@ -201,7 +215,7 @@ def _run_without_ray(call: bytes, unit: Unit[Any], tries: int) -> _Outcome:
             worker = ending.enter_context(closing(_lone_worker()))
             outcome: _Outcome = worker.call(call)
             # A worker is only reused after a success, because a failure may have broken it.
-            if isinstance(outcome, Receipt):
+            if isinstance(outcome, _Success):
                 ending.pop_all()
                 _IDLE.keep(_LONE, [worker])
             return outcome
@@ -341,8 +355,8 @@ def _do(unit: Unit[Any], output: Output, work: Callable[[Unit[Any]], Receipt]) -
     """
     try:
         require_version()
-        with tracking_unit(output.uri, unit.name, unit.size):
-            return output.finish_unit(work(unit))
+        with tracking_unit(output.uri, unit.name, unit.size) as running:
+            return _Success(output.finish_unit(work(unit)), running.reused)
     except UserError as error:
         return error
     except Exception:

@@ -4,18 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import sys
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
 from PIL import Image, ImageDraw, ImageFilter
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import Document, ImageSegment
-from nextscale.infra.manifest import read_table
 from nextscale.jobs.curate.faces.detect import Box, Detector, detector
 from nextscale.jobs.curate.faces.settings import FaceBlur
-from nextscale.jobs.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.media.images import decode, decode_rgba
 from nextscale.jobs.media.portable import encode_png_or_jpeg
 from nextscale.jobs.runtime.earlier import Earlier
@@ -49,31 +45,13 @@ def blur_documents(
     """
     detect = detector(settings) if settings else None
     for document, media in documents:
-        if earlier and (found := earlier.get(document.sample_id)):
+        if detect and earlier and (found := earlier.get(document.sample_id)):
             (*_, image), faces = found[0].segments, found[0].metadata.get(FACES)
             metadata = document.metadata | ({FACES: faces} if faces else {})
             update = {"segments": (*document.segments[:-1], image), "metadata": metadata}
             yield document.model_copy(update=update), found[1]
         else:
             yield _blur_document(document, media, detect) if detect else (document, media)
-
-
-def index_blurred_documents(folders: Sequence[str]) -> Earlier[tuple[Document, Media]]:
-    """Index the documents in earlier outputs of `t2i/captioned` by sample id, to reuse their blurred images.
-
-    Each document ends with its only image, and the sample id determines that image.
-    """
-    ids = defaultdict[str, list[int]](list)
-    for folder in folders:
-        for row in read_table(storage.join(folder, CATALOGUE), ["sample_id", "unit"]).to_pylist():
-            if row["unit"]:
-                ids[storage.join(folder, f"data/{row['unit']}.tar")].append(row["sample_id"])
-    return Earlier(ids, _documents_in, held=2)
-
-
-def _documents_in(tar: str) -> dict[int, tuple[Document, Media]]:
-    folder, _, name = tar.rpartition("/")
-    return {document.sample_id: (document, media) for document, media in iter_unit(folder, name)}
 
 
 def blur(image: Image.Image, boxes: Sequence[Box]) -> Image.Image:

@@ -33,7 +33,14 @@ from nextscale.jobs.curate.catalogue import (
     read_catalogue,
     read_parts,
 )
-from nextscale.jobs.curate.originals import Row, ShardRows, plan_units, read_originals, select_rows
+from nextscale.jobs.curate.originals import (
+    Row,
+    ShardRows,
+    plan_units,
+    read_originals,
+    remove_padding,
+    select_rows,
+)
 from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
 from nextscale.jobs.curate.pictures.embedders import Embedder, _identify, _weights_of, open_embedder
 from nextscale.jobs.curate.pictures.embedding_cache import EmbeddingCache
@@ -48,7 +55,7 @@ from nextscale.jobs.media.images import decode
 from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.runtime.decoding import LazyImage
 from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
-from nextscale.jobs.runtime.unit_progress import track
+from nextscale.jobs.runtime.unit_progress import count_reused, track
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.shards import read_shards
 
@@ -123,9 +130,12 @@ class EmbedWorker:
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Embed the images of one unit, and publish a table of their embeddings and aesthetic scores."""
-        originals = list(read_originals(unit.payload, self._settings.source, skip_changed=True))
+        originals = list(
+            read_originals(unit.payload, self._settings.source, skip_changed=True, keep_padding=True)
+        )
         found = {row["source"]: self._earlier and self._earlier.get(row["sample_id"]) for row, _ in originals}
-        if left := [(row, data) for row, data in originals if not found[row["source"]]]:
+        count_reused(sum(map(bool, found.values())))
+        if left := [remove_padding(row, data) for row, data in originals if not found[row["source"]]]:
             made = zip((row for row, _ in left), *self._embed(left), strict=True)
             found |= {one[0]["source"]: self._row(*one) for one in made}
         table = pa.Table.from_pylist(

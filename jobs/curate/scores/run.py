@@ -46,7 +46,7 @@ from nextscale.jobs.media.images import DecodeError
 from nextscale.jobs.runtime.ahead import Load, ahead
 from nextscale.jobs.runtime.decoding import decoding_threads
 from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
-from nextscale.jobs.runtime.unit_progress import track
+from nextscale.jobs.runtime.unit_progress import count_reused, track
 from nextscale.jobs.runtime.units import Unit, _require_gpus, run_units
 from nextscale.jobs.sources import UNREADABLE
 from nextscale.jobs.sources.shards import read_shards
@@ -171,6 +171,7 @@ class Caller:
         schema = _schema(self._spec)
         columns = schema.names[schema.names.index("shard") + 1 :]
         found = {row["source"]: self._find_earlier_row(row) for row in unit.payload.rows}
+        count_reused(sum(map(bool, found.values())))
         if left := tuple(row for row in unit.payload.rows if not found[row["source"]]):
             values = track(self._values(replace(unit.payload, rows=left)), len(left))
             found |= {row["source"]: _outcome(columns, value) for row, value in values}

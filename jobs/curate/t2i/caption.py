@@ -40,18 +40,29 @@ from nextscale.jobs.curate.catalogue import (
     unanswered,
 )
 from nextscale.jobs.curate.classes import read_classes
-from nextscale.jobs.curate.originals import Row, ShardRows, cut, list_unread, plan_units, read_originals
+from nextscale.jobs.curate.originals import (
+    UNPADDED_BOX,
+    Row,
+    ShardRows,
+    cut,
+    list_unread,
+    plan_units,
+    read_originals,
+    remove_padding,
+)
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.join import rows_for
 from nextscale.jobs.curate.scores.settings import CAPTIONER
 from nextscale.jobs.curate.stages import write
+from nextscale.jobs.curate.t2i.earlier_documents import index_earlier_documents
 from nextscale.jobs.curate.t2i.main_subject.columns import CROP
 from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.curate.t2i.show import show_captioned
 from nextscale.jobs.curate.t2i.tar_offsets import document_of, with_offsets
 from nextscale.jobs.formats.curated_tars import LARGEST_SQUARE, Media
+from nextscale.jobs.runtime.earlier import Earlier
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.sources.shards import read_shards
@@ -85,6 +96,8 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
     output, settings, folder = Output(spec.output), spec.settings, only_input(spec, "t2i/deduplicated")
     catalogue = kept_rows(read_catalogue(folder))
     rows = catalogue.to_pylist()
+    is_altered = settings.blur_faces or {UNPADDED_BOX.name, *CROP} & {*catalogue.column_names}
+    earlier = index_earlier_documents(spec.earlier, catalogue) if is_altered else None
     asked: list[FileEntry] = []
     figures: dict[str, Any] = {}
     verdicts = [judge_caption(row["caption"], row["caption_problem"], settings.captions) for row in rows]
@@ -106,7 +119,8 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         if isinstance(settings.vlm, TransformersModel):
             units = _split_units(units)
         units = [Unit(f"asked-{unit.name}", unit.payload, unit.size) for unit in units]
-        arguments = (output, settings, settings.vlm, spec.cache, spec.inference)
+        unblurred = None if settings.blur_faces else earlier
+        arguments = (output, settings, settings.vlm, spec.cache, spec.inference, unblurred)
         resources = limit_workers_to_memory(spec.resources, settings.vlm) if units else spec.resources
         receipts = run_units(
             output, units, Describer, report, resources, arguments=arguments, noun="captions"
@@ -134,8 +148,10 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         ]
     texts, reasons, details = ([verdict[part] for verdict in verdicts] for part in range(3))
     own = reject(set_column(catalogue, "text", texts, pa.string()), reasons, details)
-    documents = partial(image_documents, source=settings.source)
-    catalogue, entry, tars = write(spec, report, own, folder, documents, "images", with_offsets)
+    documents = partial(image_documents, source=settings.source, earlier=earlier)
+    catalogue, entry, tars = write(
+        spec, report, own, folder, documents, "images", with_offsets, earlier=earlier
+    )
     own = mark_changed(own, list_changed(catalogue))
     show_captioned(output, report, catalogue, [tar.path for tar in tars])
     kept = kept_rows(own)
@@ -160,10 +176,27 @@ def _split_units(units: list[Unit[ShardRows]]) -> list[Unit[ShardRows]]:
     ]
 
 
-def image_documents(part: ShardRows, source: Source) -> Iterator[tuple[Document, Media]]:
+def _read_cropped(
+    part: ShardRows, source: Source, earlier: Earlier[tuple[Document, Media]] | None
+) -> Iterator[tuple[Row, bytes]]:
+    """Yield a unit's rows with their cropped images, which are taken from `earlier` documents if possible."""
+    for row, data in read_originals(part, source, skip_changed=True, keep_padding=True):
+        is_cropped = row.get(UNPADDED_BOX.name) or row.get(CROP[-1])
+        if is_cropped and earlier and (found := earlier.get(row["sample_id"])):
+            image = found[0].segments[-1]
+            assert isinstance(image, ImageSegment)
+            size = {"width": image.width, "height": image.height}
+            file = {"format": image.member.rpartition(".")[2], "sha256": image.sha256}
+            yield row | size | file, found[1][image.member]
+        else:
+            yield crop_original(*remove_padding(row, data))
+
+
+def image_documents(
+    part: ShardRows, source: Source, earlier: Earlier[tuple[Document, Media]] | None = None
+) -> Iterator[tuple[Document, Media]]:
     """Re-read and crop a unit's images, and yield the document of each that has not changed."""
-    for original in read_originals(part, source, skip_changed=True):
-        row, image = crop_original(*original)
+    for row, image in _read_cropped(part, source, earlier):
         document = document_of(row)
         yield document, {one.member: image for one in document.segments if isinstance(one, ImageSegment)}
 
@@ -178,8 +211,9 @@ class Describer:
         model: VlmSettings,
         cache: str | None,
         inference: Inference | None = None,
+        earlier: Earlier[tuple[Document, Media]] | None = None,
     ) -> None:
-        self._output, self._settings, self._model = output, settings, model
+        self._output, self._settings, self._model, self._earlier = output, settings, model, earlier
         self._vlm = open_vlm(model, cache, inference)
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
@@ -201,8 +235,8 @@ class Describer:
         return Receipt(unit=unit.name, files=files, counts=counts, metadata=transcript.usage)
 
     def _questions(self, part: ShardRows) -> Iterator[Question[Caption]]:
-        for original in read_originals(part, self._settings.source, skip_changed=True):
-            row, image = crop_original(*original)  # A caption must not name what the crop removes.
+        # A caption must not name what the crop removes.
+        for row, image in _read_cropped(part, self._settings.source, self._earlier):
             text, _, _ = judge_caption(row["caption"], row["caption_problem"], self._settings.captions)
             yield Question(
                 key=format_id(row["sample_id"]),

@@ -9,7 +9,6 @@ from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import partial
-from itertools import tee
 from typing import Any
 
 import numpy as np
@@ -18,7 +17,7 @@ import pyarrow as pa
 from PIL import Image
 
 from nextscale.infra.catalogue import BASE_FIELDS, Counts, count_rows
-from nextscale.infra.document import Document, ImageSegment
+from nextscale.infra.document import ImageSegment
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
@@ -27,9 +26,10 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import CATALOGUE, read_parts
 from nextscale.jobs.curate.originals import tar_units
 from nextscale.jobs.curate.understanding.settings import ReadTextSettings
-from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit
+from nextscale.jobs.formats.curated_tars import first_picture, iter_unit
 from nextscale.jobs.runtime.decoding import AnyImage, LazyImage, prepare_ahead
-from nextscale.jobs.runtime.unit_progress import track
+from nextscale.jobs.runtime.earlier import ROW_RANGES, Earlier, Row, earlier_row_ranges, key_of
+from nextscale.jobs.runtime.unit_progress import count_reused, track
 from nextscale.jobs.runtime.units import Unit, run_units
 
 _CUDA = "CUDAExecutionProvider"
@@ -52,7 +52,7 @@ def run(spec: JobSpec[ReadTextSettings], report: Reporter) -> Manifest:
     folder = only_input(spec, "t2i/captioned")
     units = tar_units(folder)
     resources = _resources(spec, report)
-    arguments = (output, folder, resources.gpus != 0)
+    arguments = (output, folder, resources.gpus != 0, earlier_row_ranges(spec.earlier))
     receipts = run_units(output, units, Reader, report, resources, arguments=arguments, noun="images")
     files = [file for receipt in receipts for file in receipt.files]
     catalogue = read_parts(spec.output, files, _SCHEMA)
@@ -80,35 +80,37 @@ def _can_use_gpu() -> bool:
 class Reader:
     """A worker that loads the OCR models once, and recognises the text in the images of each tar."""
 
-    def __init__(self, output: Output, folder: str, on_gpu: bool = False) -> None:
-        self._output, self._folder = output, folder
+    def __init__(
+        self, output: Output, folder: str, on_gpu: bool = False, earlier: Earlier[list[Row]] | None = None
+    ) -> None:
+        self._output, self._folder, self._earlier = output, folder, earlier
         self._recognise = Recogniser(on_gpu)
 
     def __call__(self, unit: Unit[str]) -> Receipt:
         """Run OCR on the images of one tar, and publish the results as `data/<unit>.text.parquet`."""
-        rows = []
-        documents, pairs = tee(iter_unit(self._folder, unit.payload))
-        texts = self._recognise.read(_first_image(*pair) for pair in pairs)
-        for (document, _), found in track(zip(documents, texts, strict=True)):
-            row = {
-                "sample_id": document.sample_id,
-                "source": document.metadata["source"],
-                "status": "kept",
-                "unit": unit.name,
-                "found_text": found.text,
-                "characters": found.characters,
-                "confidence": found.confidence,
-                "area": found.area,
-            }
-            rows.append(row)
+        rows: list[Row] = []
+        missing: list[Row] = []
+        ranges = []
+
+        def unread() -> Iterator[LazyImage]:
+            for document, media in track(iter_unit(self._folder, unit.payload)):
+                image = next(one for one in document.segments if isinstance(one, ImageSegment))
+                ranges.append([key := key_of(image.sha256), len(rows), 1])
+                earlier = self._earlier.get(key) if self._earlier else None
+                own = {"sample_id": document.sample_id, "source": document.metadata["source"]}
+                rows.append((earlier[0] if earlier else {}) | own | {"status": "kept", "unit": unit.name})
+                if not earlier:
+                    missing.append(rows[-1])
+                    yield LazyImage(partial(first_picture, document, media), image.width * image.height)
+
+        for row, found in zip(missing, list(self._recognise.read(unread())), strict=True):
+            row.update(found_text=found.text, characters=found.characters)
+            row.update(confidence=found.confidence, area=found.area)
+        count_reused(len(rows) - len(missing))
         table = pa.Table.from_pylist(rows, schema=_SCHEMA)
         entry = self._output.publish_table(f"data/{unit.name}.text.parquet", table)
-        return Receipt(unit=unit.name, files=(entry,), counts=Counts(total=len(rows), kept=len(rows)))
-
-
-def _first_image(document: Document, media: Media) -> LazyImage:
-    image = next(segment for segment in document.segments if isinstance(segment, ImageSegment))
-    return LazyImage(partial(first_picture, document, media), image.width * image.height)
+        counts = Counts(total=len(rows), kept=len(rows))
+        return Receipt(unit=unit.name, files=(entry,), counts=counts, metadata={ROW_RANGES: ranges})
 
 
 MAX_SIDE = 1600

@@ -18,10 +18,11 @@ import numpy as np
 import pyarrow as pa
 from PIL import Image
 
+from nextscale.infra import storage
 from nextscale.infra.catalogue import SOURCE_CHANGED, Counts
 from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.manifest import Manifest, Output, Receipt, digest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import (
     drop_empty_columns,
@@ -46,7 +47,8 @@ from nextscale.jobs.curate.video.settings import RaftFlow, TrackSettings
 from nextscale.jobs.curate.video.show import flow_colours, show_flows
 from nextscale.jobs.media.encoding import encode_image
 from nextscale.jobs.media.videos import Frame
-from nextscale.jobs.runtime.unit_progress import track
+from nextscale.jobs.runtime.earlier import ROW_RANGES, Earlier, Row, earlier_row_ranges, key_of
+from nextscale.jobs.runtime.unit_progress import count_reused, track
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.shards import read_shards
@@ -94,7 +96,16 @@ def run(spec: JobSpec[TrackSettings], report: Reporter) -> Manifest:
         if flow.device == "cpu" and spec.inference.wants_gpu:
             report.log("RAFT runs on CPUs; for GPUs, set curation.video.flow.device=cuda")
     forgotten = ForgottenImages(read_signatures(spec.forgotten)) if spec.forgotten else None
-    arguments = (output, spec.settings, spec.inference, forgotten)
+    # The stored rows lack the frames' signatures, so a takedown makes the stage search all frames again.
+    takedowns = storage.sha256(spec.forgotten) if spec.forgotten else ""
+    arguments = (
+        output,
+        spec.settings,
+        spec.inference,
+        forgotten,
+        earlier_row_ranges(spec.earlier),
+        takedowns,
+    )
     receipts = run_units(output, units, Tracker, report, resources, arguments=arguments, noun="clips")
     files = [file for receipt in receipts for file in receipt.files]
     found = read_parts(spec.output, files, pa.schema(map(TRACKS.field, ("source", "intervals", *_OPTIONAL))))
@@ -123,7 +134,11 @@ class Tracker:
         settings: TrackSettings,
         inference: Inference | None = None,
         forgotten: ForgottenImages | None = None,
+        earlier: Earlier[list[Row]] | None = None,
+        takedowns: str = "",
     ) -> None:
+        """Load the flow method. `takedowns` is the checksum of the signatures behind `forgotten`."""
+        self._earlier, self._takedowns = earlier, takedowns
         cv2.setNumThreads(1)  # The other cores belong to other workers.
         self._output, self._settings, self._forgotten = output, settings, forgotten
         flow = open_flow(settings.flow, inference)
@@ -132,13 +147,26 @@ class Tracker:
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Measure the motion in a unit's clips, and publish the results as `data/<unit>.motion.parquet`."""
         clips = read_again(unit.payload, self._settings.source, self._settings.max_bytes, skip_changed=True)
-        rows = [self._row(clip, row.get(CANDIDATES)) for row, clip in track(clips)]
+        rows: list[Row] = []
+        ranges = []
+        for row, clip in track(clips):
+            inputs = row | {"shard": None, "source": None}
+            key = key_of(digest([inputs, clip.start, clip.end, clip.reason, clip.truth, self._takedowns]))
+            if earlier := self._earlier.get(key) if self._earlier else None:
+                count_reused()
+                rows.append(earlier[0] | {"source": clip.source})
+            else:
+                rows.append(self._row(clip, row.get(CANDIDATES)))
+            if "intervals" in rows[-1]:
+                ranges.append([key, len(rows) - 1, 1])
         changed = list_unread(unit.payload, (row["source"] for row in rows))
         rows += [{"source": source} for source in changed]
         table = drop_empty_columns(pa.Table.from_pylist(rows, schema=TRACKS), _OPTIONAL)
         entry = self._output.publish_table(f"data/{unit.name}.motion.parquet", table)
         counts = Counts(total=unit.size, kept=unit.size - len(changed), errored=len(changed))
-        metadata = {SOURCE_CHANGED: changed} if changed else {}
+        metadata: dict[str, Any] = {ROW_RANGES: ranges}
+        if changed:
+            metadata[SOURCE_CHANGED] = changed
         if taken_down := [row["source"] for row in rows if row.get(REASON)]:
             metadata[REASON] = taken_down
         return Receipt(unit=unit.name, files=(entry,), counts=counts, metadata=metadata)

@@ -21,7 +21,14 @@ from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, mark_changed, quantiles, read_catalogue, read_parts
-from nextscale.jobs.curate.originals import Row, ShardRows, plan_units, read_originals, select_rows
+from nextscale.jobs.curate.originals import (
+    Row,
+    ShardRows,
+    plan_units,
+    read_originals,
+    remove_padding,
+    select_rows,
+)
 from nextscale.jobs.curate.t2i.main_subject.attention import SETTING, Square, SubjectFinder
 from nextscale.jobs.curate.t2i.main_subject.columns import EMBEDDING, MEASURES, PROMINENCE, SCHEMA, SUFFIX
 from nextscale.jobs.curate.t2i.settings import LocateSettings
@@ -31,7 +38,7 @@ from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.runtime.decoding import LazyImage
 from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
-from nextscale.jobs.runtime.unit_progress import track
+from nextscale.jobs.runtime.unit_progress import count_reused, track
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.shards import read_shards
 
@@ -87,7 +94,9 @@ class LocateWorker:
 
         The table is `data/<unit>.subjects.parquet`.
         """
-        originals = track(read_originals(unit.payload, self._spec.settings.source, skip_changed=True))
+        originals = track(
+            read_originals(unit.payload, self._spec.settings.source, skip_changed=True, keep_padding=True)
+        )
         rows: list[Row] = []
         missing: list[Row] = []
 
@@ -97,13 +106,14 @@ class LocateWorker:
                 rows.append((earlier or {}) | {"sample_id": row["sample_id"], "source": row["source"]})
                 if not earlier:
                     missing.append(rows[-1])
-                    load = partial(decode, data, self._spec.settings.max_pixels)
+                    load = partial(decode, remove_padding(row, data)[1], self._spec.settings.max_pixels)
                     yield LazyImage(load, row["width"] * row["height"])
 
         for row, (square, embedding_D) in zip(missing, self._find_subjects(unmeasured()), strict=True):
             values = (square.left, square.top, square.side, round(square.prominence, 4))
             row.update(zip(MEASURES, values, strict=True))
             row[EMBEDDING] = embedding_D.numpy().astype("<f2").tobytes()
+        count_reused(len(rows) - len(missing))
         table = pa.Table.from_pylist(rows, schema=SCHEMA)
         entry = Output(self._spec.output).publish_table(f"data/{unit.name}{SUFFIX}", table)
         counts = Counts(total=unit.size, kept=len(rows), errored=unit.size - len(rows))
