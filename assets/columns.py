@@ -194,6 +194,7 @@ _CLIPS = {
     "class": "The recipe's class whose keywords match the caption; empty if there is none.",
     "intervals": "The motion measured in each interval of the clip.",
     "candidate_times": "Timestamps of the frames that a document could show, in seconds.",
+    "frame_size": "Width and height of the uncropped frames, if the video has changed its shape.",
     "frame_comparisons": "Each such frame's relative sharpness, and its differences from the earlier frames.",
     "frame_measures": "The time and the image measures of each frame that a document could show.",
     "change": "Share of the frame that changes apart from camera motion, in the most active interval.",

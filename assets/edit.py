@@ -28,7 +28,12 @@ from nextscale.assets.checks import (
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import add_correction, reader_version_fields
+from nextscale.assets.reader_corrections import (
+    LIST_CORRECTION,
+    PREVIEW_CORRECTION,
+    add_correction,
+    reader_version_fields,
+)
 from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
@@ -129,6 +134,7 @@ def _source_assets(curation: EditCuration, source: Source, vlm: VlmSettings, lis
         read = add_correction(
             read, source, "6", "rows may use either `control` or `control_0` and `control_1`"
         )
+    read = add_correction(read, source, "6", _ALIGNMENT_CORRECTION)
     asked = vlm_asset_fields("3", vlm if "vlm" in (curation.judge, curation.tasks) else None)
     return [
         stage(
@@ -137,7 +143,7 @@ def _source_assets(curation: EditCuration, source: Source, vlm: VlmSettings, lis
             (listed,),
             EditScoreSettings(source=source, limits=curation.limits),
             "Every pair, decoded and scored: how much changed, where, and how well the rest is preserved.",
-            **add_correction(read, source, "6", _ALIGNMENT_CORRECTION),
+            **add_correction(read, source, "7", f"{LIST_CORRECTION}, and {PREVIEW_CORRECTION}"),
         ),
         *scores,
         stage(

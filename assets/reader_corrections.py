@@ -21,6 +21,9 @@ _IMAGE_CORRECTIONS = (
 PADDING_CORRECTION = "the bars of images that were padded to a square, as by img2dataset, are removed"
 _FOLDER_CORRECTION = f"{PADDING_CORRECTION}, and parallel lists of images and captions are read"
 BARS_CORRECTION = "bars are removed at any aspect ratio, and a detector's file of boxes is no caption"
+LIST_CORRECTION = "captions and splits are read from any number of lists"
+MARK_CORRECTION = "the markers of other tools are removed from captions"
+PREVIEW_CORRECTION = "the preview in a RAW file is not taken for the photo"
 _TAR_CORRECTION = "a tar that is cut short or has a damaged header is reported on every release of Python"
 
 
@@ -45,7 +48,10 @@ def reader_version_fields(
 def image_version_fields(source: Source) -> dict[str, Any]:
     """Return the `version` and `corrections` fields of `t2i/scored` and `subject/scored`."""
     fields = add_correction(reader_version_fields(source, "5", "6", "7"), source, "8", _FOLDER_CORRECTION)
-    return add_tar_correction(add_correction(fields, source, "9", BARS_CORRECTION), source, "10")
+    fields = add_tar_correction(add_correction(fields, source, "9", BARS_CORRECTION), source, "10")
+    return add_correction(
+        fields, source, "11", f"{LIST_CORRECTION}, {MARK_CORRECTION}, and {PREVIEW_CORRECTION}"
+    )
 
 
 def add_tar_correction(fields: dict[str, Any], source: Source, version: str) -> dict[str, Any]:

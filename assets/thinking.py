@@ -22,7 +22,9 @@ from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
 from nextscale.assets.reader_corrections import (
     BARS_CORRECTION,
+    MARK_CORRECTION,
     PADDING_CORRECTION,
+    PREVIEW_CORRECTION,
     add_correction,
     add_tar_correction,
     reader_version_fields,
@@ -62,6 +64,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         return stages
     source, filters = without_fetch(source), curation.filters
     read = add_correction(reader_version_fields(source, "1", "2", "3"), source, "4", PADDING_CORRECTION)
+    read = add_tar_correction(add_correction(read, source, "5", BARS_CORRECTION), source, "6")
     scores = score_assets("thinking/scored", curation.scores, source, filters.max_bytes)
     return [
         *stages,
@@ -71,7 +74,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "thinking"),),
             ScoreSettings(source=source, max_bytes=filters.max_bytes, max_pixels=filters.max_pixels),
             "Every triplet of instruction, reasoning and image, with the image decoded and scored.",
-            **add_tar_correction(add_correction(read, source, "5", BARS_CORRECTION), source, "6"),
+            **add_correction(read, source, "7", f"{MARK_CORRECTION}, and {PREVIEW_CORRECTION}"),
         ),
         *scores,
         stage(

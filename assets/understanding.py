@@ -22,7 +22,7 @@ from nextscale.assets.checks import (
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import add_correction, reader_version_fields
+from nextscale.assets.reader_corrections import PREVIEW_CORRECTION, add_correction, reader_version_fields
 from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.understanding.rules import RULES
@@ -90,6 +90,9 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         return stages
     source, limits = without_fetch(source), curation.dialogues
     scores = score_assets("understanding/checked", curation.scores, source, limits.max_bytes)
+    read = reader_version_fields(source, "4", "5")
+    read = add_correction(read, source, "6", _LLAVA_CORRECTION, LlavaOneVisionSource)
+    read = add_correction(read, source, "7", _TABLE_CORRECTION, TableSource)
     return [
         *stages,
         stage(
@@ -98,19 +101,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "understanding"),),
             CheckDialoguesSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
             "Every dialogue of the source, decoded and scored.",
-            **add_correction(
-                add_correction(
-                    reader_version_fields(source, "4", "5"),
-                    source,
-                    "6",
-                    _LLAVA_CORRECTION,
-                    LlavaOneVisionSource,
-                ),
-                source,
-                "7",
-                _TABLE_CORRECTION,
-                TableSource,
-            ),
+            **add_correction(read, source, "8", PREVIEW_CORRECTION),
         ),
         *scores,
         stage(

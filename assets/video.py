@@ -24,7 +24,13 @@ from nextscale.assets.checks import (
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import add_correction, add_tar_correction, reader_version_fields
+from nextscale.assets.reader_corrections import (
+    LIST_CORRECTION,
+    MARK_CORRECTION,
+    add_correction,
+    add_tar_correction,
+    reader_version_fields,
+)
 from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.job import Resources
@@ -58,6 +64,11 @@ _SHOT_CORRECTION = (
     "that differ from each other, and trimmed copies are found"
 )
 _MOTION_CORRECTION = "tickers, subtitles and clocks are no motion, and RAFT is several times faster"
+_RECORDING_CORRECTION = (
+    "a video that changes its shape is not stretched, a long last frame is no damage, "
+    f"{LIST_CORRECTION}, and {MARK_CORRECTION}"
+)
+_EDGE_CORRECTION = "frames that differ only at their very edge count as the same"
 _TEXT_CORRECTION = "transition texts that say nothing or repeat an earlier text are left out"
 
 
@@ -83,7 +94,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "Every clip between two cuts, scored on its middle frame, unless its source rates it too low.",
             (SOURCE_SCORES,),
             records_from=(),  # One video can give any number of clips.
-            **add_tar_correction(scored, source, "6"),
+            **add_correction(add_tar_correction(scored, source, "6"), source, "7", _RECORDING_CORRECTION),
         ),
         *scores,
         stage(
@@ -113,6 +124,7 @@ def _frame_assets(recipe: Recipe, source: VideoSource) -> list[JobAsset]:
         device = flow.device or recipe._inference.device
         gpus = {"auto": None, "cuda": flow.gpus_per_worker}.get(device or "cpu", 0.0)
     tracked = add_correction({"version": "2"}, source, "3", _FRAME_CORRECTION)
+    tracked = {"version": "4", "corrections": tracked.get("corrections", {}) | {"4": _MOTION_CORRECTION}}
     written = vlm_asset_fields("2", recipe.vlm)
     if isinstance(recipe.vlm, Asked):
         written |= add_correction(written, source, "4", _TEXT_CORRECTION)
@@ -124,8 +136,7 @@ def _frame_assets(recipe: Recipe, source: VideoSource) -> list[JobAsset]:
             TrackSettings(source=source, max_bytes=curation.max_bytes, flow=flow),
             "The motion in each clip, from optical flow: camera motion and object motion.",
             (UNIQUE_IDS,),
-            version="4",
-            corrections=tracked.get("corrections", {}) | {"4": _MOTION_CORRECTION},
+            **add_correction(tracked, source, "5", _EDGE_CORRECTION),
             resources=Resources(gpus=gpus),
             thresholds={"flow": {"gpus_per_worker"}},
         ),

@@ -43,6 +43,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.preflight.model_checks",
         "jobs.recipe",
         "jobs.reinforce.judge_identity",
+        "jobs.curate.captions",
         "jobs.sources.listings.caption_probe",
         "jobs.sources.listings.uncounted_records",
         "jobs.sources.discover",

@@ -7,6 +7,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import raw_outputs
 from nextscale.jobs.sources.listings.caption_probe import count_captionless
+from nextscale.jobs.sources.settings import FolderSource
 from nextscale.jobs.vlm.settings import Asked
 
 
@@ -31,4 +32,6 @@ def require_captions(recipe: Recipe, home: str) -> None:
     drops = list(raw_outputs(recipe, home, "t2i").values())
     if images := count_captionless(recipe.sources.t2i, drops, recipe.curation.t2i.filters.max_bytes):
         what = f"no caption was found for any of {images:,} images"
+        if not isinstance(recipe.sources.t2i, FolderSource):
+            what += " (in tars and tables, only the first records of a few shards are searched)"
         raise UserError(what, "sources.t2i", advise_on_captions(recipe))

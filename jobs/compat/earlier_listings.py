@@ -1,7 +1,8 @@
-"""List a source as release 0.3.0 did, so that discovery can recognise a folder that has not changed since.
+"""List a source as earlier releases did, so that discovery can recognise a folder that has not changed.
 
-That release misread some folders, and the corrected readers give those folders other listings. A new listing
-would make every output stale, including the trainings. Release 0.3.0 differs as follows:
+Those releases misread some folders, and the corrected readers give such folders other listings. A new listing
+would make every output stale, including the trainings. Releases up to 0.5.0 missed captions and splits in
+some lists (see `sources.list_limits`). Release 0.3.0 also differs as follows:
 
 - It ignored parallel lists, yt-dlp's `.info.json` files, and the times in a table of spans.
 - It read one input per edit, and took an edit's instruction only from a `.txt` file.
@@ -35,12 +36,27 @@ from nextscale.jobs.sources.tabular.tables import parquet_files
 from nextscale.jobs.sources.text_files.json_array import Element
 
 CORRECTED_SOURCES = (FolderSource, PairsSource, LlavaOneVisionSource)
-"""The classes of the sources that release 0.3.0 may have listed differently."""
+"""The classes of the sources that an earlier release may have listed differently."""
 
 _SPEAKERS = ("human", "gpt", "user", "assistant")
 
 
-class EarlierSetting(Setting):
+CURRENT_READERS = b"all lists\n"
+"""The content of a source's `.corrected` marker. Releases 0.4.0 and 0.5.0 left the marker empty."""
+
+
+def find_earlier_setting(marker: bytes | None) -> type[Setting] | None:
+    """Return the class that lists a source as its stored listing was made, or None if that is current."""
+    return EarlierSetting if marker is None else None if marker else LimitedSetting
+
+
+class LimitedSetting(Setting):
+    """A source whose lists are searched as releases 0.4.0 and 0.5.0 did."""
+
+    has_earlier_limits = True
+
+
+class EarlierSetting(LimitedSetting):
     """A source whose reader lists the files as release 0.3.0 did. That reader cannot read records."""
 
     @property

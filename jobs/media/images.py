@@ -40,6 +40,7 @@ _BOXED = re.compile(rb".{4}ftyp(avi|he|mif1|msf1)", re.DOTALL)
 _UNSUPPORTED_MAGIC = {
     "JPEG XL": rb"\xff\x0a|\0\0\0\x0cJXL ",
     "JPEG 2000": rb"\xff\x4f\xff\x51|\0\0\0\x0cjP  ",
+    "camera RAW": rb"FUJIFILMCCD-RAW|IIR[OS]|MMOR|IIU\0|FOVb|.{4}ftypcrx |II.{4}HEAPCCDR",
 }
 """The patterns of the first bytes of image formats that are recognised but not supported."""
 

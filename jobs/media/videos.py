@@ -82,6 +82,12 @@ _HD_HEIGHT = 720
 _MAX_STRETCH = 4
 """The largest plausible pixel aspect ratio. Beyond it, the file is assumed wrong and pixels square."""
 
+_SAME_SHAPE = 0.02
+"""The relative difference up to which aspect ratios count as equal. Encoders round 1080 lines to 1088."""
+
+Size = tuple[int, int]
+"""The width and height of a displayed frame, in pixels."""
+
 Box = tuple[int, int, int, int]
 """A rectangle in a displayed frame as left, top, right and bottom pixels. Right and bottom are exclusive."""
 
@@ -102,7 +108,8 @@ class Video:
     `width` and `height` are the displayed size in pixels. `fps` is the average frame rate, or 0 if the file
     does not state it. `seconds` is the duration that the file declares, if any. All times count from the
     first frame, whatever its time stamp. `damage` describes the first unreadable part that `frames` has found
-    so far.
+    so far. `reshaped` is the time and the size of the first frame of another aspect ratio that `frames` has
+    yielded, as when a phone is turned during a recording.
     """
 
     def __init__(
@@ -122,6 +129,7 @@ class Video:
             OSError: the stream cannot be read at the moment.
         """
         self.damage: str | None = None
+        self.reshaped: tuple[float, Size] | None = None
         self._file, self._max_pixels, self._max_seconds = file, max_pixels, max_seconds
         self._container: Any = None
         self._zero, self._reached = 0.0, -math.inf
@@ -131,6 +139,7 @@ class Video:
             zero, first = next(frames, (0.0, None))
             if first is None:
                 raise DecodeError("corrupt", self.damage or "no frames")
+            self._first_stored = first.width, first.height
             self.width, self.height = self._displayed_size(first)
             if self._is_avi():
                 # An AVI cannot start late, so FFmpeg writes its first frame at 0 and a gap after it.
@@ -155,6 +164,11 @@ class Video:
         if self._container is not None:
             self._container.close()
         self._file.close()
+
+    def resize(self, size: Size) -> None:
+        """Decode frames at `size` from now on, instead of the first frame's size, and remove any crop."""
+        self.width, self.height = size
+        self._whole, self._corner = (self.width, self.height), (0, 0)
 
     def crop(self, box: Box) -> None:
         """Crop all frames that are decoded from now on to `box`, and set `width` and `height` to its size.
@@ -181,7 +195,7 @@ class Video:
         """Yield the frames between two times, in order and all of the same size.
 
         Only one such iteration can be in progress at a time. Damaged frames, and frames that depend on them,
-        are skipped and reported in `damage`.
+        are skipped and reported in `damage`. A frame of another aspect ratio gets black bars.
 
         Args:
             start: the start time in seconds, inclusive.
@@ -213,7 +227,8 @@ class Video:
                 return
             if time >= due or time in also:
                 if only is None or time in only:
-                    yield Frame(time, np.ascontiguousarray(_pixels(frame, width, height)[rows, columns]))
+                    pixels_hw3 = self._fit_frame(time, frame, width, height)
+                    yield Frame(time, np.ascontiguousarray(pixels_hw3[rows, columns]))
                 if time >= last:
                     return
                 if rate is not None:
@@ -223,6 +238,17 @@ class Video:
             and max(time + self._step, self._reached - self._zero) < self.seconds * _MIN_INTACT_FRACTION
         ):
             self._note(f"it ends after {time + self._step:.1f} of {self.seconds:.1f} seconds")
+
+    def _fit_frame(self, time: float, frame: av.VideoFrame, width: int, height: int) -> npt.NDArray[np.uint8]:
+        """Convert a frame to pixels of the given size without stretching it, and note a change of shape."""
+        own = self._displayed_size(frame)
+        if math.isclose(own[0] / own[1], self._whole[0] / self._whole[1], rel_tol=_SAME_SHAPE):
+            return _pixels(frame, width, height)
+        self.reshaped = self.reshaped or (time, own)
+        scale = min(width / own[0], height / own[1])
+        columns, rows = (max(1, round(side * scale)) for side in own)
+        bars = [(gap // 2, gap - gap // 2) for gap in (height - rows, width - columns, 0)]
+        return np.pad(_pixels(frame, columns, rows), bars)
 
     def _decode_near(self, start: float) -> Iterator[tuple[float, av.VideoFrame]]:
         """Seek to `start` or an earlier time, and yield the decoded frames from there with their times.
@@ -272,19 +298,20 @@ class Video:
             self._note(f"{error.strerror}, after {max(0.0, time):.1f} seconds")
 
     def _packets(self) -> Iterator[av.Packet[av.VideoStream]]:
-        """Yield the packets of the video stream, and record the latest time stamp of the other streams.
+        """Yield the packets of the video stream, and record the time at which the latest packet ends.
 
-        That time stamp is needed if the video stream declares no duration, because the file's duration may
-        then be that of the audio.
+        A screen recording's last frame may last for seconds. The other streams count if the video stream
+        declares no duration, because the file's duration may then be that of the audio.
         """
         # PyAV may raise IndexError at the end if a stream, such as a second audio track, began after the file
         # was opened.
         with suppress(IndexError):
             for packet in self._container.demux(*([self._stream] if self._stream.duration else [])):
+                if packet.pts is not None:
+                    end = float((packet.pts + (packet.duration or 0)) * packet.time_base)
+                    self._reached = max(self._reached, end)
                 if packet.stream.index == self._stream.index:
                     yield packet
-                else:
-                    self._reached = max(self._reached, float((packet.pts or 0) * packet.time_base))
 
     def _time(self, frame: av.VideoFrame, last: float) -> float:
         """Return a frame's time in seconds since the first frame.
@@ -368,7 +395,11 @@ class Video:
 
     def _displayed_size(self, frame: av.VideoFrame) -> tuple[int, int]:
         """Return the width and height of a frame once it is upright and has square pixels."""
-        stretch = float(self._stream.sample_aspect_ratio or 1)
+        # The container describes only the first size. A broadcast may change its pixels' shape too.
+        is_first_size = (frame.width, frame.height) == self._first_stored
+        stretch = float(
+            (self._stream if is_first_size else self._stream.codec_context).sample_aspect_ratio or 1
+        )
         if not 1 / _MAX_STRETCH <= stretch <= _MAX_STRETCH:
             stretch = 1.0
         width, height = round(frame.width * max(1, stretch)), round(frame.height / min(1, stretch))

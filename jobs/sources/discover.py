@@ -12,8 +12,8 @@ added or removed, all later shards therefore change, and the results of their re
 `stamps`).
 
 A corrected reader may list an unchanged folder differently. The folder then keeps its stored listings while
-their outputs are in use. `raw/<family>/current/<source>.corrected` marks a source that the current readers
-have listed.
+their outputs are in use. `raw/<family>/current/<source>.corrected` says which readers have listed a
+source.
 
 `raw/<family>/uses-splits` marks a family that has always been listed with its splits and without masks (see
 `selection`). A family with listings but without this file keeps all its data, so that nothing trains again.
@@ -37,7 +37,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import MANIFEST, Manifest, Output, digest, fingerprint, read_manifest
 from nextscale.infra.terminal_text import printable
-from nextscale.jobs.compat.earlier_listings import CORRECTED_SOURCES, EarlierSetting
+from nextscale.jobs.compat.earlier_listings import CORRECTED_SOURCES, CURRENT_READERS, find_earlier_setting
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources import is_text
@@ -141,8 +141,8 @@ def discover(
         if _read_current(place) != text.encode() or not (current or storage.exists(place)):
             storage.publish_bytes(place, text.encode())
         marker = _marker_uri(home, family, source)
-        if result is not earlier and _has_corrected_reader(source) and marker not in stored:
-            storage.publish_bytes(marker, b"")
+        if result is not earlier and _has_corrected_reader(source):
+            storage.publish_if_changed(marker, CURRENT_READERS)
         if result.summaries:
             publish_inventory(_inventory_uri(home, family, source), result.entries, result.summaries)
         found[family] = list(drops)
@@ -259,18 +259,20 @@ def _has_corrected_reader(source: Source) -> bool:
 def _list_with_earlier_readers(
     recipe: Recipe, home: str, family: Family, *, record: bool = False
 ) -> _ListedSource | None:
-    """List a source as release 0.3.0 did, and return the result if it equals the stored listings.
+    """List a source as an earlier release did, and return the result if it equals the stored listings.
 
     The result is None if the source has changed, or if the current readers have ever listed it. All drops are
     compared together, because a corrected reader may move records from one drop to another.
     """
     source = recipe.sources.given()[family]
-    if not _has_corrected_reader(source) or storage.exists(_marker_uri(home, family, source)):
+    if not _has_corrected_reader(source):
+        return None
+    if not (earlier := find_earlier_setting(storage.find_bytes(_marker_uri(home, family, source)))):
         return None
     if not (current := _read_fingerprints(home, family, source)):
         return None
     try:
-        found = _list(_owner(recipe, family), source, home, _settings(recipe), EarlierSetting, record=record)
+        found = _list(_owner(recipe, family), source, home, _settings(recipe), earlier, record=record)
     except UserError as error:
         # A storage failure does not show that the source has changed.
         if isinstance(error.__cause__, OSError):

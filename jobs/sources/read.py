@@ -21,10 +21,12 @@ from nextscale.jobs.sources import (
     DialogueRecord,
     EditRecord,
     Record,
+    SpannedVideo,
     TextRecord,
     VideoRecord,
 )
 from nextscale.jobs.sources import settings as kinds
+from nextscale.jobs.sources.caption_marks import remove_marks
 from nextscale.jobs.sources.fetched import Link
 from nextscale.jobs.sources.listings.changed_files import has_changed, tolerate_changes
 from nextscale.jobs.sources.mapped.rows import iter_table
@@ -61,7 +63,7 @@ _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
 A module is imported only when a source needs it.
 """
 
-_SAMPLE_ROWS = 256
+SAMPLE_ROWS = 256
 _ANY_SIZE = 1 << 30
 
 R = TypeVar("R", bound=AnyRecord)
@@ -172,14 +174,14 @@ def sample_cells(source: Listed, shard: Shard) -> Iterator[Mapping[str, Any]]:
     """Yield the columns of a shard's first rows, as the conditions of the source's `where` see them."""
     if isinstance(source, kinds.TableSource):
         rows = iter_table(shard.files[0], shard.start, with_bytes=False)
-        return (row.cells for row in islice(rows, _SAMPLE_ROWS))
+        return (row.cells for row in islice(rows, SAMPLE_ROWS))
     reader = cast(Any, reader_of(cast(OneSource, source)))
     records = (
         reader.links(source, shard)
         if isinstance(source, UrlSource)
         else reader.read(source, shard, _ANY_SIZE, None)
     )
-    return map(cells_of, islice(records, _SAMPLE_ROWS))
+    return map(cells_of, islice(records, SAMPLE_ROWS))
 
 
 def has_changed_files(source: Source, shard: Shard) -> bool:
@@ -212,7 +214,20 @@ def _select(source: OneSource, shard: Shard, records: Iterator[N]) -> Iterator[N
     # The reader of `kind: table` selects its rows itself.
     if isinstance(source, Listed) and not isinstance(source, kinds.TableSource):
         records = map(RowSelector(source, shard).select, records)
-    return map(reject_left_out, records)
+    return map(_without_marks, map(reject_left_out, records))
+
+
+def _without_marks(record: N) -> N:
+    """Return a record without the markers of other tools in its caption, or in those of its spans."""
+    changes: dict[str, Any] = {}
+    if (
+        isinstance(record, Record | VideoRecord | Link)
+        and (text := remove_marks(record.caption)) != record.caption
+    ):
+        changes["caption"] = text
+    if isinstance(record, SpannedVideo):
+        changes["spans"] = tuple(replace(one, caption=remove_marks(one.caption)) for one in record.spans)
+    return cast(N, replace(cast(Any, record), **changes)) if changes else record
 
 
 def _with_locations(shard: Shard, root: Root) -> Shard:

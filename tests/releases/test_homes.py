@@ -90,7 +90,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     stored, outputs, kept = old.files(), old.status(), KEPT_IMAGES[old.release]
     outdated = {key for key, one in outputs.items() if one["state"] == "outdated"}
     corrected = {"t2i/scored", "t2i/filtered", "t2i/topics", "edit/mixed", "text/filtered"}
-    assert outdated == {"0.1.0": set(outputs), "0.5.0": set()}.get(old.release, corrected)
+    assert outdated == {"0.1.0": set(outputs), "0.5.0": {"t2i/scored"}}.get(old.release, corrected)
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])

@@ -14,7 +14,7 @@ from nextscale.assets import edit
 from nextscale.assets.home.history.repeats import refuse_repeat
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
-from nextscale.jobs.compat.earlier_listings import EarlierSetting
+from nextscale.jobs.compat.earlier_listings import EarlierSetting, LimitedSetting
 from nextscale.jobs.sources import discover as discovery
 from nextscale.jobs.sources.discover import discover, raw_outputs
 from nextscale.jobs.sources.listings.changes import changes_of
@@ -112,6 +112,27 @@ def test_an_unchanged_folder_keeps_its_listing_while_its_outputs_are_in_use(old_
     corrected = listed(is_in_use=lambda _family: False)
     assert (corrected != FINGERPRINTS[name]) == (name in MISREAD)
     assert listed() == corrected
+
+
+def test_a_folder_whose_lists_were_missed_keeps_its_listing_with_a_warning(tmp_path, monkeypatch):
+    lists = {"test.txt": "b.png"} | {f"kind{n}_train.txt": "a.png" for n in range(50)}
+    put(tmp_path / "in", {"a.png": "0", "b.png": "1"} | lists)
+    recipe, home = small_recipe(f"sources.t2i={{kind: folder, uri: {tmp_path}/in}}"), str(tmp_path / "home")
+
+    def listed(**options):
+        discover(recipe, home, ["t2i"], **options)
+        return raw_outputs(recipe, home, "t2i"), discovery.inventory_of(recipe, home, "t2i")[1][0].warning
+
+    with monkeypatch.context() as patch:
+        patch.setattr(discovery, "_list", partial(discovery._list, setting_type=LimitedSetting))
+        patch.setattr(discovery, "CURRENT_READERS", b"")
+        stored, _ = listed()
+    kept, warning = listed()
+    assert kept == stored
+    assert "--rebuild t2i/scored+" in warning
+    corrected, _ = listed(is_in_use=lambda _family: False)
+    assert corrected != stored
+    assert listed() == (corrected, None)
 
 
 def test_a_changed_folder_gets_the_corrected_listing(tmp_path, old_home):

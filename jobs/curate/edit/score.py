@@ -27,6 +27,7 @@ from nextscale.jobs.curate.edit.pairs import measure_pair, thumbnail, working_co
 from nextscale.jobs.curate.edit.settings import EditLimits, EditScoreSettings
 from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.media.images import DecodeError, decode, picture_format
+from nextscale.jobs.media.previews import refuse_preview
 from nextscale.jobs.sources import EditRecord
 from nextscale.jobs.sources.read import read_edits
 from nextscale.jobs.sources.shards import Shard
@@ -138,6 +139,7 @@ def _score_pictures(pictures: list[bytes], limits: EditLimits, should_align: boo
     formats, sizes, copies = [], [], []
     for number, data in enumerate(pictures, start=1):
         try:
+            refuse_preview(data)
             picture = decode(data, limits.max_pixels)
             formats.append(picture_format(data))
         except DecodeError as error:

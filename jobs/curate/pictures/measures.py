@@ -31,6 +31,7 @@ from nextscale.jobs.media.encoding import encode_image
 from nextscale.jobs.media.images import DecodeError, decode, decode_reduced, picture_format
 from nextscale.jobs.media.padding import Box, find_unpadded_box, may_be_padded, read_original_size
 from nextscale.jobs.media.portable import _LOSSLESS
+from nextscale.jobs.media.previews import refuse_preview
 from nextscale.jobs.runtime.earlier import Earlier, Row, earlier_rows, key_of
 from nextscale.jobs.sources import Record
 from nextscale.jobs.sources.read import read_pictures
@@ -218,6 +219,7 @@ def _measure_file(data: bytes, original_size: tuple[float, float] | None, max_pi
     Raises:
         DecodeError: the file cannot be decoded.
     """
+    refuse_preview(data)
     picture, width, height = decode_reduced(data, SCORE_SIDE, max_pixels)
     suffix = picture_format(data)
     box: Box | None = None

@@ -45,7 +45,7 @@ _TAKEN = {
     "reasoning_long only_repeats",
     "video": f"{_IMAGES} start end fps rated looks_rank clarity_rank crop class intervals change speed "
     "camera camera_kind magnitude direction_variance frames frame_measures short plain unclear static "
-    "candidate_times clip_signature frame_comparisons",
+    "candidate_times clip_signature frame_comparisons frame_size",
     "edit": "instruction source_task picture_bytes format width height compared changed left top right "
     "bottom ssim psnr hash_distance before after judge follows score verdict task task_by maker made_by "
     "no_instruction instruction_long small size_mismatch unchanged "

@@ -17,6 +17,7 @@ from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.settings import CheckDialoguesSettings
 from nextscale.jobs.media.images import DecodeError, decode, picture_format
+from nextscale.jobs.media.previews import refuse_preview
 from nextscale.jobs.sources import IMAGE_MARK, DialogueRecord
 from nextscale.jobs.sources.mapped.turns import validate_turns
 from nextscale.jobs.sources.read import read_dialogues
@@ -89,6 +90,7 @@ def record_id(record: DialogueRecord) -> int:
 
 
 def _picture(image: bytes, max_pixels: int) -> dict[str, Any]:
+    refuse_preview(image)
     picture = decode(image, max_pixels)
     return {
         "sha256": hashlib.sha256(image).hexdigest(),

@@ -45,6 +45,8 @@ _DIFFERENCES = [
 
 _VISIBLE = 16.0
 """The difference (0..255) from which a pixel counts as changed."""
+_EDGE = 0.15
+"""The fraction of each side over which the weight of a changed pixel rises from 0 at the edge to 1."""
 _MAX_SHAKE = 0.04
 """The largest shift between two frames that counts as camera shake, as a fraction of the shorter side."""
 
@@ -81,7 +83,11 @@ def choose_candidates(times: Sequence[float], sharpness: Sequence[float]) -> lis
 
 
 def measure_difference(one_hw3: Pixels, other_hw3: Pixels) -> float:
-    """Return the fraction of the pixels that differ visibly, apart from the exposure and camera shake."""
+    """Return the fraction of the pixels that differ visibly, apart from the exposure and camera shake.
+
+    Pixels near the edges count less, because a frame into which a passing object barely reaches still shows
+    the empty scene.
+    """
     one_hw, other_hw = (
         cv2.GaussianBlur(cv2.cvtColor(frame_hw3, cv2.COLOR_RGB2GRAY).astype(np.float32), (0, 0), 1.5) + 1
         for frame_hw3 in (one_hw3, other_hw3)
@@ -97,7 +103,15 @@ def measure_difference(one_hw3: Pixels, other_hw3: Pixels) -> float:
                 cv2.warpAffine(other_hw, back_23, one_hw.shape[::-1], borderMode=cv2.BORDER_REPLICATE)
             )
     exposure = np.median(one_hw[::4, ::4] / other_hw[::4, ::4])
-    return min(float((np.abs(one_hw - exposure * view_hw) > _VISIBLE).mean()) for view_hw in views)
+    weights_hw = np.outer(_taper(one_hw.shape[0]), _taper(one_hw.shape[1]))
+    changes = (np.abs(one_hw - exposure * view_hw) > _VISIBLE for view_hw in views)
+    return min(float((weights_hw * is_changed_hw).mean()) for is_changed_hw in changes)
+
+
+def _taper(length: int) -> npt.NDArray[np.float64]:
+    """Return the weight of each row or column of a frame."""
+    positions = (np.arange(length) + 0.5) / length
+    return np.asarray(np.minimum(1.0, np.minimum(positions, 1 - positions) / _EDGE))
 
 
 def compare_candidates(frames: Mapping[float, Pixels], times: Sequence[float]) -> list[dict[str, Any]]:

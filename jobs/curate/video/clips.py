@@ -12,7 +12,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
-from itertools import pairwise
+from itertools import pairwise, takewhile
 
 from nextscale.infra import storage
 from nextscale.jobs.curate.video.black_bars import find_content
@@ -20,7 +20,7 @@ from nextscale.jobs.curate.video.cuts import find_scenes
 from nextscale.jobs.curate.video.motion import SIDE
 from nextscale.jobs.curate.video.recording import Recording
 from nextscale.jobs.media.images import DecodeError
-from nextscale.jobs.media.videos import Box, Video
+from nextscale.jobs.media.videos import Box, Size, Video
 from nextscale.jobs.sources import SpannedVideo, VideoRecord
 from nextscale.jobs.sources.places import CLIP_TIMES
 from nextscale.jobs.sources.read import read_videos
@@ -46,6 +46,8 @@ class Clip(VideoRecord):
     """The times of the frames that a document can show."""
     signature: bytes | None = None
     """The signature by which copies are found."""
+    size: Size | None = None
+    """The size of the uncropped frames, if the video has changed its shape before this clip."""
 
 
 def read_clips(
@@ -73,7 +75,7 @@ def read_clips(
 
 
 def split(video: VideoRecord, crop_bars: bool = False) -> Iterator[VideoRecord]:
-    """Split a video at its cuts and dissolves, and yield a record for each clip.
+    """Split a video at its cuts, dissolves and changes of shape, and yield a record for each clip.
 
     A video without clips yields one record with the reason. A partly damaged video yields its clips and an
     extra record with the reason `damaged`. With `crop_bars`, each clip is cropped to the content inside its
@@ -83,16 +85,41 @@ def split(video: VideoRecord, crop_bars: bool = False) -> Iterator[VideoRecord]:
         OSError: the file cannot be read at the moment.
     """
     limit = math.inf if video.end is None else video.end
-    recording = Recording()
+    clips: list[VideoRecord] = []
+    rest, damage = video, None
     try:
-        # Crop the bars first: they never change, so they would make a cut look like a small change.
-        usual = _find_content_box(video) if crop_bars else None
-        with open_video(cropped(video, usual)) as opened:
-            scenes = find_scenes(recording.watch(opened.frames(video.start, limit, short_side=SIDE)))
-            damage = opened.damage
+        while True:
+            found, own_damage, reshaped = _split_until_reshaped(rest, limit, crop_bars)
+            clips += found
+            damage = damage or own_damage
+            if reshaped is None:
+                break
+            # In a damaged video, a frame's size may depend on where decoding starts, so each round advances.
+            start = reshaped[0] if rest is video else max(reshaped[0], round(rest.start + 0.001, 3))
+            rest = resized(replace(video, start=start), reshaped[1])
     except DecodeError as error:
         yield replace(video, video=None, reason=error.reason, detail=error.detail)
         return
+    yield from clips
+    if not clips:
+        yield replace(
+            video, video=None, reason="no_frames", detail=damage or "the video ends before the clip starts"
+        )
+    elif damage is not None:
+        yield replace(video, source=f"{video.source} damaged", video=None, reason="damaged", detail=damage)
+
+
+def _split_until_reshaped(
+    video: VideoRecord, limit: float, crop_bars: bool
+) -> tuple[list[VideoRecord], str | None, tuple[float, Size] | None]:
+    """Return the clips before a video changes its shape or reaches `limit`, with `damage` and `reshaped`."""
+    recording, clips = Recording(), []
+    # Crop the bars first: they never change, so they would make a cut look like a small change.
+    usual = _find_content_box(video) if crop_bars else None
+    with open_video(cropped(video, usual)) as opened:
+        frames = takewhile(lambda _: not opened.reshaped, opened.frames(video.start, limit, short_side=SIDE))
+        scenes = find_scenes(recording.watch(frames))
+    limit = opened.reshaped[0] if opened.reshaped else limit
     for start, end in scenes:
         seconds = min(end, limit) - start
         parts = math.ceil(round(seconds / MAX_SECONDS, 6))
@@ -106,13 +133,8 @@ def split(video: VideoRecord, crop_bars: bool = False) -> Iterator[VideoRecord]:
                     "signature": recording.cut_signature(*span),
                 }
                 clip = Clip(**vars(clip) | found)
-            yield cropped(clip, _find_content_box(clip, usual)) if crop_bars else clip
-    if not scenes:
-        yield replace(
-            video, video=None, reason="no_frames", detail=damage or "the video ends before the clip starts"
-        )
-    elif damage is not None:
-        yield replace(video, source=f"{video.source} damaged", video=None, reason="damaged", detail=damage)
+            clips.append(cropped(clip, _find_content_box(clip, usual)) if crop_bars else clip)
+    return clips, opened.damage, opened.reshaped
 
 
 def clips_of_spans(
@@ -145,6 +167,11 @@ def cropped(clip: VideoRecord, box: Box | None) -> VideoRecord:
     return Clip(**vars(clip) | {"box": box}) if box else clip
 
 
+def resized(clip: VideoRecord, size: Size | None) -> VideoRecord:
+    """Return a copy of a clip that is decoded at `size` when opened, or the clip itself if `size` is None."""
+    return Clip(**vars(clip) | {"size": size}) if size else clip
+
+
 def box_of(clip: VideoRecord) -> Box | None:
     """Return the box to which a clip is cropped, or None if it is not cropped."""
     return clip.box if isinstance(clip, Clip) else None
@@ -161,6 +188,8 @@ def open_video(record: VideoRecord) -> Video:
     video = Video(
         io.BytesIO(record.video) if isinstance(record.video, bytes) else storage.open_input(record.video)
     )
+    if isinstance(record, Clip) and record.size:
+        video.resize(record.size)
     if box := box_of(record):
         video.crop(box)
     return video

@@ -16,7 +16,7 @@ from nextscale.infra.checksums import checksum
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.originals import Row, ShardRows, match
 from nextscale.jobs.curate.video.candidates import CANDIDATES
-from nextscale.jobs.curate.video.clips import Fetch, cropped, read_clips
+from nextscale.jobs.curate.video.clips import Fetch, cropped, read_clips, resized
 from nextscale.jobs.fetch.videos import fetch_video
 from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.listings.changed_files import is_missing_file
@@ -26,6 +26,9 @@ UNAVAILABLE = "unavailable"
 
 CROP = "crop"
 """The column with the box inside a clip's black bars, or null. Catalogues have it only with `crop_bars`."""
+
+FRAME_SIZE = "frame_size"
+"""The column with a clip's uncropped size. It is null unless the clip's video has changed its shape."""
 
 
 def read_again(
@@ -58,7 +61,7 @@ def read_again(
                 f"this video cannot be fetched now: {clip.detail}", clip.source, "Run again later"
             )
         if clip.url is None or same(row, clip):
-            yield row, cropped(clip, row.get(CROP))
+            yield row, cropped(resized(clip, row.get(FRAME_SIZE)), row.get(CROP))
         else:
             yield row, replace(clip, video=None, reason=UNAVAILABLE)
 
@@ -69,7 +72,7 @@ def rows_of(clips: pa.Table, columns: Sequence[str]) -> list[Row]:
     `read_again` takes these rows to re-read the clips from the source.
     """
     rows: list[Row] = clips.select(
-        [*columns, *sorted({CROP, CANDIDATES}.intersection(clips.column_names))]
+        [*columns, *sorted({CROP, CANDIDATES, FRAME_SIZE}.intersection(clips.column_names))]
     ).to_pylist()
     return rows
 

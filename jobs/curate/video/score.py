@@ -29,7 +29,7 @@ from nextscale.jobs.curate.stages import Measures, Row, measure
 from nextscale.jobs.curate.video.candidates import CANDIDATES
 from nextscale.jobs.curate.video.clips import Clip, Fetch, box_of, clips_of_spans, open_video, split
 from nextscale.jobs.curate.video.copies import SIGNATURE
-from nextscale.jobs.curate.video.originals import CROP, content_of, fetching
+from nextscale.jobs.curate.video.originals import CROP, FRAME_SIZE, content_of, fetching
 from nextscale.jobs.curate.video.rules import SOURCE_RULES
 from nextscale.jobs.curate.video.settings import SourceScores, VideoScoreSettings
 from nextscale.jobs.curate.video.show import show_clips
@@ -59,7 +59,11 @@ The image measures are taken from the clip's middle frame.
 CROPPED_SCHEMA = SCHEMA.append(pa.field(CROP, pa.list_(pa.int32())))
 """The schema of the clip measures with `crop_bars`. Sizes and measures describe the cropped frames."""
 
-OPTIONAL = (pa.field(CANDIDATES, pa.list_(pa.float64())), pa.field(SIGNATURE, pa.large_binary()))
+OPTIONAL = (
+    pa.field(CANDIDATES, pa.list_(pa.float64())),
+    pa.field(SIGNATURE, pa.large_binary()),
+    pa.field(FRAME_SIZE, pa.list_(pa.int32())),
+)
 """The columns that synthetic scenes and older outputs lack. A drop's signatures may exceed 2 GB."""
 
 HIDDEN = (*pictures.HIDDEN, SIGNATURE)
@@ -170,7 +174,7 @@ def score_row(clip: VideoRecord, shard: Shard) -> Row:
     known |= {"bytes": size, "sha256": sha256, "aesthetic": pictures.measured_score(picture, found)}
     known |= {"sample_id": sample_id(FAMILY, content), "rated": bool(source_scores(clip))}
     if isinstance(clip, Clip):
-        known |= {CANDIDATES: clip.candidates, SIGNATURE: clip.signature}
+        known |= {CANDIDATES: clip.candidates, SIGNATURE: clip.signature, FRAME_SIZE: clip.size}
     return row | known | found
 
 

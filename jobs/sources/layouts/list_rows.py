@@ -175,9 +175,12 @@ def _as_row(value: Any) -> Row | Broken:
 def _whole_json(uri: str, opener: Opener) -> Iterator[Row | Broken]:
     try:
         with open_content(uri, 0, opener) as stream:
-            text = decode_file(stream.read(MAX_WHOLE_BYTES + 1))
-        if len(text) > MAX_WHOLE_BYTES:
-            raise ValueError(f"over {MAX_WHOLE_BYTES} bytes")
+            data = stream.read(MAX_WHOLE_BYTES + 1)
+        if len(data) > MAX_WHOLE_BYTES:
+            yield Broken("too_many_bytes", f"over {MAX_WHOLE_BYTES} bytes; convert it to JSON Lines")
+            return
+        text = decode_file(data)
+        del data
         value = json.loads(text)
         del text
     except (ValueError, RecursionError) as error:

@@ -19,7 +19,7 @@ from typing import Any
 from nextscale.infra.errors import UserError
 from nextscale.infra.git_lfs import pointer_error
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import is_text, json_caption
+from nextscale.jobs.sources import MAX_CAPTION_BYTES, is_text, json_caption
 from nextscale.jobs.sources.layouts.list_rows import (
     LFS_POINTER,
     Broken,
@@ -29,8 +29,13 @@ from nextscale.jobs.sources.layouts.list_rows import (
     may_be_list,
     parse_number,
 )
+from nextscale.jobs.sources.layouts.list_series import SAMPLED_FILES, find_useless_series
 from nextscale.jobs.sources.layouts.parallel_lists import find_parallel_lists, read_parallel_lists
 from nextscale.jobs.sources.layouts.paths import Finder, PathError, Tree
+from nextscale.jobs.sources.layouts.sidecars import parse_sidecar
+from nextscale.jobs.sources.layouts.takeout import DESCRIPTION, find_takeout_files
+from nextscale.jobs.sources.layouts.zips import DamagedZipError, read_file
+from nextscale.jobs.sources.list_limits import has_earlier_limits
 from nextscale.jobs.sources.listings.entries import with_columns, with_facts
 from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.mapped.cells import cell
@@ -45,12 +50,14 @@ OTHER_CAPTIONS = "other_captions"
 """The key in a record's metadata that holds all its captions after the first."""
 
 _SAMPLE_ROWS = 1000
-_MAX_LISTS, _SMALL_BYTES = 100, 1 << 16
-"""The thresholds for skipping per-image files when searching for lists.
-
-If a folder has more than `_MAX_LISTS` files of one type, those of up to `_SMALL_BYTES` are assumed to
-describe one image each, and are not opened.
-"""
+_NOTES = 4
+"""The number of lists that get a note of their own. More would hide the other notes of a summary."""
+_SMALL_BYTES = 1 << 16
+"""The size up to which a file may be taken for the annotation of one image; see `list_series`."""
+_NOT_OPENED = (
+    f"not searched for captions, because a sample of {SAMPLED_FILES} such files names no image or video; "
+    "with image_key, all are searched"
+)
 
 _METADATA = re.compile(r".*[/#]metadata\.(csv|tsv|jsonl|parquet)(\.\w+)?", re.IGNORECASE | re.DOTALL)
 _LIKE_START = re.compile(r"start|begin", re.IGNORECASE)
@@ -133,9 +140,13 @@ class Lists:
         )
         if not is_needed or not self._tree.files or self._source.caption_key == "":
             return
-        notes = []
+        described = self._read_takeout(others)
+        listing.companions |= {file.uri for file in described}
+        notes = (
+            [f'{len(described):,} files of Google Takeout: captions in "{DESCRIPTION}"'] if described else []
+        )
         self._parallel = find_parallel_lists(others, self._kind)
-        for file in self._candidates(others):
+        for file in self._candidates([one for one in others if one not in described], listing):
             try:
                 notes.append(f"{self._tree.path_of(file)[1:]}: {self._use(file, listing)}")
                 listing.companions.add(file.uri)
@@ -146,7 +157,9 @@ class Lists:
             wanted = " and ".join(f"{name} {key!r}" for name, key in keys.items() if key is not None)
             fix = f"Correct the setting; columns found: {format_columns(dict.fromkeys(self._seen))}"
             raise UserError(f"no file list matches {wanted}", self._source.uri, fix)
-        listing.notes += notes[:10] + ([f"and {len(notes) - 10} more lists"] if len(notes) > 10 else [])
+        listing.notes += notes[:_NOTES] + (
+            [f"and {len(notes) - _NOTES} more lists"] if notes[_NOTES:] else []
+        )
         self.auxiliary -= self._said.keys()
         if notes and (unnamed := len(self._tree.files) - len(self._said) - len(self.auxiliary)):
             listing.notes.append(f"files that are read although no row names them: {unnamed:,}")
@@ -199,20 +212,46 @@ class Lists:
             return with_facts(file, caption_problem=said.problem, metadata=metadata)
         return with_facts(file, caption=captions[0], metadata=metadata)
 
-    def _candidates(self, others: Sequence[FileInfo]) -> list[FileInfo]:
+    def _read_takeout(self, others: Sequence[FileInfo]) -> set[FileInfo]:
+        """Assign the descriptions in Google Takeout's JSON files to their photos, and return those files."""
+        used: set[FileInfo] = set()
+        if (
+            has_earlier_limits()
+            or self._source.image_key
+            or self._source.caption_key not in (None, DESCRIPTION)
+        ):
+            return used
+        layout = _Layout("title", DESCRIPTION, None, has_text_cells=False)
+        for file, photos in find_takeout_files(others, self._tree.files.values()).items():
+            with suppress(DamagedZipError):  # The file is reported when it is tried as a list.
+                row = parse_sidecar(read_file(file, MAX_CAPTION_BYTES + 1))
+                if {layout.path, DESCRIPTION} <= row.keys():
+                    used.add(file)
+                    for photo in photos:
+                        self._add_row_to_file(photo, row, layout)
+        return used
+
+    def _candidates(self, others: Sequence[FileInfo], listing: Listing) -> list[FileInfo]:
         """Return the files that may be tables of image paths and captions, in the order in which to try them.
 
         Hugging Face metadata files come first, starting with the most deeply nested.
         """
         files = [file for file in others if may_be_list(file) and not _COCO_OTHERS.fullmatch(file.uri)]
-        kinds = {file.uri: (file.uri.rpartition("/")[0], split(file.uri)[1]) for file in files}
-        counts = Counter(kinds.values())
-        few = [
-            file
-            for file in files
-            if counts[kinds[file.uri]] <= _MAX_LISTS or file.bytes > _SMALL_BYTES or _is_metadata(file)
-        ]
+        small = [file for file in files if file.bytes <= _SMALL_BYTES and not _is_metadata(file)]
+        skipped: set[FileInfo] = set()
+        if has_earlier_limits():
+            counts = Counter(map(_folder_and_type, files))
+            skipped = {file for file in small if counts[_folder_and_type(file)] > SAMPLED_FILES}
+        elif not self._source.image_key:
+            skipped = find_useless_series(small, self._tree.files.values(), _folder_and_type, self._has_paths)
+            listing.ignored |= {file.uri: _NOT_OPENED for file in skipped}
+        few = [file for file in files if file not in skipped]
         return sorted(few, key=lambda file: (-file.uri.count("/") if _is_metadata(file) else 1, file.uri))
+
+    def _has_paths(self, file: FileInfo) -> bool:
+        """Return whether a small file has a column that may name images or videos."""
+        rows = [row for row in iter_list(file) if isinstance(row, dict)]
+        return bool(guess.path_columns(rows, self._kind) or guess.name_columns(rows))
 
     def _use(self, file: FileInfo, listing: Listing) -> str:
         """Read a list's rows and assign them to their files. Return a note on what was found.
@@ -224,9 +263,17 @@ class Lists:
         joined = read_parallel_lists(file, beside, self._kind) if beside else None
         rest = iter(joined) if joined else iter_list(file)
         rows = list(islice(rest, _SAMPLE_ROWS))
-        sample = [row for row in rows if isinstance(row, dict)]
+        sample: guess.Rows = [row for row in rows if isinstance(row, dict)]
         if not sample:
             raise self._without_rows(file, rows)
+        is_long = len(rows) == _SAMPLE_ROWS and not has_earlier_limits()
+        if is_long and (
+            self._is_told or guess.path_columns(sample, self._kind) or guess.name_columns(sample)
+        ):
+            rows += rest
+            sample = (
+                guess.sample_columns((row for row in rows if isinstance(row, dict)), _SAMPLE_ROWS) or sample
+            )
         self._seen += guess.columns_of(sample)
         paths = guess.path_columns(sample, self._kind)
         candidates = (
@@ -240,7 +287,8 @@ class Lists:
             or guess.likeliest_captions(sample, paths or guess.likeliest_paths(candidates))
         )
         if not candidates:
-            raise _UnusedError("no column seems to have paths of these files; image_key can name one")
+            where = f" in its first {_SAMPLE_ROWS:,} rows" if is_long else ""
+            raise _UnusedError(f"no column seems to have paths of these files{where}; image_key can name one")
         if not captions and not self._is_told:
             raise _UnusedError("no column seems to have captions; caption_key can name one")
         rows += rest
@@ -276,11 +324,12 @@ class Lists:
         warning, unless the source names its columns. Times in an unknown unit cause the same warning.
         """
         readable = [row for row in rows if isinstance(row, dict)]
-        if times := guess.span_columns(readable[:_SAMPLE_ROWS]):
+        sample = readable[:_SAMPLE_ROWS] if has_earlier_limits() else readable
+        if times := guess.span_columns(sample):
             spans = {(str(row.get(column)), *(str(cell(row, name)) for name in times)) for row in readable}
             if len(spans) > len({span[0] for span in spans}):
                 return times
-        names = guess.columns_of(readable[:_SAMPLE_ROWS])
+        names = guess.columns_of(sample)
         start = times[0] if times else next(filter(_LIKE_START.search, names), None)
         if start and not self._is_told:
             listing.warning = (
@@ -297,9 +346,10 @@ class Lists:
             return pointer_error(file.uri)
         if _is_metadata(file) and not self._has_caption_files:
             return UserError(rows[0].detail, file.uri, "Repair or remove it")
-        return _UnusedError(f"cannot be read as a list ({rows[0].reason})")
+        why = rows[0].detail if rows[0].reason == "too_many_bytes" else rows[0].reason
+        return _UnusedError(f"cannot be read as a list ({why}), so it gives no captions")
 
-    def _find_configured_column(self, file: FileInfo, sample: Sequence[Row], key: str | None) -> list[str]:
+    def _find_configured_column(self, file: FileInfo, sample: guess.Rows, key: str | None) -> list[str]:
         """Return `[column]` for the table column that matches the configured name `key`, or [] if it is None.
 
         Raises:
@@ -412,6 +462,10 @@ def _require_one_column(columns: list[str], what: str, setting: str, file: FileI
         problem = f"several columns may have the {what}: {format_columns(columns)}"
         raise UserError(problem, file.uri, f"Choose one with the source's {setting}")
     return columns[0]
+
+
+def _folder_and_type(file: FileInfo) -> tuple[str, str]:
+    return file.uri.rpartition("/")[0], split(file.uri)[1]
 
 
 def _is_metadata(file: FileInfo) -> bool:

@@ -69,6 +69,11 @@ class Tree:
         return self._ends.get(_fold_case_and_accents(path), ())
 
     @cached_property
+    def folders(self) -> set[str]:
+        """The paths of the folders that hold files."""
+        return {path.rpartition("/")[0] for path in self.files}
+
+    @cached_property
     def _similar(self) -> dict[str, list[str]]:
         found = defaultdict[str, list[str]](list)
         for path in self.files:
@@ -231,7 +236,7 @@ class Finder:
 
         These are the folders that the list is named after, as in COCO, or else the folders below the list.
         """
-        folders = {path.rpartition("/")[0] for path in self._tree.files}
+        folders = self._tree.folders
         below = {folder for folder in folders if f"{folder}/".startswith(f"{self._folder}/")}
         if self._stays_below:
             return below

@@ -38,5 +38,6 @@ class Listing(list[Shard]):
         self.warning: str | None = None
 
     def add_warning(self, text: str) -> None:
-        """Append a sentence to the listing's warning."""
-        self.warning = f"{self.warning}. {text}" if self.warning else text
+        """Append a sentence to the listing's warning, unless the warning has it already."""
+        if text not in (self.warning or ""):
+            self.warning = f"{self.warning}. {text}" if self.warning else text

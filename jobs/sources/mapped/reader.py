@@ -28,7 +28,7 @@ from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.mapped.cells import has_column, is_url, list_columns, top_column
 from nextscale.jobs.sources.mapped.drafts import Draft, draft_records, named_paths
 from nextscale.jobs.sources.mapped.media import Loader, find_files
-from nextscale.jobs.sources.mapped.rows import TableRow, first_rows, is_any_table, iter_table
+from nextscale.jobs.sources.mapped.rows import FIRST_ROWS, TableRow, first_rows, is_any_table, iter_table
 from nextscale.jobs.sources.names import PICTURES, VIDEOS
 from nextscale.jobs.sources.places import Root
 from nextscale.jobs.sources.selection.rows import RowSelector, reject_left_out
@@ -71,7 +71,8 @@ def list_shards(source: AnyTableSource, files: Sequence[FileInfo]) -> Listing:
         seen.add(first)
         lacking = [name for name in required if not any(has_column(row.cells, name) for row in first)]
         if lacking and not (first and first[0].reason in ("not_parquet", "damaged")):
-            listing.ignored[file.uri] = f"a table without the column {lacking[0]!r}"
+            where = f" in its first {FIRST_ROWS} rows" if len(first) == FIRST_ROWS else ""
+            listing.ignored[file.uri] = f"a table without the column {lacking[0]!r}{where}"
             continue
         for start, rows, media in _split_table(source, file, tree, seen):
             # A row may hold several images, and a video several clips.
@@ -113,10 +114,12 @@ class _SeenColumns:
 
     def __init__(self, names: Sequence[str]) -> None:
         self._missing = list(names)
+        self._is_sample = False
         self._found: dict[str, None] = {}
 
     def add(self, rows: Sequence[TableRow]) -> None:
         """Note the columns of some rows."""
+        self._is_sample |= len(rows) == FIRST_ROWS
         for row in rows if self._missing else ():
             self._missing = [name for name in self._missing if not has_column(row.cells, name)]
             self._found |= dict.fromkeys(list_columns(row.cells))
@@ -126,6 +129,8 @@ class _SeenColumns:
         if self._missing and self._found:
             role = source.columns.role_of(self._missing[0])
             fix = f"Correct columns.{role}; columns found: {format_columns(self._found)}"
+            if self._is_sample:
+                fix += f". A required column must occur in a table's first {FIRST_ROWS} rows"
             raise UserError(f"no column {self._missing[0]!r}", source.uri, fix)
 
 

@@ -20,7 +20,7 @@ from nextscale.jobs.sources.text_files.json_array import MAX_ELEMENT_BYTES
 from nextscale.jobs.sources.text_files.json_lines import is_json, iter_records
 
 _BATCH_ROWS = 16
-_FIRST_ROWS = 100
+FIRST_ROWS = 100
 
 
 @dataclass(frozen=True)
@@ -73,7 +73,7 @@ def first_rows(file: FileInfo, expected: Collection[str] = ()) -> list[TableRow]
     """Return rows that show a table's columns. For Parquet, that is one row that is built from the schema."""
     if parquet_files([file]) and (schema := read_schema(file)) is not None:
         return [TableRow(0, file.uri, {one.name: _sample_value(one.type) for one in schema})]
-    return list(islice(iter_table(file, expected=expected), _FIRST_ROWS))
+    return list(islice(iter_table(file, expected=expected), FIRST_ROWS))
 
 
 def parquet_row(number: int, place: str, row: Row | Lost) -> TableRow:

@@ -65,13 +65,17 @@ def list_shards(uri: str, files: Sequence[FileInfo], parse: Callable[..., Entry]
         UserError: the images of a file are found in several folders, and it is unclear which one is meant.
     """
     known, listing = by_path(uri, files), Listing()
-    samples = {}
+    samples, long = {}, set[str]()
     for path in (path for path in known if path.lower().endswith(".json")):
         first = list(islice(_entries(uri, known[path], ".", 0, parse), SAMPLE_ENTRIES))
+        if len(first) == SAMPLE_ENTRIES:
+            long.add(path)
         if any(isinstance(entry, DialogueEntry) for entry in first):
             samples[path] = [name for entry in first for name in entry.pictures]
         else:
-            listing.ignored[known[path].uri] = "not a JSON array of dialogues"
+            listing.ignored[known[path].uri] = (
+                f"not a JSON array with dialogues in its first {SAMPLE_ENTRIES} records"
+            )
     for path, folders in find_folders(samples, known).items():
         index, own = known[path], PurePosixPath(path).parent
         near = [folder for folder in folders if PurePosixPath(folder).is_relative_to(own)]
@@ -85,6 +89,7 @@ def list_shards(uri: str, files: Sequence[FileInfo], parse: Callable[..., Entry]
         elif samples[path] and not folders:
             listing.ignored[index.uri] = (
                 "dialogues whose images are neither unpacked nor in tars next to them"
+                + (f", judging by the first {SAMPLE_ENTRIES}" if path in long else "")
             )
         else:
             folder = (near or folders or [str(own)])[0]

@@ -22,6 +22,7 @@ from nextscale.jobs.sources.layouts.groups import Group, folder_of, groups_of
 from nextscale.jobs.sources.layouts.kohya import captions_in, is_kohya
 from nextscale.jobs.sources.layouts.lists import OTHER_CAPTIONS
 from nextscale.jobs.sources.layouts.sidecars import MAX_INFO_BYTES, parse_info, parse_sidecar
+from nextscale.jobs.sources.layouts.takeout import DESCRIPTION, TAKEN
 from nextscale.jobs.sources.layouts.zips import DamagedZipError, name_in_archive, read_file, with_content
 from nextscale.jobs.sources.listings.changed_files import has_changed, is_missing_file, make_changed_record
 from nextscale.jobs.sources.listings.entries import facts_of
@@ -159,7 +160,7 @@ def _with_sidecar(record: Record, file: FileInfo, caption_key: str | None) -> Re
         values = parse(read_file(file, limit + 1))
     except DamagedZipError:
         values = parse(None)
-    usual = ("title",) if is_info else _CAPTION_KEYS
+    usual = ("title",) if is_info else (DESCRIPTION,) if TAKEN in values else _CAPTION_KEYS
     key = next((one for one in usual if one in values), None) if caption_key is None else caption_key
     has_caption = bool(record.caption or record.caption_problem)
     if key in values and (caption_key or not has_caption):

@@ -47,7 +47,9 @@ def list_shards(source: MessagesSource, files: Sequence[FileInfo]) -> Listing:
     for file in (file for file in files if is_json(file.uri) or parquet_files([file])):
         is_open = is_json(file.uri) and not is_jsonl(file.uri)
         if is_open and (file.uri in copies or not _may_have_messages(file, keys)):
-            listing.ignored[file.uri] = copies.get(file.uri, f"JSON without messages in {keys[0]!r}")
+            listing.ignored[file.uri] = copies.get(
+                file.uri, f"JSON without messages in {keys[0]!r} in its first {_SAMPLE_LINES} records"
+            )
         else:
             listing.append(Shard(f"{len(listing):06d}", (file,)))
     return listing

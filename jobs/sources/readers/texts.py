@@ -44,7 +44,9 @@ def list_shards(source: TextJsonlSource | NemotronCcSource, files: Sequence[File
         if is_jsonl(file.uri) or (file.uri not in copies and _may_have_texts(file, key)):
             listing.append(Shard(f"{len(listing):06d}", (file,)))
         else:
-            listing.ignored[file.uri] = copies.get(file.uri, f"JSON without a text in {key!r}")
+            listing.ignored[file.uri] = copies.get(
+                file.uri, f"JSON without a text in {key!r} in its first {_SAMPLE_LINES} records"
+            )
     return listing
 
 

@@ -78,7 +78,9 @@ def list_shards(source: UrlListSource, files: Sequence[FileInfo]) -> Listing:
         if url is not None:
             said = [
                 f"URLs in column {url!r}",
-                f"captions in column {caption!r}" if caption else "no captions",
+                f"captions in column {caption!r}"
+                if caption
+                else f"no captions, judging by the first {SAMPLE_ROWS} rows",
             ]
             if not is_json(file.uri) and is_list:
                 said += open_table(file.uri, _expected(source)).notes

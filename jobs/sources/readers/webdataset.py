@@ -21,6 +21,7 @@ import tarfile
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cache, partial
 from itertools import groupby
 
 from braceexpand import braceexpand
@@ -56,7 +57,7 @@ This bounds memory use, because any number of files such as `a.1.jpg` and `a.2.j
 """
 
 _MAX_STRAY_BYTES = 256 << 20
-"""The memory limit for captions that are not adjacent to their images. Captions beyond it are not found."""
+"""The memory limit for captions that are not adjacent to their images. Further images are rejected."""
 
 
 @dataclass(frozen=True)
@@ -100,34 +101,53 @@ def read(
     uri = shard.files[0].uri
     kind = _kind(source)
     members = _members(uri, kind, max_bytes, wanted)
-    strays: dict[str, list[_Member]] | None = None
+    find_strays = cache(partial(_find_strays, uri, kind))
     seen: set[str] = set()
     for key, group in groupby(members, key=lambda member: member.key):
         repeated = key in seen
-        for part in in_parts(group, _MAX_MEMBERS, lambda member: member.name):
-            if _is_unpaired(part, kind):
-                strays = _find_stray_captions(uri, kind) if strays is None else strays
-                if key in strays and not of_kind(kind, part, _ending):
+        for part, is_whole in _iter_parts(group):
+            if _is_unpaired(part, kind) or (not is_whole and _has_lone_names(part, kind)):
+                strays, images = find_strays().get(key, {}), of_kind(kind, part, _ending)
+                if strays and not images and part[-1].reason not in _DAMAGE:
                     continue  # This caption is used when its image is reached.
-                part = strays.get(key, []) + part
+                names = strays if is_whole else dict.fromkeys([key, *(one.name for one in images)])
+                part = [one for name in names for one in strays.get(name, ())] + part
             for record in _records(part, repeated, source):
                 if wanted is None or record.source in wanted:
                     yield record
             seen.add(key)
 
 
-def _find_stray_captions(uri: str, kind: frozenset[str]) -> dict[str, list[_Member]]:
-    """Scan a tar for captions that are not adjacent to their key's image, and return them by key."""
+def _iter_parts(group: Iterable[_Member]) -> Iterator[tuple[list[_Member], bool]]:
+    """Yield the adjacent members of one key in parts, each with whether it surely holds all of them."""
+    for number, part in enumerate(in_parts(group, _MAX_MEMBERS, lambda member: member.name)):
+        yield part, number == 0 and len(part) < _MAX_MEMBERS
+
+
+def _has_lone_names(members: list[_Member], kind: frozenset[str]) -> bool:
+    """Return whether any image among tar members lacks a caption of its own name, or the reverse."""
+    captions = {member.name for member in members if member.ending in _CAPTIONS}
+    return captions != {member.name for member in of_kind(kind, members, _ending)}
+
+
+def _find_strays(uri: str, kind: frozenset[str]) -> dict[str, dict[str, list[_Member]]]:
+    """Scan a tar for captions that lie apart from their image, and return them by key and name."""
     pictured: set[str] = set()
-    captions: dict[str, list[_Member]] = {}
+    captions: dict[str, dict[str, list[_Member]]] = {}
     held = 0
     for key, group in groupby(_members(uri, kind, 0, frozenset()), key=lambda member: member.key):
-        for part in in_parts(group, _MAX_MEMBERS, lambda member: member.name):
-            if of_kind(kind, part, _ending):
+        for part, is_whole in _iter_parts(group):
+            if images := {member.name for member in of_kind(kind, part, _ending)}:
                 pictured.add(key)
-            elif _is_unpaired(part, kind) and held < _MAX_STRAY_BYTES:
-                held += sum(len(member.data or b"") for member in part)
-                captions.setdefault(key, []).extend(part)
+            if (images and is_whole) or part[-1].reason in _DAMAGE:
+                continue
+            for member in (one for one in part if one.ending in _CAPTIONS and one.name not in images):
+                if (held := held + len(member.data or b"")) > _MAX_STRAY_BYTES:
+                    detail = (
+                        f"over {_MAX_STRAY_BYTES} bytes of captions lie apart from their images; sort the tar"
+                    )
+                    member = replace(member, data=None, reason="too_many_bytes", detail=detail)
+                captions.setdefault(key, {}).setdefault(member.name, []).append(member)
     return {key: members for key, members in captions.items() if key in pictured}
 
 
@@ -185,6 +205,8 @@ def _pictures(group: list[_Member], repeated: bool, source: WebDatasetSource) ->
         is_shared = any(
             _caption_member(one, group, same) is own for one in same.values() if one is not member
         )
+        if own and own.reason == "too_many_bytes" and not member.reason:
+            member = replace(member, reason=own.reason, detail=own.detail)
         yield Record(
             member.place,
             member.data,

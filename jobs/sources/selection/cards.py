@@ -66,8 +66,7 @@ def read_configs(card: FileInfo) -> tuple[Config, ...]:
     Raises:
         UserError: the card has more than 10,000 file patterns.
     """
-    head = storage.read_range(card.uri, 0, min(card.bytes, _MAX_BYTES)).decode("utf-8-sig", "replace")
-    header = _HEADER.match(head)
+    header = _HEADER.match(_read_head(card))
     try:
         values = safe_yaml.construct(safe_yaml.compose(header[1])) if header else None
     except yaml.YAMLError:
@@ -77,6 +76,21 @@ def read_configs(card: FileInfo) -> tuple[Config, ...]:
     if sum(len(config.patterns) for config in configs) > _MAX_PATTERNS:
         raise UserError(f"over {_MAX_PATTERNS:,} file patterns", card.uri, f"Add `exclude: {CARD}`")
     return configs
+
+
+def explain_unread_header(card: FileInfo) -> str | None:
+    """Return a warning if a card's header is too long to be read, and None otherwise."""
+    head = _read_head(card) if card.bytes > _MAX_BYTES else ""
+    if not head.lstrip().startswith("---") or _HEADER.match(head):
+        return None
+    return (
+        f"the header of {CARD} has over {_MAX_BYTES:,} bytes, so its configurations and splits are not "
+        "applied. Choose the files with `include`"
+    )
+
+
+def _read_head(card: FileInfo) -> str:
+    return storage.read_range(card.uri, 0, min(card.bytes, _MAX_BYTES)).decode("utf-8-sig", "replace")
 
 
 def choose_configs(configs: Sequence[Config], name: str | None, where: str) -> Sequence[Config]:

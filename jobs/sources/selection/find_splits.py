@@ -7,47 +7,38 @@ column, lists such as `test.txt`, or the folders in the paths of a table's image
 
 from __future__ import annotations
 
-import re
 import tarfile
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cache, lru_cache, partial
+from functools import lru_cache
 from itertools import islice
-from typing import Any
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.splits import TEST, TRAIN, VALIDATION
 from nextscale.infra.storage import FileInfo
-from nextscale.infra.text import decode_file
-from nextscale.jobs.sources.layouts.list_rows import MAX_WHOLE_BYTES, iter_list, may_be_list
-from nextscale.jobs.sources.layouts.paths import Finder, PathError, Tree
 from nextscale.jobs.sources.layouts.tars import is_tar, iter_headers, open_tar
-from nextscale.jobs.sources.layouts.zips import DamagedZipError, read_file
-from nextscale.jobs.sources.mapped.cells import as_label, cell, has_column
+from nextscale.jobs.sources.listings.listing import Listing
+from nextscale.jobs.sources.mapped.cells import as_label, cell
 from nextscale.jobs.sources.mapped.rows import first_rows, is_any_table, iter_table
 from nextscale.jobs.sources.selection.cards import Config
+from nextscale.jobs.sources.selection.split_lists import SplitLists
 from nextscale.jobs.sources.selection.split_names import (
     find_enclosing,
     find_file_splits,
     find_keyword,
     find_shard_splits,
+    find_split_column,
     find_split_folders,
     is_split,
     may_have_keyword,
 )
 from nextscale.jobs.sources.selection.split_uses import NO_SPLIT
-from nextscale.jobs.sources.tabular.columns import column_key
 from nextscale.jobs.sources.tabular.tables import count_values, parquet_files
 
-_COLUMNS = ("split", "datasplit", "datasetsplit", "splitname", "partition", "set", "subset")
-"""The names of columns that hold splits if their values have keywords, normalised by `column_key`."""
 _MAX_SPLITS = 50
-_MAX_LISTS = 50
-"""The number of tables and text files in a folder of images above which none is searched for splits."""
-_SAMPLE_ROWS = 100
 
 
 @dataclass(frozen=True)
@@ -81,7 +72,7 @@ def find_by_paths(paths: Sequence[str], configs: Sequence[Config], are_records: 
     return _of_files("the dataset card" if stated else evidence, found | stated, paths)
 
 
-def find_by_column(tables: Sequence[FileInfo], column: str | None) -> FoundSplits | None:
+def find_by_column(tables: Sequence[FileInfo], column: str | None, listing: Listing) -> FoundSplits | None:
     """Find the splits of rows from a column, which is guessed from the first table if it is None.
 
     Raises:
@@ -93,6 +84,11 @@ def find_by_column(tables: Sequence[FileInfo], column: str | None) -> FoundSplit
     sizes = sum((_count_splits(table, name) for table in tables), Counter[str]())
     if column and len(sizes) > _MAX_SPLITS:
         raise UserError(f"{column!r} has over {_MAX_SPLITS} values", tables[0].uri, "Correct splits.column")
+    if len(sizes) > _MAX_SPLITS and ("split" in name.lower() or any(map(find_keyword, sizes))):
+        listing.add_warning(
+            f"the column {name!r} has over {_MAX_SPLITS} values, so it gives no splits, and test rows are "
+            "trained on. Choose the rows with `where`"
+        )
     is_splits = (
         set(sizes) - {NO_SPLIT} if column else len(sizes) <= _MAX_SPLITS and any(map(find_keyword, sizes))
     )
@@ -105,22 +101,20 @@ def assume_usual_splits(column: str) -> FoundSplits:
 
 
 def find_by_lists(
-    root: str, records: Mapping[str, FileInfo], others: Iterable[FileInfo], column: str | None
+    root: str,
+    records: Mapping[str, FileInfo],
+    others: Iterable[FileInfo],
+    column: str | None,
+    listing: Listing,
 ) -> FoundSplits | None:
     """Find the splits of a folder's images or videos from lists, such as `test.txt` or a table's column.
 
     Args:
         records: the images or videos, by path.
         others: the folder's files that belong to no image or video.
+        listing: the listing, which gets the used lists as companions, and warnings about the others.
     """
-    lists = list(filter(may_be_list, others))
-    index = cache(partial(Tree, root, records.values()))
-    splits: dict[str, str] = {}
-    for file in lists if len(lists) <= _MAX_LISTS else ():
-        for uri, split in _read_list(file, index, column):
-            # A list such as `train_all.txt` may contain the others.
-            if uri not in splits or find_keyword(splits[uri]) == TRAIN:
-                splits[uri] = split
+    splits = SplitLists(root, records.values(), others, column).read(listing)
     found = {path: splits[file.uri] for path, file in records.items() if file.uri in splits} if splits else {}
     return _of_files("lists of files", found, records)
 
@@ -167,14 +161,9 @@ def _of_files(evidence: str, found: dict[str, str], paths: Iterable[str]) -> Fou
     return FoundSplits(evidence, Counter(files.values()), files)
 
 
-def _choose_column(rows: Iterable[Mapping[str, Any]]) -> str | None:
-    keys = {column_key(name): name for row in rows for name in row}
-    return next((keys[key] for key in _COLUMNS if key in keys), None)
-
-
 @lru_cache(maxsize=1 << 8)
 def _guess_column(table: FileInfo) -> str | None:
-    return _choose_column(row.cells for row in first_rows(table))
+    return find_split_column(name for row in first_rows(table) for name in row.cells)
 
 
 @lru_cache(maxsize=1 << 12)
@@ -191,52 +180,6 @@ def _count_splits(table: FileInfo, column: str) -> Counter[str]:
         if not row.reason:
             counts[as_label(cell(row.cells, column)) or NO_SPLIT] += 1
     return counts
-
-
-def _read_list(file: FileInfo, index: Callable[[], Tree], column: str | None) -> Iterator[tuple[str, str]]:
-    """Yield the location and the split of each file that a list names, if the list states splits."""
-    rest = _iter_list_rows(file)
-    rows = list(islice(rest, _SAMPLE_ROWS))
-    name = column if any(has_column(row, column or "") for row in rows) else None
-    name, own = name or (None if column else _choose_column(rows)), find_keyword(file.uri.rpartition("/")[2])
-    if not rows or not (name or (own and not column)):
-        return
-    rows += rest
-    if name and not column and not any(find_keyword(as_label(row.get(name)) or "") for row in rows):
-        name = None
-    for key in (key for key in rows[0] if key != name):
-        sample = [path for row in rows[:_SAMPLE_ROWS] if (path := _path_in(row, key))]
-        finder = Finder(index(), file, sample, stays_below=False)
-        if 2 * sum(bool(_find_file(finder, path)) for path in sample) >= len(sample) > 0:
-            for row in rows:
-                split = as_label(cell(row, name)) if name else own
-                if split and (uri := _find_file(finder, _path_in(row, key))):
-                    yield uri, split
-            return
-
-
-def _iter_list_rows(file: FileInfo) -> Iterator[Mapping[str, Any]]:
-    """Yield the readable rows of a list. A `.txt` file named after a split has one path per line."""
-    if not (file.uri.lower().endswith(".txt") and find_keyword(file.uri.rpartition("/")[2])):
-        yield from (row for row in iter_list(file) if isinstance(row, dict))
-    elif file.bytes <= MAX_WHOLE_BYTES:
-        with suppress(UnicodeDecodeError, DamagedZipError):
-            yield from ({"path": line.strip()} for line in decode_file(read_file(file)).splitlines())
-
-
-def _path_in(row: Mapping[str, Any], key: str) -> str:
-    """Return the path in a cell. An integer counts only in an id column, since row numbers are no names."""
-    value = row.get(key)
-    is_id = type(value) is int and "id" in column_key(key)
-    return str(value) if is_id or (isinstance(value, str) and key and not key.startswith("Unnamed")) else ""
-
-
-def _find_file(finder: Finder, path: str) -> str | None:
-    # A line may have a label or a caption after its path, as in `cats/1.jpg 3`.
-    for one in filter(None, dict.fromkeys([path, path.rsplit(" ", 1)[0], re.split(r"[\t,; ]", path)[0]])):
-        with suppress(PathError):
-            return finder.find(one).uri
-    return None
 
 
 @lru_cache(maxsize=1 << 8)

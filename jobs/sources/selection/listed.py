@@ -6,7 +6,7 @@ import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
-from itertools import chain, islice
+from itertools import chain
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.splits import TRAIN
@@ -14,9 +14,16 @@ from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources.listings.entries import Facts, SplitRule, add_facts
 from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.mapped.cells import has_column, list_columns
-from nextscale.jobs.sources.read import sample_cells
+from nextscale.jobs.sources.mapped.rows import FIRST_ROWS, first_rows, is_any_table
+from nextscale.jobs.sources.read import SAMPLE_ROWS, sample_cells
 from nextscale.jobs.sources.selection import find_splits
-from nextscale.jobs.sources.selection.cards import CARD, Config, choose_configs, read_configs
+from nextscale.jobs.sources.selection.cards import (
+    CARD,
+    Config,
+    choose_configs,
+    explain_unread_header,
+    read_configs,
+)
 from nextscale.jobs.sources.selection.find_splits import FoundSplits
 from nextscale.jobs.sources.selection.masks import find_masks
 from nextscale.jobs.sources.selection.patterns import as_path, escape_brackets, matches_any
@@ -29,6 +36,10 @@ from nextscale.jobs.sources.survey.setting import Setting
 from nextscale.jobs.sources.tabular.columns import format_columns
 
 _MASK = "a mask of another image; `include` can select it"
+_TARS_WITHOUT_SPLITS = (
+    "all members are training data: folders such as test/ are only searched for if the first member of the "
+    "first tar is in a split's folder"
+)
 _TABLES = (FileType.PARQUET, FileType.JSON, FileType.CSV)
 _EXAMPLES = 5
 _SAMPLED_SHARDS = 8
@@ -51,7 +62,7 @@ def list_selected(setting: Setting, files: Sequence[FileInfo]) -> Listing:
         records = choice.choose_records(listing)
     if not records:
         return listing
-    _require_columns(setting, listing)
+    _require_columns(setting, listing, setting.source.where, "where")
     if (wanted := setting.source.splits) == "all":
         return listing
     given = wanted or Splits()
@@ -67,10 +78,24 @@ def list_selected(setting: Setting, files: Sequence[FileInfo]) -> Listing:
         found, uses = decide()
         if found:
             _apply_splits(setting, listing, records, found, uses, is_chosen=given.train is not None)
+        elif isinstance(setting.source, WebDatasetSource):
+            listing.notes.append(_TARS_WITHOUT_SPLITS)
+        elif not setting.has_file_records:
+            _note_searched_rows(listing, list(filter(is_any_table, records.values())))
     if ignored and given.train is None:
         with suppress(UserError):  # `held_out` may name a split that exists only without compound names.
             _warn_about_compounds(setting, listing, ignored, (found, uses), decide())
     return listing
+
+
+def _note_searched_rows(listing: Listing, tables: Sequence[FileInfo]) -> None:
+    """Add a note to a listing without splits if a column of splits may lie beyond the searched rows."""
+    is_json = bool(tables) and file_type(tables[0].uri) is FileType.JSON
+    if tables[1:] or (is_json and len(first_rows(tables[0])) == FIRST_ROWS):
+        listing.notes.append(
+            f"all rows are training data: the first {FIRST_ROWS} rows of the first table state no splits. "
+            "If later rows do, set splits.column"
+        )
 
 
 def _recognise_names(setting: Setting) -> AbstractContextManager[set[str]]:
@@ -133,6 +158,11 @@ class _FileChoice:
             self._reasons |= {uri: reason for uri, reason in reasons if reason}
         if self.setting.kind == "folder" and self.setting.medium is FileType.IMAGE:
             self._leave_out_masks(records, listing)
+        card = f"{self.setting.root.folder}/{CARD}"
+        if not source.include and (
+            why := next((explain_unread_header(one) for one in self.files if one.uri == card), None)
+        ):
+            listing.add_warning(why)
         if self._other_configs:
             others = format_columns(one.name for one in self._other_configs)
             listing.notes.append(f"configuration {self.configs[0].name!r}; `config` can choose from {others}")
@@ -189,22 +219,26 @@ class _FileChoice:
             self._reasons |= {records[path].uri: _MASK for path in masks}
 
 
-def _require_columns(setting: Setting, listing: Listing) -> None:
-    """Raise a `UserError` if no sampled row has a column that `where` or `splits.column` names."""
+def _require_columns(setting: Setting, listing: Listing, columns: Iterable[str], key: str) -> None:
+    """Raise a `UserError` if no sampled row has one of the columns that the source's `key` names."""
     source = setting.source
-    missing = dict.fromkeys(source.where, "where")
-    if isinstance(source.splits, Splits) and source.splits.column and not setting.has_file_records:
-        missing[source.splits.column] = "splits.column"
+    missing = list(columns)
     found: dict[str, None] = {}
     shards = [*listing[: -1 : 1 + len(listing) // _SAMPLED_SHARDS], listing[-1]] if missing else []
+    rows = 0
     for cells in chain.from_iterable(sample_cells(source, shard) for shard in shards):
-        missing = {column: key for column, key in missing.items() if not has_column(cells, column)}
+        rows += 1
+        missing = [column for column in missing if not has_column(cells, column)]
         found |= dict.fromkeys(list_columns(cells))
         if not missing:
             return
-    for column, key in islice(missing.items(), 1):
+    if missing:
         fix = f"Correct it; columns found: {format_columns(found)}"
-        raise UserError(f"no column {column!r}", f"{setting.key}.{key}", fix)
+        if shards != list(listing) or rows >= SAMPLE_ROWS:
+            fix += (
+                f". Only the first {SAMPLE_ROWS} rows of {format_count(len(shards), 'shard')} were searched"
+            )
+        raise UserError(f"no column {missing[0]!r}", f"{setting.key}.{key}", fix)
 
 
 def _apply_splits(
@@ -292,11 +326,11 @@ def _find_splits(
     held = {file.uri for shard in listing for file in shard.files}
     if setting.has_file_records:
         others = (file for file in files if file.uri not in held and file.uri not in listing.unselected)
-        found = find_splits.find_by_lists(root, records, others, column)
+        found = find_splits.find_by_lists(root, records, others, column, listing)
     elif isinstance(source, WebDatasetSource):
         found = None if column else find_splits.find_inside_tars(list(records.values()))
     else:
-        found = find_splits.find_by_column(list(records.values()), column)
+        found = find_splits.find_by_column(list(records.values()), column, listing)
     if column:
         return found or _assume_sidecars(setting, listing, column)
     if not (found and found.are_several) and isinstance(source, AnyTableSource | JsonlSource):
@@ -309,11 +343,7 @@ def _find_splits(
 
 def _assume_sidecars(setting: Setting, listing: Listing, column: str) -> FoundSplits:
     """Return the usual splits for a key that is in no table, after checking that the sidecars have it."""
-    cells = list(sample_cells(setting.source, listing[0]))
-    if not any(has_column(one, column) for one in cells):
-        found = format_columns(dict.fromkeys(name for one in cells for name in list_columns(one)))
-        key = f"{setting.key}.splits.column"
-        raise UserError(f"no column {column!r}", key, f"Correct it; columns found: {found}")
+    _require_columns(setting, listing, [column], "splits.column")
     return find_splits.assume_usual_splits(column)
 
 

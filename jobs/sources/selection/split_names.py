@@ -17,6 +17,10 @@ from contextvars import ContextVar
 from functools import lru_cache
 
 from nextscale.infra.splits import TEST, TRAIN, VALIDATION
+from nextscale.jobs.sources.tabular.columns import column_key
+
+_COLUMNS = ("split", "datasplit", "datasetsplit", "splitname", "partition", "set", "subset")
+"""The names of columns that hold splits if their values have keywords, normalised by `column_key`."""
 
 _KEYWORDS = {
     **dict.fromkeys(("training", "train"), TRAIN),
@@ -66,6 +70,12 @@ def find_keyword(name: str) -> str | None:
     """Return `train`, `validation` or `test` if a name such as `seg_val2017` has a keyword for that split."""
     split, is_compound = _search_keyword(name)
     return None if is_compound and _is_ignored(name) else split
+
+
+def find_split_column(columns: Iterable[str]) -> str | None:
+    """Return the column whose name most suggests that it holds splits, or None if no name does."""
+    keys = {column_key(name): name for name in columns}
+    return next((keys[key] for key in _COLUMNS if key in keys), None)
 
 
 def is_split(name: str) -> bool:

@@ -23,11 +23,9 @@ from nextscale.jobs.sources.survey.members import (
 )
 from nextscale.jobs.sources.survey.preview import Preview
 from nextscale.jobs.sources.survey.proposal import Proposal
-from nextscale.jobs.sources.survey.recognise import FEW
+from nextscale.jobs.sources.survey.recognise import FEW, MAX_SUBFOLDERS
 from nextscale.jobs.sources.survey.tree import Tree, list_tree
 
-_MAX_SUBFOLDERS = 50
-"""The largest number of subfolders that are examined one by one. More are taken for classes or shards."""
 _MIXED = 0.2
 """The ratio of videos to images, or the reverse, from which a subfolder counts as an album of both."""
 _MEDIA_FAMILIES = ("t2i", "subject", "video")
@@ -85,7 +83,7 @@ def _collect(
     families: Sequence[str],
 ) -> Collection | None:
     trees = {name: tree for name, tree in trees.items() if not name.startswith(".")}
-    if not 2 <= len(trees) <= _MAX_SUBFOLDERS:
+    if not 2 <= len(trees) <= MAX_SUBFOLDERS:
         return None
     found = recognise_members(folder, trees, loose)
     # Decide from the names first, because sampling every class of a single dataset would be slow.

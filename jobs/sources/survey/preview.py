@@ -14,6 +14,7 @@ from typing import cast
 from nextscale.infra import storage
 from nextscale.infra.splits import OTHER, TEST
 from nextscale.jobs.media.images import DecodeError, decode_reduced
+from nextscale.jobs.media.previews import refuse_preview
 from nextscale.jobs.sources import (
     UNREADABLE,
     AnyRecord,
@@ -151,6 +152,8 @@ def _inspect_record(record: AnyRecord | Link, root: Root, decode: bool) -> _Samp
         reason, detail = validate_turns(record.turns, len(record.images))
     if decode and images:
         try:
+            for image in images:
+                refuse_preview(image)
             about = ", ".join("{}x{}".format(*decode_reduced(image, 32)[1:]) for image in images)
         except DecodeError as error:
             reason, detail = error.reason, error.detail

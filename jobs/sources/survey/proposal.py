@@ -32,7 +32,6 @@ _INDIVIDUALS = Contents(
 )
 
 _HUB_NAME = re.compile(r"\w[\w.-]*/\w[\w.-]*(@[\w./%-]+)?", re.ASCII)
-_MAX_PATTERNS = 20
 
 _MAX_PHOTOS = 100
 """The largest median number of images per folder that suggests individuals rather than categories."""
@@ -155,7 +154,7 @@ def _leave_out_others(found: Find, others: Sequence[Find], folder: str) -> dict[
     alike = (find for find in others if find.type is found.type and find.contents.family)
     theirs = [file for find in alike for file in find.files if file.uri.startswith(f"{folder}/")]
     key, files = ("include", found.files) if len(found.files) <= len(theirs) else ("exclude", theirs)
-    if not 0 < len(files) <= _MAX_PATTERNS or found.contents.kind in ("folder", "pairs", "uniworld"):
+    if not files or found.contents.kind in ("folder", "pairs", "uniworld"):
         return {}
     return {key: [glob.escape(file.uri[len(folder) + 1 :]) for file in files]}
 

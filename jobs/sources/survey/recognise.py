@@ -31,6 +31,9 @@ _OPENED = 8
 Every other file is assumed to be like the last opened file before it.
 """
 
+MAX_SUBFOLDERS = 50
+"""The largest number of subfolders that are examined one by one. More are taken for classes or shards."""
+
 _MAX_TABLES = 5000
 """The number of tables of one type above which even `inspect` opens only that many."""
 _TABLES = (FileType.PARQUET, FileType.JSON, FileType.CSV)
@@ -102,6 +105,18 @@ def recognise(root: str, files: Iterable[FileInfo], *, every_table: bool = False
     media = iter(sorted((find for find in finds if find.type in MEDIA), key=lambda find: -len(find.files)))
     finds = [next(media) if find.type in MEDIA else find for find in finds]
     return sorted(finds, key=lambda find: find.type is FileType.IMAGE and len(find.files) <= FEW)
+
+
+def describe_reached_limits(root: str, files: Sequence[FileInfo], has_tables: bool) -> Iterator[str]:
+    """Yield a note for each limit on the recognition of datasets that a folder exceeds."""
+    paths = (file.uri[len(root) + 1 :].partition("/") for file in files)
+    if (count := len({name for name, slash, _ in paths if slash})) > MAX_SUBFOLDERS:
+        yield (
+            f"its {count:,} subfolders are read as one dataset; datasets of other families are only "
+            f"recognised among up to {MAX_SUBFOLDERS} subfolders"
+        )
+    if has_tables and sum(file_type(file.uri) in _TABLES for file in files) > _MAX_TABLES:
+        yield f"only {_MAX_TABLES:,} tables are opened for recognition, so other data may be read too"
 
 
 def _with_layouts(root: str, find: Find, listed: Sequence[Contents]) -> Find:

@@ -4,18 +4,24 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, fields
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.git_lfs import is_pointer
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import is_text
+from nextscale.jobs.sources.layouts.list_rows import may_be_list
+from nextscale.jobs.sources.list_limits import use_earlier_limits
+from nextscale.jobs.sources.listings.listing import Listing
 from nextscale.jobs.sources.names import CAPTIONS, split
 from nextscale.jobs.sources.selection.listed import list_selected
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.survey.advice import explain_refusal, not_a_folder, require_records, warning
 from nextscale.jobs.sources.survey.inventory import InventoryEntry, Summary, summarise
+from nextscale.jobs.sources.survey.recognise import describe_reached_limits
 from nextscale.jobs.sources.survey.setting import Setting
 from nextscale.jobs.sources.survey.tree import Tree, list_tree
 from nextscale.jobs.sources.survey.uses import Uses
@@ -66,10 +72,13 @@ def scan(setting: Setting, tree: Tree, others: Sequence[Setting] = ()) -> Scan:
         problem = f"names of {len(unreadable)} files are not UTF-8, such as {unreadable[0]!a}"
         raise UserError(problem, source.uri, "Rename them, for example with convmv")
     try:
-        listing = list_selected(setting, tree.files)
+        with use_earlier_limits(setting.has_earlier_limits):
+            listing = list_selected(setting, tree.files)
     except UserError as error:
         explain_refusal(setting, tree, error)
         raise
+    if setting.has_earlier_limits:
+        _warn_about_earlier_listing(setting, tree, listing)
     uses = Uses(setting, tree, listing)
     _require_content(uses.read, source.uri)
     require_records(setting, tree, listing)
@@ -80,10 +89,27 @@ def scan(setting: Setting, tree: Tree, others: Sequence[Setting] = ()) -> Scan:
         )
         for uri, use, why in uses.entries()
     )
-    notes = map(root.names_in, listing.notes)
+    limits = describe_reached_limits(root.folder, tree.files, not setting.has_file_records)
+    notes = map(root.names_in, [*listing.notes, *limits])
     warnings = ". ".join(filter(None, [listing.warning, warning(setting, tree, uses, others)]))
     return Scan(
         list(listing), entries, summarise(root.part, entries, notes, warnings or None), listing.splits
+    )
+
+
+def _warn_about_earlier_listing(setting: Setting, tree: Tree, listing: Listing) -> None:
+    """Add a warning to an earlier release's listing if the current readers find more in the lists."""
+    held = {file.uri for shard in listing for file in shard.files}
+    if not any(file.uri not in held and may_be_list(file) for file in tree.files):
+        return
+    current = Setting(**{one.name: getattr(setting, one.name) for one in fields(setting)})
+    with suppress(UserError):  # A list that is only found now may be ambiguous.
+        if list_selected(current, tree.files) == listing:
+            return
+    listing.add_warning(
+        "this home keeps the listing of an earlier release, which missed captions or splits in this folder's "
+        "lists, for example if there are over 50. Test data may be trained on. To read them: "
+        f"--rebuild {SOURCE_SPECS[setting.family].measuring_stage}+"
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
@@ -44,6 +45,16 @@ _WORD = re.compile(r"(?<!\S)[^\W\d_]+(?=[,.!?]?(?!\S))|[\u0e00-\u0e7f\u3040-\u9f
 def columns_of(rows: Rows) -> list[str]:
     """Return the names of all columns that occur in the rows, in order of first appearance."""
     return list(dict.fromkeys(name for row in rows for name in row))
+
+
+def sample_columns(rows: Iterable[Mapping[str, Any]], size: int) -> Rows:
+    """Return the rows that hold the first `size` texts of each column, however late a column is filled."""
+    counts, sample = Counter[str](), []
+    for row in rows:
+        if filled := [name for name, value in row.items() if counts[name] < size and texts_in(value)]:
+            counts.update(filled)
+            sample.append(row)
+    return sample
 
 
 def texts_in(value: Any) -> list[str]:

@@ -62,7 +62,7 @@ def test_texts_are_read_in_every_form_of_json(tmp_path, name):
     put(tmp_path, {name: TEXT_FILES[name], "dataset_info.json": '{\n "size": 3\n}'})
     source = kinds.TextJsonlSource(uri=str(tmp_path))
     assert [record.text for record in read_all(read_texts, source, LIMIT)] == TEXTS
-    assert ignored(source) == {"dataset_info.json": "JSON without a text in 'text'"}
+    assert ignored(source) == {"dataset_info.json": "JSON without a text in 'text' in its first 100 records"}
 
 
 def test_damage_in_json_of_any_form_is_a_record(tmp_path):
