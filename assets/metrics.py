@@ -56,8 +56,8 @@ def _lineage(recipe: Recipe, stage: str) -> list[str]:
     if stage not in recipe.stages and recipe.reinforcement and recipe.reinforcement.start_from:
         return []  # The training data of a model from elsewhere is unknown.
     stage = stage if stage in recipe.stages else list(recipe.stages)[-1]
-    before = [key for key in training.assets(recipe, stage)[0].inputs if key.startswith("training/")]
-    return [stage, *(_lineage(recipe, before[0].removeprefix("training/")) if before else ())]
+    before = training.find_previous_stage(recipe, stage)
+    return [stage, *(_lineage(recipe, before[0]) if before else ())]
 
 
 def _t2i_stages(recipe: Recipe, stage: str) -> list[str]:

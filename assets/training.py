@@ -55,10 +55,8 @@ GPUS: dict[Device, float | None] = {"auto": None, "cpu": 0.0, "cuda": 1.0}
 
 def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
     """Return the asset that trains the transformer for a stage of the recipe, as a list of one."""
-    names = list(recipe.stages)
-    earlier, start = names[: names.index(stage)], recipe.stages[stage].start_from
-    found = recipe.stages[stage].starts_from(earlier)
-    before = [found[0]] if found else [] if start else earlier[-1:]
+    # A resumed checkpoint has the previous stage behind it, so changed data must not train that stage again.
+    before = [] if recipe.stages[stage].resume_from else find_previous_stage(recipe, stage)
     return [
         JobAsset(
             key=f"training/{stage}",
@@ -80,6 +78,14 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
             version="3",
         )
     ]
+
+
+def find_previous_stage(recipe: Recipe, stage: str) -> list[str]:
+    """Return the name of the stage whose weights a stage starts from, as a list of at most one."""
+    names = list(recipe.stages)
+    earlier, start = names[: names.index(stage)], recipe.stages[stage].start_from
+    found = recipe.stages[stage].starts_from(earlier)
+    return [found[0]] if found else [] if start else earlier[-1:]
 
 
 def _resolution_growth_checks(recipe: Recipe, stage: str, before: Sequence[str]) -> tuple[Check, ...]:
@@ -138,8 +144,9 @@ def _check_no_rise(output: Published, most: int | None, start: str) -> Verdict:
     """
     if not output.settings.stage.learning_rate:
         return Verdict(True, "with a learning rate of 0, no weight has changed")
-    table = output.table(METRICS)
-    measured = (re.fullmatch(r"loss/scale_(\d+)", name) for name in table.column_names)
+    table = output.table(METRICS)[output.settings.stage.resumed_steps :]  # Other data has another loss.
+    logged = (name for name in table.column_names if table[name].null_count < len(table))
+    measured = (re.fullmatch(r"loss/scale_(\d+)", name) for name in logged)
     names = [f"loss/scale_{scale}" for scale in sorted(int(found[1]) for found in measured if found)]
     names = names[:COARSE_SCALES]
     if not names and "loss/text" in table.column_names:

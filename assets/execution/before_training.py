@@ -69,7 +69,7 @@ def describe_data(place: Place, locator: Locator, captioned: list[str]) -> Itera
         return
     steps = stage.on(figures["packs"], figures["tokens"]).steps
     shares = ", ".join(f"{share:.0%} {family}" for family, share in figures["mixture"].items())
-    passes = steps * stage.packs_per_step / figures["packs"]
+    passes = (steps - stage.resumed_steps) * stage.packs_per_step / figures["packs"]
     yield f"data: {figures['documents']:,} documents with repeats; tokens: {shares}; {passes:,.1f} epochs"
     for key, folders in packs.upstream.items():
         if folders and (sheet := Output(folders[0]).pictures().get("decoded_back")):

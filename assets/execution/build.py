@@ -51,6 +51,7 @@ from nextscale.assets.home.forgotten_images import update_signatures
 from nextscale.assets.home.history.causes import why_outdated
 from nextscale.assets.home.history.origins import find_origin, record, remember
 from nextscale.assets.home.history.repeats import refuse_repeat
+from nextscale.assets.home.history.resumed import find_inherited_inputs
 from nextscale.assets.home.incomplete_outputs import is_incomplete, reopen
 from nextscale.assets.home.locate import Locator, Place, describe, find_drops, input_partitioning
 from nextscale.assets.home.project import Project
@@ -330,12 +331,13 @@ def _prepare_job(
 def _inspect_training_data(
     spec: JobSpec[Any], place: Place, project: Project, instance: dg.DagsterInstance, report: Reporter
 ) -> JobSpec[Any]:
-    """Log a description of a training's data, and return its spec with the settings of its previews."""
+    """Log a description of a training's data, and return its spec with previews and inherited inputs."""
     drops = find_drops(project, instance)
     locator = Locator(project, drops, recall=True)
     captioned = sample_captioned_folders(locator, drops)
     for line in describe_data(place, locator, captioned):
         report.log(line)
+    spec = spec.model_copy(update={"inputs": spec.inputs | find_inherited_inputs(project, place)})
     return with_previews(spec, locator, captioned)
 
 

@@ -139,6 +139,8 @@ def _count_inherited(
         return base.inherited_reads
     if recipe is None:
         return None
+    if (stage := recipe.stages.get(place.asset.key.removeprefix(TRAINING))) and stage.resume_from:
+        return base.inherited_reads + bisect_right(steps, stage.resumed_steps)
     start = recipe.training(place.asset.key.removeprefix(TRAINING)).start_from or ""
     started = training_of(start)[1] or steps_in(start.partition("@")[2])
     if started == (BEST,):  # The best step is chosen when the training starts, and is not recorded.
@@ -187,14 +189,20 @@ def _epochs(home: Home, recipe: Recipe | None, place: Place) -> float:
         packs = [one.manifest for one in home.made("packing") if one.folder in _packs_folders(place)]
         total: int = packs[0].metadata["packs"] if packs and packs[0] else 0
         return (
-            max(files_by_step(place.folder), default=0) * stage.packs_per_step / total
+            max(0, max(files_by_step(place.folder), default=0) - stage.resumed_steps)
+            * stage.packs_per_step
+            / total
             if stage and total
             else 0.0
         )
     counts = place.manifest.counts
     if not counts.total or not _packs_folders(place):
         return 0.0
-    read: int = place.manifest.metadata["steps"] * stage.packs_per_step if stage else counts.kept
+    read: int = (
+        (place.manifest.metadata["steps"] - stage.resumed_steps) * stage.packs_per_step
+        if stage
+        else counts.kept
+    )
     return read / counts.total
 
 

@@ -2,7 +2,7 @@
 
 The outputs of the stages that fetch and score records are rewritten as if these stages had rejected the
 records. That changes their hashes, so all downstream outputs become stale. The downstream outputs lose the
-files that contain the records. They keep their catalogues, which are the lineage of earlier models. Every
+records' content. They keep their catalogues, which are the lineage of earlier models. Every
 step can be repeated safely after a kill.
 """
 
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import io
 import re
+import tarfile
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
@@ -32,6 +33,9 @@ from nextscale.jobs.sources.shards import publish_shards, read_shards
 _READS_SOURCE = ("/imported", "/fetched", *(source.measuring_stage for source in SOURCE_SPECS.values()))
 _KEPT_COLUMNS = ("sample_id", "source", "shard", "part", "subset", "attempts", "tar", "member")
 """The catalogue columns that a purged row keeps. Its other columns are cleared."""
+
+_PURGED = ".purged"
+"""The suffix of a tar without its purged documents. It serves earlier models' pages, and no job reuses it."""
 
 _OUTPUT = re.compile(r".+?/[0-9a-f]{16}(?=/)")
 
@@ -170,7 +174,7 @@ def _remove_downloads(output: Output, ledger: pa.Table) -> Iterable[FileEntry]:
 
 
 def _strip(place: Place, ids: pa.Array) -> None:
-    """Delete an output's tars that contain the samples, and the samples' rows in its tables.
+    """Delete the samples from an output's tars and tables.
 
     Catalogues keep these rows, but their binary columns are cleared.
     """
@@ -182,13 +186,29 @@ def _strip(place: Place, ids: pa.Array) -> None:
             output.publish_table(path, _with_values(table, chosen, dict.fromkeys(binary)))
         else:
             output.publish_table(path, table.filter(pc.invert(chosen)))
-    for uri in filter(
-        storage.exists, (storage.join(place.folder, one) for one in place.manifest.paths(".tar"))
-    ):
-        with storage.open_input(uri) as stream, open_checked_tar(stream) as tar:
-            is_clean = keys.isdisjoint(name.partition(".")[0] for name in tar.getnames())
-        if not is_clean:
-            storage.remove(uri)
+    for path in place.manifest.paths(".tar"):
+        if stored := find_stored_tar(place.folder, path):
+            _strip_tar(storage.join(place.folder, stored), storage.join(place.folder, path + _PURGED), keys)
+
+
+def find_stored_tar(folder: str, path: str) -> str | None:
+    """Return the path of an output's tar, or of what a purge has left of it, or None if both are missing."""
+    return next((one for one in (path, path + _PURGED) if storage.exists(storage.join(folder, one))), None)
+
+
+def _strip_tar(uri: str, purged: str, keys: set[str]) -> None:
+    """Replace a tar that has one of the sample ids `keys` by the file `purged`, with its other documents."""
+    buffer = io.BytesIO()
+    with storage.open_input(uri) as stream, open_checked_tar(stream) as tar:
+        others = [one for one in tar.getmembers() if one.name.partition(".")[0] not in keys]
+        if len(others) == len(tar.getmembers()):
+            return
+        with tarfile.open(fileobj=buffer, mode="w") as rest:
+            for member in (one for one in others if one.isreg()):
+                rest.addfile(member, tar.extractfile(member))
+    storage.publish_bytes(purged, buffer.getvalue())
+    if uri != purged:
+        storage.remove(uri)
 
 
 def _remove_previews(place: Place) -> None:

@@ -1,7 +1,8 @@
 """This module computes at which steps a training read which packs.
 
 The loader chooses the packs of a step from the seed and the step's number alone, whatever the number of
-workers. A resumed or continued training therefore reads what an uninterrupted training reads.
+workers. A resumed or continued training therefore reads what an uninterrupted training reads. With
+`resume_from`, the steps up to the resumed checkpoint belong to the earlier training.
 
 Shapes: P packs.
 """
@@ -22,7 +23,7 @@ from nextscale.infra import storage
 from nextscale.infra.manifest import read_table
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.checkpoint_files import files_by_step, is_finished
-from nextscale.jobs.train.pack_shuffle import shuffle_packs
+from nextscale.jobs.train.pack_shuffle import count_begun_epochs, shuffle_packs
 
 
 @dataclass(frozen=True)
@@ -34,6 +35,7 @@ class Reading:
     packs_per_step: int
     steps: int
     seed: int
+    resumed_steps: int = 0
 
     def find_steps(self, numbers: Sequence[int]) -> list[int]:
         """Return the step, counted from 1, of each time that the training read one of the given packs.
@@ -44,8 +46,15 @@ class Reading:
         steps: list[int] = []
         for start, order_P in self._iter_epochs() if numbers else ():
             positions = np.repeat(np.arange(start, start + len(order_P)), copies_P[order_P])
-            steps += (positions // self.packs_per_step + 1).tolist()
+            steps += (positions // self.packs_per_step + self.resumed_steps + 1).tolist()
         return steps
+
+    def count_reads(self) -> npt.NDArray[np.int64]:
+        """Return how often the training read each pack, indexed by the pack's number."""
+        counts, numbers_P = np.zeros(max(self.numbers) + 1, np.int64), np.asarray(self.numbers)
+        for _, order_P in self._iter_epochs():
+            counts[numbers_P[order_P]] += 1
+        return counts
 
     def list_read_packs(self) -> list[int]:
         """Return the numbers of the packs that the training read at least once."""
@@ -53,8 +62,9 @@ class Reading:
 
     def _iter_epochs(self) -> Iterator[tuple[int, npt.NDArray[np.int64]]]:
         """Yield the number of packs that were read before each epoch, and the indices that it read."""
-        total, packs = self.steps * self.packs_per_step, len(self.numbers)
-        for epoch, start in enumerate(range(0, total, packs)):
+        total, packs = (self.steps - self.resumed_steps) * self.packs_per_step, len(self.numbers)
+        first = count_begun_epochs(packs, self.packs_per_step, self.resumed_steps)
+        for epoch, start in enumerate(range(0, total, packs), first):
             yield start, shuffle_packs(packs, self.seed, epoch)[: total - start]
 
 
@@ -80,7 +90,7 @@ def find_reading(training: Place, recipe: Recipe | None, packs: Place | None) ->
         else max(list_saved_steps(training), default=0)
     )
     return (
-        Reading(numbers, stage.packs_per_step, steps, recipe.training_seed)
+        Reading(numbers, stage.packs_per_step, steps, recipe.training_seed, stage.resumed_steps)
         if numbers and steps is not None
         else None
     )

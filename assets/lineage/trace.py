@@ -8,6 +8,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 
+from nextscale.assets.home.history.removed_packs import is_removed
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.ancestry import PAIR, Fate, ascend, descend
 from nextscale.assets.lineage.checkpoints import TRAINING, Checkpoint, checkpoint, checkpoints_of
@@ -188,7 +189,7 @@ def trace_records(
             folders = {place.folder for place in home.reading("packing", [row.folder for row in rows])}
             own = [one for one in own if one.folder in folders]
             trained = [one for one in trained if one.link != "packs" or one.packs in folders]
-        found.append(DocumentTrace(fate, rows, own, trained))
+        found.append(DocumentTrace(fate, rows, [one for one in own if not is_removed(one.folder)], trained))
     return RecordTrace(records, fates, found)
 
 
@@ -320,7 +321,10 @@ def trace_checkpoint(home: Home, recipe: Recipe, place: Place) -> CheckpointTrac
 
 def _require_output(home: Home, group: str, asset: str) -> Place:
     """Return an asset's current output, or else a stale output. Raise `UserError` if there is neither."""
-    places = sorted(home.made(group), key=lambda place: place.folder in home.stale)
+    places = sorted(
+        (one for one in home.made(group) if not is_removed(one.folder)),
+        key=lambda place: place.folder in home.stale,
+    )
     for place in places:
         if place.asset.key == asset:
             return place

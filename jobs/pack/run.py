@@ -71,13 +71,16 @@ def run(spec: JobSpec[PackSettings], report: Reporter) -> Manifest:
     return commit(spec, whole.files, whole.counts, whole.metadata)
 
 
-def make_request(settings: PackSettings, inputs: Mapping[str, Sequence[str]], seed: int) -> Request:
+def make_request(
+    settings: PackSettings, inputs: Mapping[str, Sequence[str]], seed: int, history: Sequence[str] = ()
+) -> Request:
     """Build the planning `Request` for a stage, with the cost model of the recipe's transformer.
 
     Args:
         settings: the stage's packing settings.
         inputs: the input folders of `packs/<stage>`, keyed by asset.
         seed: the recipe's seed.
+        history: the folders of the stage's earlier packs, whose held-out split stays.
     """
     scores = [folder for name in sorted(inputs) if score_name(name) for folder in inputs[name]]
     earlier = [name for name in inputs if name.startswith("packs/")]
@@ -108,17 +111,21 @@ def make_request(settings: PackSettings, inputs: Mapping[str, Sequence[str]], se
     )
     if not settings.packing.min_held_out:
         return request
-    return _leave_out_scarce_families(request, inputs[earlier[0]][0] if earlier else None)
+    return _leave_out_scarce_families(request, inputs[earlier[0]][0] if earlier else None, history)
 
 
-def _leave_out_scarce_families(request: Request, earlier_packs: str | None) -> Request:
+def _leave_out_scarce_families(
+    request: Request, earlier_packs: str | None, history: Sequence[str]
+) -> Request:
     """Apply `packing.min_held_out` to a request, given the folder of the previous stage's packs.
 
     Raises:
         UserError: no family is left.
     """
     earlier = ScarceFamilies.from_metadata(read_manifest(earlier_packs).metadata) if earlier_packs else None
-    scarce = find_scarce_families(request.files, request.documents, request.choice, request.packing, earlier)
+    scarce = find_scarce_families(
+        request.files, request.documents, request.choice, request.packing, earlier, history
+    )
     mixture = request.mixture
     weights = {
         name: one for name, one in mixture.weights.items() if mixture[name].family not in scarce.left_out
@@ -132,7 +139,7 @@ def _leave_out_scarce_families(request: Request, earlier_packs: str | None) -> R
 
 def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Receipt:
     """Run all packing steps, and return a receipt that lists all output files."""
-    request = make_request(spec.settings, spec.inputs, spec.seed)
+    request = make_request(spec.settings, spec.inputs, spec.seed, spec.earlier)
     plan = make_plan(request, output, report, spec.resources)
     schema = _schema(plan, spec)
     counts = sum((listed.counts for listed in plan.listed), Counts())

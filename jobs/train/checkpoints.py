@@ -383,6 +383,28 @@ def read_checkpoint(
     return replace(saved, tensors=as_merged(saved.tensors, run, start))
 
 
+def read_resumed(run: str, step: int, world: World, config: TransformerConfig) -> Saved:
+    """Read another run's checkpoint to go on from it with other data. A LoRA's factors stay separate.
+
+    The held-out losses are left out of the metrics, because they were measured on other documents.
+
+    Raises:
+        SharedError: the checkpoint is missing or damaged.
+    """
+    saved = _open(world.on_first(lambda: _locate_checkpoint(run, step)), world, config)
+    if saved is None:
+        fix = "Restore it, or set the stage's resume_from to null to train from step 1"
+        raise SharedError("the checkpoint to go on from is missing or damaged", folder_of(run, step), fix)
+    names = [name for name in saved.metrics.column_names if "held_out" not in name]
+    return replace(saved, metrics=saved.metrics.select(names))
+
+
+def find_intact_step(run: str, before: int) -> int | None:
+    """Return the step of a run's newest undamaged checkpoint before a step, or None if there is none."""
+    places = (_locate_checkpoint(run, step) for step in reversed(finished_steps(run)) if step < before)
+    return next((one.step for one in places if one.is_finished and _is_intact(one, ALONE)), None)
+
+
 def factors_at(run: str, steps: Sequence[int]) -> dict[str, Tensor]:
     """Return the LoRA factors and scale in a run's checkpoint, or an empty dict if the run trained no LoRA.
 

@@ -20,7 +20,7 @@ from nextscale.infra.document import Family
 from nextscale.jobs.formats.schemas import DocumentTokens
 from nextscale.jobs.formats.sequences import to_parts
 from nextscale.jobs.formats.token_readers import PackReader
-from nextscale.jobs.train.pack_shuffle import shuffle_packs
+from nextscale.jobs.train.pack_shuffle import count_begun_epochs, shuffle_packs
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.cost import document_flops
 from nextscale.model.transformer.layout import PackedBatch, Part, pack, position_count, with_begin
@@ -58,6 +58,8 @@ class PackOrder:
     seed: int
     permuted: bool = False
     """Whether to shuffle as release 0.1.0 did, so that a training it began can finish its epoch."""
+    resumed_steps: int = 0
+    """The number of steps that read other packs. A new epoch begins after them."""
 
     def __post_init__(self) -> None:
         if self.packs < 1:
@@ -74,7 +76,8 @@ class PackOrder:
         Every process gets `share` packs. If the packs of a step do not divide evenly, some processes get a
         filler pack with zero loss weight, because every process must take part in every collective operation.
         """
-        first = step * self.packs_per_step
+        epochs = count_begun_epochs(self.packs, self.packs_per_step, self.resumed_steps)
+        first = epochs * self.packs + (step - self.resumed_steps) * self.packs_per_step
         positions = range(first + rank, first + self.packs_per_step, self.world)
         found = [self._slot(position) for position in positions]
         return found + [replace(self._slot(first), is_spare=True)] * (self.share - len(found))
@@ -92,6 +95,8 @@ class Batch:
     families: tuple[str, ...]
     flops: float
     """The number of FLOPs of one forward pass over the batch."""
+    documents: tuple[DocumentTokens, ...] = ()
+    """The stored form of each document, if the loader `keeps_documents`."""
 
 
 @dataclass(frozen=True)
@@ -99,7 +104,7 @@ class _Document:
     """A document as the model reads it, with the FLOPs of a forward pass over it."""
 
     parts: list[Part]
-    family: str
+    stored: DocumentTokens
     flops: float
 
 
@@ -122,6 +127,8 @@ class PackLoader:
     """The maximum number of batches into which a pack's documents are divided, for threads to share."""
     spreads_views: bool = True
     """Whether to use `choose_view`. Up to release 0.4.0, the copies of a document read consecutive views."""
+    keeps_documents: bool = False
+    """Whether batches carry their stored documents, by which held-out losses are recorded."""
 
     def batches(self, slots: list[Slot]) -> list[Batch]:
         """Build one batch, a single packed sequence, for each slot, or several if its pack is divided."""
@@ -136,7 +143,7 @@ class PackLoader:
             parts = to_parts(view, schedules, drop=chance < self._get_dropout(document.family))
             if position_count(parts, self.config.context_mode):
                 laid_out = list(with_begin(parts, self.config))
-                documents.append(_Document(laid_out, document.family, document_flops(laid_out, self.config)))
+                documents.append(_Document(laid_out, document, document_flops(laid_out, self.config)))
         return documents
 
     def _get_dropout(self, family: str) -> float:
@@ -162,7 +169,10 @@ class PackLoader:
         packed = pack(laid_out, self.config, self._length(laid_out), self.scale_reweight)
         if is_spare:
             packed = replace(packed, weights_T=torch.zeros_like(packed.weights_T))
-        return Batch(packed, tuple(one.family for one in documents), sum(one.flops for one in documents))
+        stored, flops = tuple(one.stored for one in documents), sum(one.flops for one in documents)
+        return Batch(
+            packed, tuple(one.family for one in stored), flops, stored if self.keeps_documents else ()
+        )
 
     def _length(self, documents: list[list[Part]]) -> int | None:
         """Return the padded length of a batch with these documents, or None if batches are not padded."""

@@ -159,13 +159,15 @@ def train_to_end(
     checkpoint_every: int,
     ceiling: LossCeiling | None = None,
     other_way: str = "",
+    resumed_steps: int = 0,
 ) -> Ending:
     """Train from the newest checkpoint to the last step, and then publish the model.
 
     A step whose gradient is unusually large or not finite does not update the weights. While the loss is
     above the `ceiling`, periodic checkpoints are not saved, so that they do not displace good ones.
     `other_way` is the advice to log if the training starts from scratch although a run with other settings
-    exists. In that text, `{model}` stands for the other run's name.
+    exists. In that text, `{model}` stands for the other run's name. The first `resumed_steps` steps read
+    other data, so their losses and gradients do not count as typical.
 
     Returns:
         None if the training finished, a `Pause` if more workers could join, or an error if the training
@@ -180,14 +182,17 @@ def train_to_end(
         world.show(PastMetrics(rows.copy()))
         if not rows and world.rank == 0:
             _log_if_starting_over(world, checkpoints, other_way)
+        own = rows[resumed_steps:]
         with closing(trainer.load(range(len(rows), steps))) as loaded:
             for step in range(len(rows), steps):
                 start = time.monotonic()
                 data = next(loaded)
                 waited = time.monotonic() - start
-                most_norm = largest_norm(rows)
+                most_norm = largest_norm(own)
                 rows.append(_mark_if_skipped(world, trainer.step(step, data, most_norm), most_norm))
-                if what := _describe_divergence(rows, steps) or (ceiling and ceiling.broken(rows, steps)):
+                own.append(rows[-1])
+                length = steps - resumed_steps
+                if what := _describe_divergence(own, length) or (ceiling and ceiling.broken(own, length)):
                     return trainer.diverged(step, what)
                 seconds = time.monotonic() - start
                 live = {"data_wait": waited / seconds} | trainer.speed(rows[-1], seconds)
@@ -195,7 +200,7 @@ def train_to_end(
                     live["gpu_memory_gib"] = torch.cuda.max_memory_allocated() / 2**30
                 world.tell(step + 1, steps, _losses_first(rows[-1]) | live)
                 is_due = is_saved(step, steps, checkpoint_every, checkpoints)
-                if is_due and ceiling and ceiling.is_above(rows):
+                if is_due and ceiling and ceiling.is_above(own):
                     is_due = step + 1 == steps or checkpoints.keeps(step + 1)
                 stops = step + 1 < steps and world.should_stop()
                 if is_due or stops:

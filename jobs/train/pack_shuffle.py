@@ -16,3 +16,11 @@ def shuffle_packs(packs: int, seed: int, epoch: int, permuted: bool = False) -> 
     """Return the indices of `packs` packs in the order of an epoch. `PackOrder` explains `permuted`."""
     generator = np.random.default_rng([seed, epoch])
     return generator.permutation(packs) if permuted else np.argsort(generator.random(packs), kind="stable")
+
+
+def count_begun_epochs(packs: int, packs_per_step: int, steps: int) -> int:
+    """Return the number of the epoch with which a training begins if its data changes after `steps` steps.
+
+    Beginning in the middle of an epoch would skip some of the new packs.
+    """
+    return -(-steps * packs_per_step // packs)

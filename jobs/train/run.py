@@ -31,7 +31,9 @@ from nextscale.jobs.pack.records import FAMILIES
 from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.runtime.units import release_idle_workers
 from nextscale.jobs.train.ceiling import LossCeiling
-from nextscale.jobs.train.checkpoints import KEPT
+from nextscale.jobs.train.checkpoints import KEPT, read_resumed
+from nextscale.jobs.train.document_losses import MOST_HELD_OUT as MOST_HELD_OUT
+from nextscale.jobs.train.document_losses import DocumentLoss, hash_document, publish_document_losses
 from nextscale.jobs.train.engine import original_linear, start_engine
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loader import Batch, PackLoader, PackOrder, Slot
@@ -72,9 +74,6 @@ from nextscale.model.transformer.experts import load_figures
 from nextscale.model.transformer.lora import SCALE, is_lora
 from nextscale.model.transformer.loss import LossReport
 from nextscale.model.transformer.model import NextScaleTransformer
-
-MOST_HELD_OUT = 256
-"""The maximum number of held-out packs on which the validation loss is measured."""
 
 MOST_NAMED = 5
 """The maximum number of packs that a divergence error lists, since a step can have thousands."""
@@ -180,7 +179,15 @@ def train(world: World, task: Task[TrainSettings]) -> Ending:
             "To train it longer instead: nextscale continue --model {model} --steps N. To start from its "
             f"weights: --set stages.{task.settings.stage_name}.start_from={{model}}"
         )
-        return train_to_end(world, trainer, stage.steps, stage.checkpoint_every, trainer.ceiling, other_way)
+        return train_to_end(
+            world,
+            trainer,
+            stage.steps,
+            stage.checkpoint_every,
+            trainer.ceiling,
+            other_way,
+            stage.resumed_steps,
+        )
 
 
 def how_to_compute(device: torch.device) -> tuple[torch.dtype, int | None]:
@@ -207,7 +214,9 @@ class _Trainer:
         self._first = first if first and moments <= first.tensors.keys() else None
         reader = PackReader(task.inputs[f"packs/{task.settings.stage_name}"])
         permuted = continues_first_release(task)
-        self._order = PackOrder(len(reader), stage.packs_per_step, world.size, task.seed, permuted)
+        self._order = PackOrder(
+            len(reader), stage.packs_per_step, world.size, task.seed, permuted, stage.resumed_steps
+        )
         dtype, multiple = how_to_compute(world.device)
         if world.device.type == "cpu" and stage.cpu_precision == "bf16":
             dtype = torch.bfloat16
@@ -242,7 +251,7 @@ class _Trainer:
         if count := min(len(held_out), MOST_HELD_OUT):
             self._held_out = PackOrder(len(held_out), count, world.size, task.seed).slots(0, world.rank)
         self._held_out_loader = replace(
-            self._loader, reader=held_out, caption_dropout=0.0, max_batches_per_pack=1
+            self._loader, reader=held_out, caption_dropout=0.0, max_batches_per_pack=1, keeps_documents=True
         )
         self.ceiling = LossCeiling(config.text_vocabulary + config.codebook_size)
         self._rows: list[Row] = []
@@ -275,6 +284,13 @@ class _Trainer:
         the checkpoint has state for all trainable weights.
         """
         saved = self.checkpoints.load_newest(self._stage.steps, self.model.config)
+        if saved is None and (resumed := self._stage.locate_resumed_run(self._task.output)):
+            saved = read_resumed(resumed, self._stage.resumed_steps, self._world, self.model.config)
+            key = f"stages.{self._task.settings.stage_name}.resume_from"
+            self._world.log(
+                f"continuing from step {self._stage.resumed_steps} of {name_of(resumed)}, on the current "
+                f"data. To train anew instead: nextscale run --set {key}=null"
+            )
         if self.checkpoints.has_earlier_history:
             self._loader = replace(self._loader, spreads_views=False)
         before, rows = (to_rows(one.metrics) if one else [] for one in (self._first, saved))
@@ -313,10 +329,25 @@ class _Trainer:
         self._sample(step + 1)
         if self._held_out:
             batches = self._held_out_loader.batches(self._held_out)
-            found = self._losses(batches, self._engine.measure([batch.packed for batch in batches]))
+            reports = self._engine.measure([batch.packed for batch in batches])
+            found = self._losses(batches, reports)
+            self._store_document_losses(step + 1, batches, reports)
             row["loss/held_out"] = found["loss"]
             row |= {f"held_out/{kind}": loss for kind, loss in by_modality(found).items()}
         return row
+
+    def _store_document_losses(
+        self, step: int, batches: Sequence[Batch], reports: Sequence[LossReport]
+    ) -> None:
+        """Store the loss of each held-out document. A full disk does not end the training."""
+        pairs = zip(batches, _copy_to_cpu(reports), strict=True)
+        own = [row for batch, report in pairs if report.weight_sum for row in _sum_by_document(batch, report)]
+        rows = [row for some in self._world.gather(own) for row in some]
+        try:
+            if self._world.rank == 0:
+                publish_document_losses(self._task.output, step, rows)
+        except Exception as error:
+            self._world.log(f"the held-out losses by document were not stored ({error}); training continues")
 
     def _sample(self, step: int) -> None:
         """Generate, store and log sample images. Any failure, such as out-of-memory, turns sampling off."""
@@ -387,7 +418,10 @@ class _Trainer:
         # Training will resume from the last checkpoint before the suggested change. Prefer the older
         # checkpoint, because the newest may already have diverged.
         kept = self._world.from_first(self.checkpoints.steps()[-KEPT:] if self._world.rank == 0 else [])
-        kept = [one for one in kept if one < len(self._rows) and not self.ceiling.is_above(self._rows, one)]
+        own, resumed = self._rows[self._stage.resumed_steps :], self._stage.resumed_steps
+        kept = [
+            one for one in kept if one < len(self._rows) and not self.ceiling.is_above(own, one - resumed)
+        ]
         good = f". The last good checkpoint is {name_of(self._task.output)}@{kept[0]}" if kept else ""
         change = f"{{{kept[0] if kept else 1}: {{learning_rate: {peak_of(self._stage, step) / 2:g}}}}}"
         return UserError(
@@ -399,7 +433,7 @@ class _Trainer:
     def publish(self, rows: list[Row]) -> None:
         """Write the model and the metrics, and then the receipt that marks them as complete."""
         packs = self._order.packs
-        seen = min(packs, self._stage.steps * self._stage.packs_per_step)
+        seen = min(packs, (self._stage.steps - self._stage.resumed_steps) * self._stage.packs_per_step)
         rejected = {"not_reached": packs - seen} if seen < packs else {}
         factors = {n: t.detach().cpu() for n, t in self.tensors() if is_lora(n)} if self._stage.lora else {}
         with storage.temporary_folder(self._task.output) as folder:
@@ -437,6 +471,22 @@ def _copy_to_cpu(reports: Sequence[LossReport]) -> list[LossReport]:
     rows = [torch.cat([one.loss_sum[None], one.weight_sum[None], one.losses_P]).detach() for one in reports]
     copies = torch.split(torch.cat(rows).cpu(), [len(row) for row in rows])
     return [LossReport(row[0], row[1], row[2:]) for row in copies]
+
+
+def _sum_by_document(batch: Batch, report: LossReport) -> list[DocumentLoss]:
+    """Sum the losses and count the supervised tokens of each document in a batch."""
+    packed, places_P, losses_P = batch.packed, batch.packed.supervised.places_P, report.losses_P.double()
+    is_image_P = (packed.scale_T[places_P] > 0).double()
+    weights = packed.weights_T[places_P].double(), is_image_P, 1 - is_image_P
+    values_PN = torch.stack(
+        [one_P for weights_P in weights for one_P in (losses_P * weights_P, weights_P)], 1
+    )
+    sums_DN = values_PN.new_zeros(len(batch.documents), values_PN.shape[1])
+    sums_DN.index_add_(0, packed.document_T[places_P], values_PN)
+    return [
+        DocumentLoss(hash_document(one), *sums)
+        for one, sums in zip(batch.documents, sums_DN.tolist(), strict=True)
+    ]
 
 
 def _mean_losses(sums_NFS: Tensor, total: Tensor) -> Row:

@@ -74,6 +74,14 @@ class Stage(Section):
     (`pretrain_256@5000` or `pretrain_256@best`), the average of several checkpoints without the optimizer
     state (`pretrain_256@4000+4500+5000`), or a nextscale model as a folder or Hugging Face name.
     """
+    resume_from: str | None = Field(
+        default=None, pattern=r"^[0-9a-f]{16}@[1-9][0-9]{0,9}$", exclude_if=is_none
+    )
+    """A checkpoint of this stage in the home, as `<fingerprint>@<step>`, from which to go on with other data.
+
+    `nextscale continue` sets it if the data has changed. The training keeps the checkpoint's weights,
+    optimizer state and step count, and needs no earlier stage to be trained again.
+    """
     trainable: Literal["new", "all", "connector", "head"] = "all"
     """The weights to train; all others are frozen.
 
@@ -233,6 +241,27 @@ class Stage(Section):
                 "optimizer sharded_muon supports neither zero_stage 3 nor offload_optimizer. Use adamw"
             )
         return self
+
+    @model_validator(mode="after")
+    def _check_resume_from(self) -> Self:
+        if self.resume_from and self.steps <= self.resumed_steps:
+            raise ValueError(
+                f"resume_from goes on after step {self.resumed_steps}, so steps must be higher. "
+                "To train from step 1, set resume_from to null"
+            )
+        return self
+
+    @property
+    def resumed_steps(self) -> int:
+        """The number of steps that the training takes over through `resume_from`, or 0."""
+        return int(self.resume_from.partition("@")[2]) if self.resume_from else 0
+
+    def locate_resumed_run(self, output: str) -> str | None:
+        """Return the folder of the training that `resume_from` names, given this training's folder."""
+        return (
+            self.resume_from
+            and f"{output.rstrip('/').rpartition('/')[0]}/{self.resume_from.partition('@')[0]}"
+        )
 
     def on(self, packs: int, tokens: int) -> Self:
         """Return the stage with its `tokens` or `epochs` converted to `steps`, given the size of its dataset.

@@ -53,7 +53,7 @@ Adoption = Literal["at_start", "on_success", "never"]
 
 
 @dataclass
-class _SharedData:
+class SharedData:
     """The source listings and output folders that the runs of one command have used so far.
 
     Later runs reuse them, so that all variants and seeds get the same data.
@@ -107,19 +107,21 @@ def build(
     rebuild: str | None = None,
     label: LaunchLabel | None = None,
     adopts: Adoption = "at_start",
+    data: SharedData | None = None,
 ) -> RunResult:
     """Build the selected assets and their upstream assets. After a failure, finished outputs are kept.
 
     If the recipe has variants or several seeds, build the selection for every run, and return the outputs of
     the first run. The last training of the first run gets the `label`. The recipe becomes the home's current
-    recipe only if `adopts` is `at_start`; `build_experiment` handles the other cases.
+    recipe only if `adopts` is `at_start`; `build_experiment` handles the other cases. Several
+    builds with one `data` see the same files, even if a source changes between them.
 
     Raises:
         UserError: a run failed. A failure of any run but the first is raised only after all runs were tried.
     """
     workspace.require_final_fit()
     first, *others = runs_of(workspace.recipe, workspace.home)
-    shared = _SharedData(adopts=adopts)
+    shared = replace(data or SharedData(), adopts=adopts)
     if not others:
         return _build(workspace, select, rebuild, shared, label=label)
     _check_variants(workspace, others, select)
@@ -154,7 +156,12 @@ def build(
 
 
 def build_experiment(
-    workspace: Workspace, select: str | None, rebuild: str | None, label: LaunchLabel | None, adopts: bool
+    workspace: Workspace,
+    select: str | None,
+    rebuild: str | None,
+    label: LaunchLabel | None,
+    adopts: bool,
+    data: SharedData | None = None,
 ) -> RunResult:
     """Build like `build`, but leave the home's recipe as it is. With `adopts`, a success replaces it.
 
@@ -163,7 +170,7 @@ def build_experiment(
     """
     require_experiment_base(workspace, "--adopt" if adopts else "--experiment")
     try:
-        made = build(workspace, select, rebuild, label, "on_success" if adopts else "never")
+        made = build(workspace, select, rebuild, label, "on_success" if adopts else "never", data)
         if adopts:
             workspace.keep_recipe()
         return replace(made, is_experiment=not adopts)
@@ -213,7 +220,7 @@ def _build(
     workspace: Workspace,
     select: str | None,
     rebuild: str | None,
-    shared: _SharedData,
+    shared: SharedData,
     is_own: bool = True,
     label: LaunchLabel | None = None,
 ) -> RunResult:

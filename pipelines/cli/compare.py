@@ -75,3 +75,5 @@ def _print_comparison(found: Comparison) -> None:
         console.print("", table)
     if found.metrics:
         print(f"\n{found.how_to_read}")
+    for note in found.notes:
+        print(printable(note))

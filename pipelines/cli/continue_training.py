@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import time
 from typing import Annotated
 
 import typer
 
-from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli.options import HomeOption, StageOption
-from nextscale.pipelines.cli.run import AdoptOption, ExperimentOption, run
+from nextscale.pipelines.cli.run import AdoptOption, ExperimentOption
 
 
 def continue_training(
@@ -33,23 +33,25 @@ def continue_training(
     with the new number of steps, becomes the home's current recipe. The original model is kept. If the
     command is interrupted, run it again without `--steps`.
 
+    If the data has changed, the command packs it as it is now, lists the changes, and goes on with it. It
+    never trains from step 1: if it cannot go on, it says why.
+
     Examples:
 
     - `nextscale continue --steps 500`
     - `nextscale continue --model finetune/4f0c2a19`: resume a stopped training of an earlier recipe
     """
-    from nextscale.pipelines.workspace.drafting import adopt_recipe
+    from nextscale.pipelines.api.console import stdout_to_stderr
+    from nextscale.pipelines.api.continuation import continue_model, find_last_own_model
+    from nextscale.pipelines.cli.summary import print_summary
+    from nextscale.pipelines.workspace.home import resume
     from nextscale.pipelines.workspace.resolve import find_stored
-    from nextscale.pipelines.workspace.retrain import archive_recipe, prepare_continuation, selection_of
 
-    stored = find_stored(model, home, stage, finished=False)
-    if stored.step:
-        fix = f"To go on from this checkpoint: nextscale run --set stages.{stored.stage}.start_from={model}"
-        raise UserError("only the end of a training can be continued", "--model", fix)
-    workspace = prepare_continuation(stored, steps)
-    home, select = workspace.home, selection_of(workspace.recipe, stored.stage)
-    if experiment or adopt:
-        run(archive_recipe(workspace), select=select, home=home, experiment=experiment, adopt=adopt)
-    else:
-        adopt_recipe(home, workspace.recipe, "nextscale continue")
-        run(select=select, home=home)
+    began = time.monotonic()
+    stored = None if model or stage else find_last_own_model(resume(home))
+    with stdout_to_stderr():
+        made = continue_model(
+            stored or find_stored(model, home, stage, finished=False), steps, experiment, adopt
+        )
+    print_summary(made, time.monotonic() - began, False)
+    made.require_whole()

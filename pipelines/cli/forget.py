@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -125,8 +126,10 @@ def _forget(
     """
     from nextscale.assets.home.forgotten import add_forgotten
     from nextscale.assets.home.forgotten_images import SCORED, update_signatures
+    from nextscale.assets.home.history.removed_packs import keep_lineage
     from nextscale.assets.home.locate import NotReadyError, all_places, current_drops
     from nextscale.assets.lineage.forget import packed_stages, remove_packs, superseded_packs
+    from nextscale.assets.lineage.home import input_folders
     from nextscale.assets.lineage.purge import remove_unfinished
     from nextscale.assets.planner.plan import materialize_stale
     from nextscale.pipelines.api.views import make_view
@@ -151,7 +154,11 @@ def _forget(
                 done.failed[stage] = error
     project = workspace.project()
     done.removed = superseded_packs(project, all_places(project, current_drops(instance)))
+    trained_on = {folder for one in workspace.stored(["checkpoints"]) for folder in input_folders(one.place)}
     for folder in done.removed:
+        if folder in trained_on:
+            with suppress(OSError, UserError):  # Neither a full disk nor a damaged file may stop a takedown.
+                keep_lineage(folder)
         remove_packs(folder)
     return done
 

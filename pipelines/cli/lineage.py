@@ -13,6 +13,7 @@ from typing import Any
 from rich.markup import escape
 from rich.tree import Tree
 
+from nextscale.assets.home.history.removed_packs import is_removed
 from nextscale.assets.lineage.ancestry import Fate
 from nextscale.assets.lineage.checkpoints import Checkpoint, format_times
 from nextscale.assets.lineage.trace import (
@@ -153,7 +154,7 @@ def _add_document(
     for folder in forgotten.get(id_, ()):
         branch.add(f"seen by  [dim]{escape(folder)}[/]")
     for checkpoint in document.checkpoints:
-        if checkpoint.link != "packs":
+        if checkpoint.link != "packs" or is_removed(checkpoint.packs):
             _add_checkpoint(branch, checkpoint, labels)
 
 

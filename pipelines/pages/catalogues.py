@@ -27,9 +27,8 @@ from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import MANIFEST, Output, digest, table_bytes
 from nextscale.jobs.curate.catalogue import EARLIER
-from nextscale.pipelines.pages.document_texts import SCHEMA as TEXTS_SCHEMA
-from nextscale.pipelines.pages.document_texts import has_further_texts, read_document_texts
 from nextscale.pipelines.pages.home import Made
+from nextscale.pipelines.workspace.document_texts import read_document_texts
 
 FACETS = ("status", "reason", "topic", "subtopic", "task", "subset", "class", "correction")
 """The catalogue columns with few distinct values, by which users can filter a search."""
@@ -161,7 +160,7 @@ class Catalogues:
     ) -> Found:
         facets = {name: value for name, value in facets.items() if name in self._any_columns(outputs)}
         if search.words:
-            tables = (self._text_table(made) for made in outputs if has_further_texts(made))
+            tables = (self._text_table(made) for made in outputs if made.has_further_texts)
             search = replace(search, text_tables=tuple(tables))
         files = self._files(outputs)
         in_file, others = Counter[int](), {name: Counter[str]() for name in FACETS}
@@ -240,37 +239,11 @@ class Catalogues:
         )
         return {row["sample_id"]: row["texts"] for row in rows}
 
-    def compare_texts(
-        self, old: Sequence[Made], new: Sequence[Made], start: int, number: int
-    ) -> tuple[dict[str, int], list[Row]]:
-        """Count the documents that were `added`, `removed` or `changed`, and return one page of each kind.
-
-        A row has its `change`, its texts `before` and `after`, and the index `file` of the output that has
-        the document: in `old` if it was removed, and in `new` otherwise.
-        """
-        paths = [list(map(self._text_table, side)) or [self._text_table(None)] for side in (old, new)]
-        side = "(SELECT *, file_index AS file FROM read_parquet(?))"
-        columns = ", ".join(
-            f"coalesce(b.{name}, a.{name}) AS {name}" for name in ("sample_id", "source", "tar", "file")
-        )
-        query = (
-            "SELECT *, count(*) OVER (PARTITION BY change) AS total FROM ("
-            f"SELECT DISTINCT ON (coalesce(b.sample_id, a.sample_id)) {columns}, "
-            "a.texts AS before, b.texts AS after, CASE WHEN a.texts IS NULL THEN 'added' "
-            "WHEN b.texts IS NULL THEN 'removed' ELSE 'changed' END AS change "
-            f"FROM {side} a FULL JOIN {side} b ON a.sample_id = b.sample_id "
-            "WHERE a.texts IS DISTINCT FROM b.texts) "
-            "QUALIFY row_number() OVER (PARTITION BY change ORDER BY source, sample_id) BETWEEN ? AND ? "
-            "ORDER BY source, sample_id"
-        )
-        rows = self._ask(query, [*paths, start + 1, start + number])
-        return {row["change"]: row["total"] for row in rows}, rows
-
-    def _text_table(self, made: Made | None) -> str:
+    def _text_table(self, made: Made) -> str:
         """Return the local path of the table of an output's texts, which is written on first use."""
-        local = self._folder / f"{digest(made and [made.folder, made.content])[:24]}.texts.parquet"
+        local = self._folder / f"{digest([made.folder, made.content])[:24]}.texts.parquet"
         if not local.exists():
-            table = read_document_texts(made) if made else TEXTS_SCHEMA.empty_table()
+            table = read_document_texts(made.folder, made.manifest)
             storage.publish_bytes(str(local), table_bytes(table))
         return str(local)
 

@@ -11,18 +11,18 @@ from fastapi.responses import RedirectResponse
 
 from nextscale.assets.columns import describe_column
 from nextscale.assets.lineage.trace import RecordTrace, restrict_to_pair
-from nextscale.infra.document import format_id
+from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.families import SOURCE_SPECS, families_with_records
 from nextscale.pipelines.pages.catalogues import TEXTS, Record, Search, hash_text
 from nextscale.pipelines.pages.content_search import IMAGES_PER_CORE_SECOND, find_text_encoder
 from nextscale.pipelines.pages.corrections import read_current_texts
 from nextscale.pipelines.pages.data_filters import read_filters
 from nextscale.pipelines.pages.dataset_export import FORMATS
-from nextscale.pipelines.pages.document_texts import has_further_texts
 from nextscale.pipelines.pages.home import Snapshot, Stage
 from nextscale.pipelines.pages.home_models import open_for_request
 from nextscale.pipelines.pages.launch_request import LaunchRequest
 from nextscale.pipelines.pages.lineage_graph import build_record_graph
+from nextscale.pipelines.pages.model_snapshot import find_read_stage, view_as_model
 from nextscale.pipelines.pages.pictures import Card, address, cards, segments
 from nextscale.pipelines.pages.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, Site, link
@@ -80,21 +80,36 @@ def wall(
     score: Typed = "",
     low: Typed = "",  # noqa: ARG001
     high: Typed = "",  # noqa: ARG001
-    model: Typed = "",  # noqa: ARG001
+    model: Typed = "",
     skipped: Annotated[int, Query(ge=0)] = 0,
 ) -> Response:
     """Render one page of the gallery of a stage's records that match the search and the filters.
 
     `read_filters` describes the filters. `skipped` is the number of records that a correction has left alone.
+    With a `model`, the gallery shows the records as that model read them.
     """
     home = site.home.look()
-    stage = home.stage(key)
+    shown = view_as_model(home, model)
+    stage = find_read_stage(home, shown, key) if model else home.stage(key)
     if not stage.has_records:
         return site.page("empty", title="Data", missing=f"{key} has no records to show yet.", select=key)
     filters, family = read_filters(site, home, stage, request.query_params), str(stage.family)
     found = site.catalogues.search(filters.outputs, filters.search, filters.facets, (page - 1) * PAGE, PAGE)
-    has_images = family in families_with_records("image") and "perceptual_hash" in site.catalogues.columns(
-        filters.outputs[0]
+    tiles, hidden = _add_originals(site, shown, stage, cards(shown, site.catalogues, found.records)), 0
+    if filters.data:
+        reads = filters.data.count_reads([one.row["sample_id"] for one in found.records])
+        tiles = [replace(one, reads=reads.get(one.record.row["sample_id"])) for one in tiles]
+        gone = Search(
+            packed_in=filters.search.packed_in,
+            packs=filters.search.packs,
+            ids=tuple(map(parse_id, home.forgotten)),
+        )
+        hidden = site.catalogues.search(filters.outputs, gone, {}, 0, 0).total
+    is_current = stage.key in home.stages and stage.outputs == home.stages[stage.key].outputs
+    has_images = (
+        is_current
+        and family in families_with_records("image")
+        and "perceptual_hash" in site.catalogues.columns(filters.outputs[0])
     )
     return site.page(
         "data",
@@ -103,14 +118,16 @@ def wall(
         filters=filters,
         scores=site.catalogues.list_scores(filters.outputs),
         shown_scores=list(dict.fromkeys(filter(None, (sort.removeprefix("-"), score)))),
-        has_words=_has_words(site, stage) or has_further_texts(filters.outputs[0]),
+        has_words=_has_words(site, stage) or filters.outputs[0].has_further_texts,
         has_images=has_images,
         embedding_time=_estimate_embedding(home, family)
         if has_images and not find_text_encoder(home, family)
         else None,
-        is_exportable=family in FORMATS,
+        is_current=is_current,
+        hidden=hidden,
+        is_exportable=not model and family in FORMATS,
         found=found,
-        cards=_add_originals(site, home, stage, cards(home, site.catalogues, found.records)),
+        cards=tiles,
         log=read_log_or_empty(site),
         skipped=skipped,
         page=page,
@@ -143,9 +160,13 @@ def embed(site: Here, family: Annotated[Literal["t2i", "subject", "thinking"], F
 
 
 @routes.get("/record/{key:path}")
-def record(site: Here, key: str, source: str, drop: str = "") -> Response:
-    """Render a record's detail page, with its images and texts, its scores, and the stage's decision."""
-    home = site.home.look()
+def record(site: Here, key: str, source: str, drop: str = "", model: Typed = "") -> Response:
+    """Render a record's detail page, with its images and texts, its scores, and the stage's decision.
+
+    With a `model`, the page shows the record as that model read it. Only current data can be corrected.
+    """
+    current = site.home.look()
+    home = view_as_model(current, model)
     stage = home.stage(key)
     found = site.catalogues.named([stage.output(drop)] if stage.has_records else [], [source]).get(source)
     if found is None:
@@ -166,6 +187,7 @@ def record(site: Here, key: str, source: str, drop: str = "") -> Response:
         "record",
         stage=stage,
         card=card,
+        is_current=current.find(key, found.made.partition) == found.made,
         copies=[replace(card, original=None), card.original],
         log=log,
         texts=[(text, hash_text(text)) for text in texts],

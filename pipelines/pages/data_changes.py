@@ -2,30 +2,31 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from dataclasses import dataclass
-from typing import Annotated, Any, Literal
+from typing import Annotated
 
 from fastapi import APIRouter, HTTPException, Path, Query, Response
 
-from nextscale.assets.lineage.home import input_folders
 from nextscale.infra.document import Document, ImageSegment, format_id
 from nextscale.pipelines.pages.home import Made, Snapshot
 from nextscale.pipelines.pages.home_models import find_home_model, open_for_request
+from nextscale.pipelines.pages.model_snapshot import view_as_model
 from nextscale.pipelines.pages.pictures import SMALL, _member, _respond_with_jpeg
 from nextscale.pipelines.pages.site import Here, link
-from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.data_differences import Change, Difference, compare_data
+from nextscale.pipelines.workspace.model_data import find_packed_data
 
 _PAGE = 24
 _MAX_IMAGES = 4
 
-Change = Literal["added", "removed", "changed"]
 
 routes = APIRouter(prefix="/variants/data")
 
 
 @dataclass(frozen=True)
 class ChangedRecord:
-    """A document that differs between two models. Its texts are None for the model that lacks it."""
+    """A source record that differs between two models. Its texts are None for the model that lacks it."""
 
     family: str
     source: str
@@ -43,28 +44,29 @@ def changes(
     change: Change | None = None,
     page: Annotated[int, Query(ge=1, le=10**9)] = 1,
 ) -> Response:
-    """Render the documents that the second model's data has gained, lost, or has with another text."""
+    """Render the source records that the second model's data has gained, lost or changed."""
     home = site.home.look()
     workspace = open_for_request(home)
-    outputs = [_find_documents(home, workspace, name) for name in (first, second)]
-    counts, records = dict[str, int](), dict[str, list[ChangedRecord]]()
-    if all(outputs):
-        # An output that both models have read cannot make a difference.
-        old, new = ([one for one in own if one not in other] for own, other in (outputs, outputs[::-1]))
-        counts, rows = site.catalogues.compare_texts(old, new, (page - 1) * _PAGE, _PAGE)
-        for row in (row for row in rows if change in (None, row["change"])):
-            name, made = (
-                (first, old[row["file"]]) if row["change"] == "removed" else (second, new[row["file"]])
-            )
-            records.setdefault(row["change"], []).append(_describe(home, name, made, row))
-    titles = [find_home_model(workspace, name, finished=False).title for name in (first, second)]
+    models = [find_home_model(workspace, name, finished=False) for name in (first, second)]
+    old, new = (find_packed_data(workspace, one.packs) for one in models)
+    groups = defaultdict(list)
+    for one in compare_data(old, new) if old and new else ():
+        groups[one.change].append(one)
+    records = {
+        kind: [
+            _describe(home, models[bool(one.after)].name, one)
+            for one in some[(page - 1) * _PAGE : page * _PAGE]
+        ]
+        for kind, some in groups.items()
+        if change in (None, kind)
+    }
     query = {"first": first, "second": second}
     return site.page(
         "data_changes",
-        is_known=all(outputs),
-        counts=counts,
+        is_known=bool(old and new),
+        counts={kind: len(some) for kind, some in groups.items()},
         records=records,
-        titles=titles,
+        titles=[one.title for one in models],
         query=query,
         change=change,
         page=page,
@@ -83,41 +85,30 @@ def image(
 ) -> Response:
     """Return an image of a document in a model's data, which an earlier recipe may have curated."""
     home = site.home.last_look()
-    for made in _find_documents(home, open_for_request(home), model) if sample not in home.forgotten else ():
+    stages = view_as_model(home, model).stages.values() if sample not in home.forgotten else ()
+    for made in (made for stage in stages for made in stage.outputs.values()):
         if made.content == output and path in made.manifest.paths(".tar"):
             for member in _list_images(made, path, sample)[number : number + 1]:
                 return _respond_with_jpeg(_member(made, path, member), SMALL)
     raise HTTPException(404, "There is no such image.")
 
 
-def _find_documents(home: Snapshot, workspace: Workspace, name: str) -> list[Made]:
-    """Return the curated documents from which a model's packs were made, or [] if some are missing."""
-    if name not in home.model_documents:
-        places = {one.place.folder: one.place for one in workspace.stored(["curated", "tokens", "packs"])}
-        packs = places.get(find_home_model(workspace, name, finished=False).packs or "")
-        tokens = [places.get(one) for one in input_folders(packs) if "/tokens/" in one] if packs else []
-        folders = [folder for one in tokens if one for folder in input_folders(one) if "/curated/" in folder]
-        found = [places.get(folder) for folder in dict.fromkeys(folders)]
-        made = [
-            Made(one.folder, one.manifest.hash, one.asset, one.partition, one.manifest)
-            for one in found
-            if one and one.manifest
-        ]
-        home.model_documents[name] = made if all(tokens) and len(made) == len(found) else []
-    return home.model_documents[name]
-
-
-def _describe(home: Snapshot, model: str, made: Made, row: dict[str, Any]) -> ChangedRecord:
-    sample, family = format_id(row["sample_id"]), made.asset.key.partition("/")[0]
-    if sample in home.forgotten:
-        return ChangedRecord(family, "a forgotten record", [], None, None)
+def _describe(home: Snapshot, model: str, found: Difference) -> ChangedRecord:
+    """Describe a record by its first differing document, which is in the data of `model`."""
+    before, after = (
+        [one for one in some if format_id(one.sample_id) not in home.forgotten]
+        for some in (found.before, found.after)
+    )
+    if not (shown := after if found.after else before):
+        return ChangedRecord(found.family, "a forgotten record", [], None, None)
+    place, tar, sample = shown[0].place, shown[0].tar, format_id(shown[0].sample_id)
+    made = view_as_model(home, model).stage(place.asset.key).output(place.partition)
     urls = [
-        link(
-            f"/variants/data/image/{sample}", model=model, output=made.content, path=row["tar"], number=number
-        )
-        for number in range(min(_MAX_IMAGES, len(_list_images(made, row["tar"], sample))))
+        link(f"/variants/data/image/{sample}", model=model, output=made.content, path=tar, number=number)
+        for number in range(min(_MAX_IMAGES, len(_list_images(made, tar, sample))))
     ]
-    return ChangedRecord(family, row["source"], urls, row["before"], row["after"])
+    old, new = (some[0].texts if some else None for some in (before, after))
+    return ChangedRecord(found.family, found.source, urls, old, new)
 
 
 def _list_images(made: Made, path: str, sample: str) -> list[str]:

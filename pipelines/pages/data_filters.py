@@ -7,15 +7,15 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from nextscale.assets.lineage.reads import find_reading
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.pages.catalogues import FACETS, Search
 from nextscale.pipelines.pages.content_search import rank_by_image, rank_by_text
 from nextscale.pipelines.pages.home import Made, Snapshot, Stage
-from nextscale.pipelines.pages.home_models import find_home_model, open_for_request
+from nextscale.pipelines.pages.model_snapshot import find_phase, require_data
 from nextscale.pipelines.pages.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Site
 from nextscale.pipelines.workspace.corrections import ONE_TEXT
+from nextscale.pipelines.workspace.model_data import PackedData, find_model_data
 from nextscale.pipelines.workspace.stored_model import StoredModel
 
 _FIELDS = ("drop", "words", "content", "source", "like", "sort", "score", "low", "high", "model")
@@ -34,6 +34,8 @@ class Filters:
     encoder: str
     """The name of the encoder that has ranked the records, or "" if they are not ranked."""
     model: StoredModel | None
+    data: PackedData | None
+    """The data of that model."""
 
 
 def read_filters(site: Site, home: Snapshot, stage: Stage, given: Mapping[str, str]) -> Filters:
@@ -62,13 +64,12 @@ def read_filters(site: Site, home: Snapshot, stage: Stage, given: Mapping[str, s
     search = Search(
         query["words"], query["source"], ranking.sources if ranking else None, sort, limits if score else None
     )
-    search = _add_corrected_texts(site, search, family) if search.words else search
-    model = (
-        find_home_model(open_for_request(home), query["model"], finished=False) if query["model"] else None
-    )
+    search = _add_corrected_texts(site, search, family) if search.words and not query["model"] else search
+    model = find_phase(home, query["model"]) if query["model"] else None
+    data = require_data(model, find_model_data(model)) if model else None
     facets = {name: value for name in FACETS if (value := given.get(name))}
-    search = _limit_to_model(site, search, model) if model else search
-    return Filters(query | facets, outputs, search, facets, ranking.encoder if ranking else "", model)
+    search = _limit_to_model(site, search, data) if data else search
+    return Filters(query | facets, outputs, search, facets, ranking.encoder if ranking else "", model, data)
 
 
 def _add_corrected_texts(site: Site, search: Search, family: str) -> Search:
@@ -86,16 +87,12 @@ def _parse_limit(field: str, text: str) -> float | None:
     raise UserError(f"cannot be {text!r}", field, "Give a number, or leave it empty")
 
 
-def _limit_to_model(site: Site, search: Search, model: StoredModel) -> Search:
+def _limit_to_model(site: Site, search: Search, data: PackedData) -> Search:
     """Limit a search to the records that a model has read or, if that is unknown, to those in its packs."""
-    packs = next(
-        (one.place for one in model.workspace.stored(["packs"]) if one.place.folder == model.packs), None
-    )
-    if packs is None or packs.manifest is None:
-        raise UserError(f"{model.title} has no stored packs", "model", "Choose another model")
+    packs, reading = data.packs, data.reading
+    assert packs.manifest is not None
     made = Made(packs.folder, packs.manifest.hash, packs.asset, None, packs.manifest)
     paths = (path for path in packs.manifest.paths(".parquet") if path.startswith("data/catalogue"))
-    reading = find_reading(model.place, model.stored.recipe, packs)
     read = reading.list_read_packs() if reading else None
     return replace(
         search,

@@ -40,6 +40,8 @@ MOST_RECORDS = 2_000_000
 
 FEW_OUTPUTS = 150
 
+_WHOLE_IN_CATALOGUE = ("t2i", "edit", "subject", "thinking")
+
 TRUSTED_SECONDS = 120
 """The number of seconds after which a snapshot is refreshed even though Dagster reports no change.
 
@@ -57,6 +59,18 @@ class Made:
     asset: JobAsset = field(compare=False)
     partition: str | None = field(compare=False)
     manifest: Manifest = field(compare=False)
+    model: str = field(default="", compare=False)
+    """The name of the model as whose data the output is shown, or "" for the current data."""
+
+    @property
+    def has_further_texts(self) -> bool:
+        """Whether the output's documents may have texts that its catalogue lacks."""
+        key = self.asset.key
+        is_listed = key.partition("/")[0] in _WHOLE_IN_CATALOGUE and key not in (
+            "edit/mixed",
+            "edit/corrected",
+        )
+        return bool(self.asset.tokens) and not is_listed
 
     @cached_property
     def rows(self) -> dict[str, int]:
@@ -190,8 +204,8 @@ class Snapshot:
         return {}
 
     @cached_property
-    def model_documents(self) -> dict[str, list[Made]]:
-        """A cache of the curated outputs from which a model's packs were made, keyed by the model's name."""
+    def model_snapshots(self) -> dict[str, Snapshot]:
+        """A cache of the snapshots that show the curated data as a model read it, by the model's name."""
         return {}
 
     def document_stages(self) -> list[Stage]:

@@ -14,9 +14,11 @@ from nextscale.assets.lineage.checkpoints import Checkpoint
 from nextscale.assets.lineage.home import input_folders, is_first
 from nextscale.assets.lineage.trace import Packed, RecordTrace
 from nextscale.infra import storage
+from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import find_manifest
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.pages.home import Snapshot
+from nextscale.pipelines.pages.model_snapshot import view_as_model
 from nextscale.pipelines.pages.site import link
 from nextscale.pipelines.pages.training_table import describe_base, find_base_folder
 from nextscale.pipelines.workspace.labels import Label, get_title
@@ -184,7 +186,15 @@ def build_model_graph(
     if base := describe_base(model, labels):
         stored = find_base_folder(model)
         url = link("/training/model", name=name_of(stored)) if stored else None
-        inputs.append(Box(stored or "base", base, url, "model", [Entry("base model")]))
+        inputs.append(
+            Box(
+                stored or "base",
+                base,
+                url,
+                "model",
+                [Entry("before the data changed" if model.resumed_steps else "base model")],
+            )
+        )
     own.inputs = {box.key for box in inputs}
     later = [_build_model_box(one, labels) for one in models if find_base_folder(one) == folder]
     return {"Data": sources, "Inputs": inputs, "This model": [own], "Based on it": later}
@@ -195,13 +205,17 @@ def _build_source_boxes(home: Snapshot, model: StoredModel) -> list[Box]:
     manifest, recipe = find_manifest(model.packs) if model.packs else None, model.stored.recipe
     portions = recipe.stages[model.stage].portions if recipe and model.stage in recipe.stages else {}
     shares: dict[str, float] = manifest.metadata.get("mixture", {}) if manifest else {}
+    try:
+        documents = view_as_model(home, model.name).document_stages()
+    except UserError:  # The model read no packs, or its data was removed.
+        documents = []
     boxes = []
     for name, share in sorted(shares.items(), key=lambda pair: -pair[1]):
         family = (portions[name].family if name in portions else None) or name
         entries = [Entry(f"{share:.0%} of the tokens")]
         if source := recipe and {str(key): one for key, one in recipe.sources.given().items()}.get(family):
             entries.append(Entry(f"from {getattr(source, 'uri', None) or source.kind}"))
-        stages = [one.key for one in home.document_stages() if one.asset.tokens == family]
+        stages = [one.key for one in documents if one.family == family]
         for key in stages:
             text = "Browse its training records" + f" in {key}" * (len(stages) > 1)
             entries.append(Entry(text, link(f"/data/{key}", model=model.name)))

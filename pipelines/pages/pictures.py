@@ -17,6 +17,7 @@ from typing import Any, Literal
 from fastapi import APIRouter, HTTPException, Response
 
 from nextscale.assets.home.forgotten_images import SCORED
+from nextscale.assets.lineage.purge import find_stored_tar
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.checked_tars import open_checked_tar
@@ -28,6 +29,7 @@ from nextscale.jobs.media.images import DecodeError, decode_reduced
 from nextscale.jobs.sources.shards import Shard, read_shards
 from nextscale.pipelines.pages.catalogues import TEXTS, Catalogues, Record
 from nextscale.pipelines.pages.home import Made, Snapshot
+from nextscale.pipelines.pages.model_snapshot import view_as_model
 from nextscale.pipelines.pages.site import Here, link
 
 FRAMES = 4
@@ -62,6 +64,8 @@ class Card:
     forgotten: bool = False
     original: Card | None = None
     """The card of the record that was kept in place of this duplicate."""
+    reads: int | None = None
+    """The number of times that a model has read the record, in the gallery of that model's data."""
 
 
 def cards(home: Snapshot, catalogues: Catalogues, records: Sequence[Record]) -> list[Card]:
@@ -107,7 +111,9 @@ def segments(home: Snapshot, record: Record, side: int = LARGE) -> list[tuple[st
 
 def address(route: str, made: Made, **query: Any) -> str:
     """Build the URL of an item in an output. It includes the output's hash, so browsers may cache it."""
-    return link(f"/{route}/{made.asset.key}", drop=made.partition, v=made.content[:8], **query)
+    return link(
+        f"/{route}/{made.asset.key}", drop=made.partition, v=made.content[:8], model=made.model, **query
+    )
 
 
 def _pictures(home: Snapshot, record: Record) -> list[str]:
@@ -165,12 +171,13 @@ def thumbnail(
     column: Literal["thumbnail", "thumbnails", "before", "after"] = "thumbnail",
     frame: int = 0,
     sharp: bool = False,
+    model: str = "",
 ) -> Response:
     """Return the JPEG thumbnail that a stage stored when it measured a record.
 
     With `sharp`, a larger one is made from the source if the record is a file of its own, and is unchanged.
     """
-    home = site.home.last_look()
+    home = view_as_model(site.home.last_look(), model)
     made = home.stage(key).output(drop)
     with suppress(UserError, HTTPException):
         if sharp and "#" not in name and (data := _read_source_image(home, made, name, column)):
@@ -185,9 +192,11 @@ def thumbnail(
 
 
 @routes.get("/member/{key:path}")
-def member(site: Here, key: str, path: str, name: str, drop: str = "", side: int = LARGE) -> Response:
+def member(
+    site: Here, key: str, path: str, name: str, drop: str = "", side: int = LARGE, model: str = ""
+) -> Response:
     """Return an image from a tar of curated documents, scaled down and re-encoded as JPEG."""
-    home = site.home.last_look()
+    home = view_as_model(site.home.last_look(), model)
     made = home.stage(key).output(drop)
     known = path in made.manifest.paths(".tar") and name.partition(".")[0] not in home.forgotten
     data = _member(made, path, name) if known else b""
@@ -206,14 +215,14 @@ def file(site: Here, key: str, path: str, drop: str = "") -> Response:
 
 
 @routes.get("/original/{key:path}")
-def original(site: Here, key: str, name: str, drop: str = "") -> Response:
+def original(site: Here, key: str, name: str, drop: str = "", model: str = "") -> Response:
     """Return a record's image from its source, or its thumbnail if the source no longer has the file."""
-    home = site.home.last_look()
+    home = view_as_model(site.home.last_look(), model)
     made = home.stage(key).output(drop)
     try:
         data = _read_source_image(home, made, name) if key in SCORED else None
     except UserError:
-        return thumbnail(site, key, name, drop)
+        return thumbnail(site, key, name, drop, model=model)
     if data is None:
         raise HTTPException(404, "There is no such image.")
     return _respond_with_jpeg(data, LARGE)
@@ -286,13 +295,17 @@ def _thumbnails(made: Made, path: str, column: str) -> dict[str, Any]:
 
 def _member(made: Made, path: str, name: str) -> bytes:
     """Read one member of an output's tar file. Return empty bytes if there is no such member."""
+    # Only the outputs of earlier models can have been purged. Their tars are then rewritten.
+    if (stored := find_stored_tar(made.folder, path) if made.model else path) is None:
+        return b""
+    uri = storage.join(made.folder, stored)
     with _listing:
-        span = _members(made, path).get(name)
-    return storage.read_range(storage.join(made.folder, path), *span) if span else b""
+        span = _members(made, stored, "" if stored == path else storage.file_info(uri).version).get(name)
+    return storage.read_range(uri, *span) if span else b""
 
 
 @lru_cache(16)
-def _members(made: Made, path: str) -> dict[str, tuple[int, int]]:
+def _members(made: Made, path: str, _version: str) -> dict[str, tuple[int, int]]:
     """Return the offset and the size of each member of a tar, by its name with and without its extension."""
     with (
         storage.open_input(storage.join(made.folder, path)) as stream,

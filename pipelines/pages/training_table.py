@@ -75,7 +75,7 @@ def read_settings(model: StoredModel) -> dict[str, Any]:
             own |= {"optimizer": stage.optimizer, "level": stage.level, "mixture": stage.mixture}
         # The fingerprint has a checksum in place of the path of local weights.
         values["model"] = values.get("model", {}) | {"pretrained": recipe.model.pretrained}
-        _settings_by_folder[folder] = dict(_flatten(own | {"start_from": None} | values))
+        _settings_by_folder[folder] = dict(_flatten(own | {"start_from": None, "resume_from": None} | values))
     return _settings_by_folder[folder]
 
 
@@ -90,7 +90,9 @@ def _flatten(values: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str,
 def find_base_folder(model: StoredModel) -> str | None:
     """Return the folder of the home's training that a model started from, or None if there is none."""
     inputs = model.place.upstream.items()
-    bases = [some for key, some in inputs if key == "start_from" or key.startswith("training/")]
+    bases = [
+        some for key, some in inputs if key in ("start_from", "resume_from") or key.startswith("training/")
+    ]
     return bases[-1][0] if bases and len(bases[-1]) == 1 else None
 
 
@@ -98,6 +100,7 @@ def describe_base(model: StoredModel, labels: Mapping[str, Label]) -> str | None
     """Return the name of the weights that a model started from, or None if they are random or unknown."""
     if folder := find_base_folder(model):
         steps = training_of(model.start_from)[1] or (model.start_from or "").split("@")[1:]
+        steps = (model.resumed_steps,) if model.resumed_steps else steps
         return f"{get_title(folder, labels)}@{'+'.join(map(str, steps))}".rstrip("@")
     start = model.stored.recipe and (model.start_from or model.recipe.model.pretrained)
     return weights_name(start) if start else None

@@ -9,17 +9,19 @@ import json
 import math
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from statistics import fmean, stdev
 from typing import Any
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
+from nextscale.assets.metrics import held_out_fraction
 from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe.variants_section import BASELINE
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.train.so_far import name_of, weights_name
+from nextscale.pipelines.workspace.held_out_losses import compare_held_out
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.resolve import choose_model, expand_name, stored_models
 from nextscale.pipelines.workspace.run_metrics import Curve, curves_of, scores_of
@@ -79,13 +81,18 @@ class Metric:
     samples: dict[str, SeedValues]
     """The metric's values by variant name. Variants that lack the metric are left out."""
     baseline: str = BASELINE
+    incomparable: frozenset[str] = frozenset()
+    """The variants that measured the metric on other documents, or in another way, than the baseline."""
 
     def difference(self, variant: str) -> SeedValues | None:
         """Return a variant's per-seed differences from the baseline.
 
-        The result is None for the baseline itself, and if either of the two lacks the metric.
+        The result is None for the baseline itself, if either lacks the metric, or if they are incomparable.
         """
-        if variant == self.baseline or not {variant, self.baseline} <= self.samples.keys():
+        if (
+            variant in (self.baseline, *self.incomparable)
+            or not {variant, self.baseline} <= self.samples.keys()
+        ):
             return None
         return self.samples[variant].minus(self.samples[self.baseline])
 
@@ -106,7 +113,7 @@ class Metric:
         The parentheses hold the 95% interval, and the asterisk marks an interval that excludes 0.
         """
         if (found := self.difference(variant)) is None:
-            return ""
+            return "not comparable" if variant in self.incomparable else ""
         if not any(found.values.values()):
             return "same"
         text = f"{found.mean:+{self._form}}"
@@ -171,6 +178,8 @@ class Comparison:
     of_models: bool = False
     curve_sources: dict[str, dict[str, list[CurveSource]]] = field(default_factory=dict)
     """The sources of the training curves, indexed by asset key and curve name."""
+    notes: list[str] = field(default_factory=list)
+    """The sentences that say why some held-out losses are not comparable."""
 
     @property
     def how_to_read(self) -> str:
@@ -197,7 +206,7 @@ class Comparison:
                 for variant, sample in one.samples.items()
             }
         variants = {name: vars(one) for name, one in self.variants.items()}
-        return {"seeds": self.seeds, "variants": variants, "metrics": dict(metrics)}
+        return {"seeds": self.seeds, "variants": variants, "metrics": dict(metrics), "notes": self.notes}
 
 
 def compare(workspace: Workspace, models: Sequence[str] = (), *, with_curves: bool = True) -> Comparison:
@@ -231,7 +240,39 @@ def compare(workspace: Workspace, models: Sequence[str] = (), *, with_curves: bo
             if place := model.evaluated(name):
                 results.add(title, 0, f"evaluation/{name}", place, model.recipe)
         samples[title] = model.samples()
-    return Comparison([0], variants, results.metrics(), results.curves, samples, True, results.sources)
+    metrics, notes = _match_held_out(results.metrics(), dict(zip(titles, found, strict=True)))
+    return Comparison([0], variants, metrics, results.curves, samples, True, results.sources, notes)
+
+
+def _match_held_out(metrics: list[Metric], models: dict[str, StoredModel]) -> tuple[list[Metric], list[str]]:
+    """Replace differences between different held-out documents by those on the shared ones, and say why."""
+    (baseline, first), *others = models.items()
+    shared, notes = [], []
+    for title, model in others:
+        found = compare_held_out(first, model)
+        notes += [f"{baseline} and {title} {found.reason}."] * bool(found.reason)
+        # Image metrics, such as the Fréchet distance, refer to each model's own held-out images.
+        has_other_images = bool(found.reason) and _list_evaluated_data(first) != _list_evaluated_data(model)
+        metrics = [
+            replace(one, incomparable=one.incomparable | {title})
+            if {baseline, title} <= one.samples.keys()
+            and (one.name in found.incomparable or (has_other_images and one.asset == "evaluation/metrics"))
+            else one
+            for one in metrics
+        ]
+        for name, values in found.shared.items():
+            samples = {
+                key: SeedValues({0: one}, True) for key, one in zip((baseline, title), values, strict=True)
+            }
+            shared.append(Metric("training", name + f" with {title}" * (len(others) > 1), samples, baseline))
+    return [*shared, *metrics], notes
+
+
+def _list_evaluated_data(model: StoredModel) -> object:
+    """Return the curated outputs and the held-out fraction from which a model's metrics took real images."""
+    place = model.evaluated("metrics")
+    folders = [some for key, some in place.upstream.items() if key.startswith("t2i/")] if place else []
+    return folders, place and held_out_fraction(model.recipe, model.stage)
 
 
 def _compare_settings(first: StoredModel, other: StoredModel) -> dict[str, tuple[Any, Any]]:
@@ -275,7 +316,15 @@ def _of_variants(workspace: Workspace, with_curves: bool) -> Comparison:
     firsts = {name: next(iter(one.models.values())) for name, one in variants.items() if one.models}
     samples = {name: stored[model].samples() for name, model in firsts.items()}
     seeds = recipe.seeds or [recipe.seed]
-    return Comparison(seeds, variants, results.metrics(), results.curves, samples, False, results.sources)
+    notes = [
+        f"{name} does not measure its held-out loss as the baseline does. For details, and for the losses on "
+        f"shared documents: nextscale compare {firsts[BASELINE]} {model}"
+        for name, model in firsts.items()
+        if BASELINE in firsts and compare_held_out(stored[firsts[BASELINE]], stored[model]).reason
+    ]
+    return Comparison(
+        seeds, variants, results.metrics(), results.curves, samples, False, results.sources, notes
+    )
 
 
 class _Results:

@@ -33,7 +33,7 @@ def cards_of(model: StoredModel) -> list[DataCard]:
     project, places = model.workspace.project(), model.workspace.places()
     forgotten = read_forgotten(project.home).values()
     cards = []
-    for training in model.trainings():
+    for training in (phase for one in model.trainings() for phase in one.phases()):
         packs, recipe = training.place.upstream.get(f"packs/{training.stage}"), training.stored.recipe
         if packs and recipe:
             since = sum(training.place.folder in one.checkpoints for one in forgotten)

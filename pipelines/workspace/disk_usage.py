@@ -17,6 +17,7 @@ from nextscale.infra.permissions import explain_denied_writes
 from nextscale.jobs.fingerprints.places import map_places
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenizer.settings import GPU_LATENTS
+from nextscale.jobs.train.checkpoint_files import folder_of
 from nextscale.jobs.train.progress import running_trainings
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.workspace.home import Workspace
@@ -110,6 +111,7 @@ def find_removable(
         return found
     staying = [one for one in stored if one.place.folder in needed]
     starts |= _collect_named_paths(one.recipe for one in staying if one.recipe)
+    starts |= {folder_of(one.place.folder, *one.step) for model in kept for one in model.phases()[:-1]}
     # An unfinished training may resume from the checkpoints in any sibling folder, and a later stage may
     # start from a checkpoint.
     busy = {

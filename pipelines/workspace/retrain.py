@@ -10,6 +10,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history.recipes import archive, is_archived, recipe_id
 from nextscale.assets.planner.grouping import stage_of
 from nextscale.infra.errors import UserError
+from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.workspace.home import Workspace
@@ -19,7 +20,8 @@ from nextscale.pipelines.workspace.stored_model import StoredModel
 def overrides_of(recipe: Recipe, stage: str, given: Mapping[str, Any]) -> list[str]:
     """Convert a stage's hyperparameters into `dotted.key=value` overrides, as `--set` accepts them.
 
-    A `lora_rank` of 0 turns LoRA off, and an empty `start_from` clears that setting.
+    A `lora_rank` of 0 turns LoRA off, and an empty `start_from` clears that setting. Other
+    hyperparameters make a new training, so they clear `resume_from`.
     """
     values, lora = dict(given), recipe.stages[stage].lora
     if "lora_rank" in values:
@@ -27,6 +29,8 @@ def overrides_of(recipe: Recipe, stage: str, given: Mapping[str, Any]) -> list[s
         values["lora"] = (lora.model_dump() if lora else {}) | {"rank": rank} if rank else None
     if values.get("start_from") == "":
         values["start_from"] = None
+    if values and recipe.stages[stage].resume_from:
+        values["resume_from"] = None
     return [f"stages.{stage}.{key}={json.dumps(value, ensure_ascii=False)}" for key, value in values.items()]
 
 
@@ -47,44 +51,72 @@ def archive_recipe(workspace: Workspace) -> str:
 def prepare_continuation(model: StoredModel, more: int) -> Workspace:
     """Return a workspace whose recipe finishes a model's training and extends it by `more` steps.
 
+    The recipe resumes the training only if the data is unchanged. `api/continuation.py` checks that.
+
     Raises:
         UserError: there is nothing to do, or the training cannot be resumed and would have to start over.
     """
-    recipe = model.workspace.recipe if model.stored.is_current else model.stored.recipe
+    if model.step:
+        raise UserError("only the end of a training can be continued", "--model", advise_new_training(model))
     if model.place.manifest and not more:
         raise UserError("its training has finished", model.name, "Say how many steps to add: --steps 500")
-    section = f"stages.{model.stage}" if model.stage in model.recipe.stages else "reinforcement"
-    other_way = (
-        f"Start a new training from its weights: nextscale run --set {section}.start_from={model.name}"
-    )
-    if recipe is None:
-        raise UserError("its recipe was not recorded", model.name, other_way)
-    places = Workspace(model.workspace.home, recipe).places()
-    if (own := next((place for place in places if place.folder == model.place.folder), None)) is None:
-        raise UserError("its data has changed or was removed since it was trained", model.name, other_way)
+    recipe = find_own_recipe(model)
     if not model.steps:
-        raise UserError("its checkpoints were removed", model.name, other_way)
-    if not more:
-        return Workspace(model.workspace.home, recipe)
+        raise UserError("its checkpoints were removed", model.name, advise_new_training(model))
     training, end = recipe.training(model.stage), model.length
-    if isinstance(training, Stage):
+    if more and isinstance(training, Stage):
         restarts = [one for one in training.restarts if one < end] + [end] * _decays(training)
-        changes = {"steps": end + more, "tokens": None, "epochs": None, "restarts": restarts}
-        update: dict[str, Any] = {
-            "stages": recipe.stages | {model.stage: training.model_copy(update=changes)}
-        }
-    elif training.final_learning_rate == 1:
-        update = {"reinforcement": training.model_copy(update={"steps": end + more})}
-    else:
-        raise UserError("its learning rate has decayed", model.name, other_way)
-    longer = Workspace(model.workspace.home, recipe.model_copy(update=update))
-    if not any(
-        one.asset.key == model.place.asset.key and one.upstream == own.upstream for one in longer.places()
-    ):
-        raise UserError(
-            "with `tokens.only_used`, more steps would train on other data", model.name, other_way
+        recipe = extend_stage(recipe, model.stage, end + more, restarts=restarts)
+    elif more and training.final_learning_rate == 1:
+        recipe = recipe.model_copy(
+            update={"reinforcement": training.model_copy(update={"steps": end + more})}
         )
-    return longer
+    elif more:
+        raise UserError("its learning rate has decayed", model.name, advise_new_training(model))
+    return Workspace(model.workspace.home, recipe)
+
+
+def find_own_recipe(model: StoredModel) -> Recipe:
+    """Return a model's recipe with the home's takedowns, and with the present location of each source.
+
+    Raises:
+        UserError: the recipe was not recorded.
+    """
+    current, recipe = model.workspace.recipe, model.stored.recipe
+    if model.stored.is_current:
+        return current
+    if recipe is None:
+        raise UserError("its recipe was not recorded", model.name, advise_new_training(model))
+    own = recipe.sources.given()
+    moved = {
+        str(family): source
+        for family, source in current.sources.given().items()
+        if family in own and as_compared(own[family]) == as_compared(source)
+    }
+    return recipe.model_copy(
+        update={"sources": recipe.sources.model_copy(update=moved), "forgotten": current.forgotten}
+    )
+
+
+def extend_stage(recipe: Recipe, stage: str, steps: int, **changes: Any) -> Recipe:
+    """Return the recipe with a stage's new length and other changes. Later stages start from its end."""
+    names, length = list(recipe.stages), {"steps": steps, "tokens": None, "epochs": None}
+    later = {
+        name: recipe.stages[name].model_copy(update={"resume_from": None})
+        for name in names[names.index(stage) + 1 :]
+    }
+    own = {stage: recipe.stages[stage].model_copy(update=length | changes)}
+    return recipe.model_copy(update={"stages": recipe.stages | own | later})
+
+
+def advise_new_training(model: StoredModel) -> str:
+    """Return the advice on how to start from the weights of a model that cannot be continued."""
+    section = f"stages.{model.stage}" if model.stage in model.recipe.stages else "reinforcement"
+    stage = model.workspace.recipe.stages.get(model.stage)
+    anew = f" --set {section}.resume_from=null" if stage and stage.resume_from else ""
+    return (
+        f"Start a new training from its weights: nextscale run --set {section}.start_from={model.name}{anew}"
+    )
 
 
 def _decays(stage: Stage) -> bool:

@@ -253,8 +253,11 @@ class StoredModel:
     def trainings(self) -> list[StoredModel]:
         """Return the chain of trainings that led to this model, earliest first and ending with this one.
 
-        Earlier trainings are included as far as the home has a record of them.
+        Earlier trainings are included as far as the home has a record of them. A training that went on
+        with other data counts once, and `phases` lists its parts.
         """
+        if (first := self.phases()[0]) is not self:
+            return [*first.trainings()[:-1], self]
         started = training_of(self.start_from)[1] or steps_in((self.start_from or "").partition("@")[2])
         before = [
             replace(self, stored=one, step=())
@@ -263,6 +266,19 @@ class StoredModel:
         ]
         before = [one.at("best") if started == (BEST,) else replace(one, step=started) for one in before]
         return [*(earlier for one in before for earlier in one.trainings()), self]
+
+    def phases(self) -> list[StoredModel]:
+        """Return the checkpoints after which this training's data changed, earliest first, then itself."""
+        for one in self.checkpoints:
+            if [one.place.folder] == self.place.upstream.get("resume_from"):
+                return [*replace(self, stored=one, step=(self.resumed_steps,)).phases(), self]
+        return [self]
+
+    @property
+    def resumed_steps(self) -> int:
+        """The number of steps that were trained on earlier data, before `nextscale continue` went on."""
+        stage = self.stored.recipe.stages.get(self.stage) if self.stored.recipe else None
+        return stage.resumed_steps if stage else 0
 
     @property
     def start_from(self) -> str | None:
@@ -338,6 +354,7 @@ class StoredModel:
         if not (steps := self.step):
             return self.place.folder
         from nextscale.assets.execution.build import spec_of
+        from nextscale.assets.home.history.resumed import find_inherited_inputs
         from nextscale.assets.home.project import Project
         from nextscale.jobs.models.load import load_transformer
         from nextscale.jobs.reinforce.policy import start_policy
@@ -345,10 +362,12 @@ class StoredModel:
         from nextscale.jobs.train.start import export, start_stage
 
         place = replace(self.place, upstream=self.place.upstream | {_JOINT: [self.joint]})
-        spec = spec_of(place, Project(self.recipe, self.workspace.home))
+        project = Project(self.recipe, self.workspace.home)
+        spec = spec_of(place, project)
         # A checkpoint lacks the frozen weights, so they come from the final model or the initial one.
         if self.place.manifest:
             return export(spec, steps, lambda _: load_transformer(place.folder))
+        spec = spec.model_copy(update={"inputs": spec.inputs | find_inherited_inputs(project, place)})
         return export(
             spec, steps, (lambda one: start_policy(task_of(one))) if self.stage == RL else start_stage
         )

@@ -14,6 +14,7 @@ from pydantic import AfterValidator, BaseModel, Field, ValidationError
 
 from nextscale.assets.compat.legacy_outputs import find_legacy_output, is_stand_in
 from nextscale.assets.home.history.recipes import archive, is_archived, recipe_id
+from nextscale.assets.home.history.removed_packs import locate_original
 from nextscale.assets.home.locate import Place, all_places
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import Drops
@@ -74,6 +75,7 @@ def find_origin(project: Project, folder: str) -> Origin | None:
     Raises:
         NewerFormatError: a newer release wrote the record.
     """
+    folder = locate_original(folder)
     uri = _uri(project.home, folder)
     if data := storage.find_bytes(uri):
         require_json_format(data, FORMAT, "the record of an output", uri)

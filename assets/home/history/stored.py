@@ -13,6 +13,7 @@ from graphlib import TopologicalSorter
 from nextscale.assets.compat.legacy_outputs import find_legacy_recipe, is_stand_in
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.corrections import with_corrections
+from nextscale.assets.home.history import removed_packs
 from nextscale.assets.home.history.origins import find_origin
 from nextscale.assets.home.history.recipes import read_archived
 from nextscale.assets.home.locate import Place
@@ -24,7 +25,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import INPUTS, MANIFEST
 from nextscale.jobs.recipe import Recipe
 
-AREAS = ("curated", "tokens", "packs", "checkpoints", "evals")
+AREAS = ("curated", "tokens", "packs", removed_packs.AREA, "checkpoints", "evals")
 
 _ALSO_READ = {
     "t2i/topics": ("t2i/filtered", "t2i/selected", "t2i/typical"),
@@ -86,7 +87,7 @@ def stored_outputs(
     """
     places = {place.folder: place for place in current if not is_stand_in(place)}
     finder, cache = _Finder(project), cache or OutputCache()
-    for area in (area for area in areas if area not in cache.listings):
+    for area in (area for area in (*areas, removed_packs.AREA) if area not in cache.listings):
         cache.listings[area] = _list_outputs(project.home, area)
     found, known = {}, cache.outputs
     for folder, version in (pair for area in areas for pair in cache.listings[area].items()):
@@ -106,7 +107,10 @@ def stored_outputs(
             found[folder] = StoredOutput(
                 replace(one.place, upstream=_possible_inputs(one.place, by_asset)), None
             )
-    found = {folder: _add_start_input(one, found) for folder, one in found.items()}
+    removed = cache.listings[removed_packs.AREA]
+    found = {
+        folder: _follow_removed_packs(_add_start_input(one, found), removed) for folder, one in found.items()
+    }
     graph = {
         folder: found.keys() & set().union(*one.place.upstream.values()) for folder, one in found.items()
     }
@@ -130,14 +134,27 @@ def _is_readable(project: Project, folder: str) -> bool:
 
 
 def _add_start_input(stored: StoredOutput, folders: Collection[str]) -> StoredOutput:
-    """Add another training's folder to a training's inputs, if its `start_from` points into that folder."""
+    """Add another training's folder to a training's inputs, if `resume_from` or `start_from` names it."""
     place, recipe = stored.place, stored.recipe
     if recipe is None or place.asset.group != "training":
         return stored
+    stage = recipe.stages.get(place.asset.key.partition("/")[2])
+    if stage and (resumed := stage.locate_resumed_run(place.folder)):
+        return replace(stored, place=replace(place, upstream=place.upstream | {"resume_from": [resumed]}))
     start = recipe.training(place.asset.key.partition("/")[2]).start_from
     if start and (within := [folder for folder in folders if f"{start}/".startswith(f"{folder}/")]):
         return replace(stored, place=replace(place, upstream=place.upstream | {"start_from": within}))
     return stored
+
+
+def _follow_removed_packs(stored: StoredOutput, removed: Collection[str]) -> StoredOutput:
+    """Point a training at the lineage of its packs, if a takedown has removed the packs themselves."""
+    place, key = stored.place, stored.place.asset.key.replace("training/", "packs/", 1)
+    if place.asset.group != "training" or stored.is_current or len(place.upstream.get(key, ())) != 1:
+        return stored
+    if (remains := removed_packs.locate_remains(place.upstream[key][0])) not in removed:
+        return stored
+    return replace(stored, place=replace(place, upstream=place.upstream | {key: [remains]}))
 
 
 def _list_outputs(home: str, area: str) -> dict[str, str]:

@@ -20,7 +20,7 @@ def pack(tokenizer, tmp_path_factory, monkeypatch):
     for name in ("pack_fill", "packer_bars"):
         monkeypatch.setattr(f"nextscale.jobs.pack.run.{name}", lambda *_: b"")
 
-    def do(folders, seed=0, earlier=None, **packing):
+    def do(folders, seed=0, earlier=None, history=(), **packing):
         """Pack the token folders by family, and return the output, its metadata and the two sets of ids."""
         output = str(tmp_path_factory.mktemp("packs"))
         own = Packing(
@@ -32,7 +32,13 @@ def pack(tokenizer, tmp_path_factory, monkeypatch):
         inputs = {f"tokens/{family}": [folder] if folder else [] for family, folder in folders.items()}
         inputs |= {"tokenizer/joint": [tokenizer]} | ({"packs/before": [earlier]} if earlier else {})
         spec = JobSpec(
-            asset="packs/a", fingerprint="f", seed=seed, inputs=inputs, output=output, settings=section
+            asset="packs/a",
+            fingerprint="f",
+            seed=seed,
+            inputs=inputs,
+            output=output,
+            settings=section,
+            earlier=history,
         )
         manifest = run(spec, SilentReporter())
         readers = (PackReader([output], held_out) for held_out in (False, True))
@@ -99,3 +105,15 @@ def test_a_family_that_cannot_spare_a_document_is_left_out(pack, sources, write_
     assert pack(sources | {"video": video}, earlier=first)[1]["left_out"] == metadata["left_out"]
     with pytest.raises(UserError, match=f"no family is left to train on .video: .*{why}"):
         pack({"video": video})
+
+
+def test_no_document_changes_its_side_when_others_come_or_go(pack, write_tokens):
+    few, many = ({"t2i": write_tokens(f"d{count}", [PHOTOS[:count]])} for count in (6, 60))
+    first, _, trained, held_out = pack(few, held_out=0)
+    assert pack(many, held_out=0)[3] != held_out, "without the earlier packs, the split moves"
+    assert pack(many, held_out=0, history=[first])[3] == held_out
+    rest = {"t2i": write_tokens("rest", [sorted(trained)])}
+    second, _, *sides = pack(rest, held_out=0, history=[first])
+    assert sides == [trained, set()]
+    newer = {"t2i": write_tokens("newer", [[*sorted(trained), 900, 901]])}
+    assert pack(newer, held_out=0, history=[first, second])[2:] == (trained, {900, 901})

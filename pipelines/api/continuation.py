@@ -1,0 +1,160 @@
+"""Continue a model's training on the data as it is now.
+
+The sources are listed and packed first. If the training's inputs are unchanged, the longer training finds the
+model's checkpoints by itself. Otherwise the recipe names the last checkpoint in `resume_from`.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+
+from nextscale.assets.execution.sources import report_drops
+from nextscale.assets.graph import families_read, job_assets
+from nextscale.assets.home.locate import Locator, Place, find_drops
+from nextscale.assets.home.pinned_listings import share_listings
+from nextscale.assets.selection import select
+from nextscale.assets.tokens import TOKENIZER
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import read_manifest
+from nextscale.infra.terminal_text import printable
+from nextscale.jobs.train.checkpoint_files import folder_of, read_receipt
+from nextscale.pipelines.api.build import RunResult, SharedData, build, build_experiment
+from nextscale.pipelines.workspace.data_differences import compare_data, describe_differences
+from nextscale.pipelines.workspace.drafting import adopt_recipe
+from nextscale.pipelines.workspace.fit import draft_with_fit
+from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.model_data import find_packed_data
+from nextscale.pipelines.workspace.resolve import stored_models
+from nextscale.pipelines.workspace.retrain import (
+    advise_new_training,
+    archive_recipe,
+    extend_stage,
+    find_own_recipe,
+    prepare_continuation,
+    selection_of,
+)
+from nextscale.pipelines.workspace.stored_model import StoredModel
+from nextscale.pipelines.workspace.variants import runs_of
+
+
+def find_last_own_model(workspace: Workspace) -> StoredModel | None:
+    """Return the last model of the home's recipe if changed data has made it stale, and otherwise None.
+
+    The usual default would then be an earlier stage whose data is unchanged, or a newer experiment.
+    """
+    recipe, models = workspace.recipe, stored_models(workspace)
+    current = {one.place.folder for one in models if one.stored.is_current}
+    own = [
+        one
+        for one in models
+        if not one.stored.is_current
+        and one.stored.recipe
+        and one.stage in recipe.stages
+        and one.recipe.stages.get(one.stage) == recipe.stages[one.stage]
+        and (one.recipe.model, one.recipe.training_seed) == (recipe.model, recipe.training_seed)
+        and current <= {earlier.place.folder for earlier in one.trainings()}
+    ]
+    return max(reversed(own), key=lambda one: recipe.trainings.index(one.stage), default=None)
+
+
+def continue_model(model: StoredModel, more: int, experiment: bool = False, adopt: bool = False) -> RunResult:
+    """Finish a model's training and extend it by `more` steps, and print what has changed in its data.
+
+    `experiment` and `adopt` mean the same as for `Project.run`.
+
+    Raises:
+        UserError: the training cannot go on from the model's weights. The home then keeps its recipe.
+    """
+    data = SharedData()
+    workspace = _fit_to_data(model, more, data)
+    home, selection = workspace.home, selection_of(workspace.recipe, model.stage)
+    if experiment or adopt:
+        archived = draft_with_fit(home, archive_recipe(workspace), [])
+        return build_experiment(archived, selection, None, None, adopt, data)
+    adopt_recipe(home, workspace.recipe, "nextscale continue")
+    return build(draft_with_fit(home, None, []), selection, data=data)
+
+
+def _fit_to_data(model: StoredModel, more: int, data: SharedData) -> Workspace:
+    """Bring a model's packs up to date, and return the workspace that continues the model on them."""
+    from nextscale.jobs.train.checkpoints import find_intact_step  # This import loads torch.
+
+    longer, key, end = prepare_continuation(model, more), model.place.asset.key, model.length + more
+    if (step := find_intact_step(model.place.folder, end + 1)) is None:
+        raise UserError("its checkpoints are damaged", model.name, advise_new_training(model))
+    single = Workspace(longer.home, runs_of(longer.recipe, longer.home)[0].recipe)
+    _list_sources(single, key, data)
+    _require_same_tokenizer(model, single, data)
+    _build_data(single, [key], data)
+    own, new = _locate(Workspace(longer.home, find_own_recipe(model)), key, data), _locate(longer, key, data)
+    # Only a checkpoint with a receipt can be found by a training in another folder.
+    is_found = not more or read_receipt(folder_of(model.place.folder, step), 0)
+    if own and new and own.folder == model.place.folder and own.upstream == new.upstream and is_found:
+        return longer
+    if model.stage not in single.recipe.stages:
+        last = list(single.recipe.stages)[-1]
+        fix = f"Continue the stage before it: nextscale continue --stage {last} --steps N"
+        raise UserError("its data has changed, and GRPO cannot go on with other data", model.name, fix)
+    if step == end:
+        raise UserError("it has done all its steps", model.name, "Say how many steps to add: --steps 500")
+    _print_changes(model, single, _locate(single, f"packs/{model.stage}", data))
+    if longer.recipe.has_several_runs:
+        print(f"only {model.name} is continued, without the other variants and seeds", file=sys.stderr)
+    checkpoint = f"{model.place.fingerprint}@{step}"
+    return Workspace(single.home, extend_stage(single.recipe, model.stage, end, resume_from=checkpoint))
+
+
+def _list_sources(workspace: Workspace, key: str, data: SharedData) -> None:
+    """List the sources that an asset depends on, and pin their listings in `data`."""
+    assets, project = job_assets(workspace.recipe), workspace.project()
+    families = families_read(assets, select(assets, key))
+    workspace.remember_outputs()
+    with workspace.open_instance() as instance:
+        report_drops(project, instance, families)
+    share_listings(project, families, data.listings)
+
+
+def _locate(workspace: Workspace, key: str, data: SharedData) -> Place | None:
+    """Return an asset's location for the pinned listings, or None if an input is not finished."""
+    project = share_listings(workspace.project(), workspace.recipe.sources.given(), dict(data.listings))
+    with workspace.open_instance() as instance:
+        return Locator(project, find_drops(project, instance)).find(key, None)
+
+
+def _build_data(workspace: Workspace, keys: Sequence[str], data: SharedData) -> None:
+    """Build the curated data and the packs that some assets read directly. The home keeps its recipe."""
+    assets = {one.key: one for one in job_assets(workspace.recipe)}
+    inputs = {name for key in keys for name in assets[key].inputs} & assets.keys()
+    if wanted := sorted(name for name in inputs if not assets[name].area.startswith("checkpoints/")):
+        build_experiment(workspace, ",".join(wanted), None, None, False, data).require_whole()
+
+
+def _require_same_tokenizer(model: StoredModel, workspace: Workspace, data: SharedData) -> None:
+    """Raise a `UserError` unless the current data is encoded with a model's own image tokenizer."""
+    if (place := _locate(workspace, TOKENIZER, data)) is None:
+        # A tokenizer that is not frozen stays valid if curation gives the same documents again.
+        upstream = select(job_assets(workspace.recipe), f"+{TOKENIZER}")
+        _build_data(workspace, [one.key for one in upstream if one.key.startswith("tokenizer/")], data)
+        place = _locate(workspace, TOKENIZER, data)
+    if place is None or place.content != read_manifest(model.joint).hash:
+        what = (
+            "its data has changed, and the image tokenizer with it, so the model would not know the new codes"
+        )
+        fix = (
+            f"Export it with its own tokenizer (nextscale export --model {model.name} -o my-model), and "
+            "fine-tune that: nextscale run FOLDER --recipe finetune --set model.pretrained=my-model"
+        )
+        raise UserError(what, model.name, fix)
+
+
+def _print_changes(model: StoredModel, workspace: Workspace, packs: Place | None) -> None:
+    old, new = (find_packed_data(workspace, one) for one in (model.packs, packs.folder if packs else None))
+    lines = (
+        describe_differences(compare_data(old, new))
+        if old and new
+        else ["unknown, since its data was removed"]
+    )
+    print(f"changes in the data since {model.name}:", file=sys.stderr)
+    for line in lines:
+        print(f"  {printable(line)}", file=sys.stderr, flush=True)
