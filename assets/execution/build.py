@@ -18,6 +18,7 @@ from typing import Any
 import dagster as dg
 
 from nextscale.assets.checks import Check, Verdict
+from nextscale.assets.compat.correction_contents import add_missing_contents
 from nextscale.assets.compat.legacy_outputs import is_exempt_from_checks, is_stand_in, retire_legacy_outputs
 from nextscale.assets.compat.old_checks import old_check_results, old_check_specs
 from nextscale.assets.execution.at_launch import (
@@ -323,6 +324,7 @@ def _prepare_job(
     require_trusted_plugins(project, settings)
     spec = archive_plugins(project.home, spec)
     models = revisions(project.home, settings)
+    add_missing_contents(project.home, asset.key, place.partition)
     record(project, place, models)
     earlier, forgotten = earlier_outputs(place, project, models), update_signatures(project.home)
     return job, spec.model_copy(update={"earlier": earlier, "forgotten": forgotten})

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
 from functools import partial
@@ -233,7 +234,7 @@ class Project:
             family: the family of the records.
             apply: whether to apply all pending corrections, including those from the web UI.
         """
-        from nextscale.pipelines.workspace import correction_tables, corrections
+        from nextscale.pipelines.workspace import correction_tables, correction_warnings, corrections
 
         workspace = self._workspace()
         rows = (
@@ -244,6 +245,8 @@ class Project:
         count = correction_tables.import_corrections(workspace, family, rows)
         if apply:
             corrections.apply_corrections(workspace)
+        for line in correction_warnings.read_correction_warnings(workspace, [family]):
+            print(f"warning: {line}", file=sys.stderr)
         return count
 
     def folders(self, key: str) -> list[str]:
