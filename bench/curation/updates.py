@@ -30,6 +30,15 @@ from PIL import Image
 from bench.harness import kept, write_result
 
 SIDE = 64
+SETTINGS = (
+    "sources.t2i.uri=images",
+    "sources.t2i.shard_records=500",
+    "sources.t2i.drop_shards=32",
+    "tokens.batch_size=16",
+    "replay.share=0",
+)
+"""The recipe's shards and batches suit a few dozen large photos, so they are enlarged."""
+
 Tile = tuple[Image.Image, str]
 
 
@@ -66,7 +75,7 @@ def change_files(folder: Path, tiles: Iterator[Tile]) -> None:
 def run_to_packs(work: Path) -> dict[str, Any]:
     """Build the packs, and return the CPU seconds, the peak memory and the wall time of each asset."""
     command = [str(Path(sys.executable).with_name("nextscale")), "run", "--json", "--recipe=finetune"]
-    command += ["--home=home", "--select=packs/*", "--set=sources.t2i.uri=images", "--set=replay.share=0"]
+    command += ["--home=home", "--select=packs/*", *(f"--set={one}" for one in SETTINGS)]
     cpu_seconds, peak_bytes = dict[int, float](), 0
     with (work / "run.json").open("wb") as out, subprocess.Popen(command, cwd=work, stdout=out) as process:
         root = psutil.Process(process.pid)

@@ -337,7 +337,7 @@ def _reuse_or_measure(measures: Measures[Any], record: AnyRecord, shard: Shard) 
 def _find_earlier(
     earlier: Earlier[list[Row]], images: ForgottenImages | None, record: AnyRecord, key: int
 ) -> list[Row] | None:
-    """Return a record's rows in an earlier output under its current name, unless it has since been taken down."""
+    """Return a record's rows in an earlier output under its current name, unless it was taken down."""
     if not (rows := earlier.get(key)):
         return None
     name = rows[0]["source"]

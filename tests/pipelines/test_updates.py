@@ -1,4 +1,4 @@
-"""After a source changes, the tokenizer stays frozen, and the unchanged records of every family are reused."""
+"""After a source changes, the tokenizer stays frozen, and unchanged records of every family are reused."""
 
 import re
 import shutil
