@@ -38,7 +38,7 @@ def update_signatures(home: str) -> str | None:
     stored = read_signatures(uri)
     rows = {row["sample_id"]: row for row in stored.to_pylist()}
     has_clips, has_keys = (name in stored.column_names for name in ("clip", "content_keys"))
-    if ids != rows.keys() or not has_keys:
+    if ids != rows.keys() or not (has_clips and has_keys):
         keyed = _find_content_keys(home, ids - rows.keys() if has_keys else ids)
         clips = _find_clips(home, ids - rows.keys() if has_clips else ids)
         rows |= {row["sample_id"]: row for row in signatures_of(home, ids - rows.keys()).to_pylist()} | clips

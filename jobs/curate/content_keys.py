@@ -50,7 +50,7 @@ def compute_keys(row: Mapping[str, Any]) -> tuple[str, ...]:
         pixels = [row["luminance"], row["colours"], f"{row.get('sharpness') or 0:.3f}", size, span]
         return make_key(probe, pixels), make_key(probe, [row.get("sha256") or pixels, span])
     if row.get("before"):
-        probe = int(row["ssim"] * _SSIM_STEPS) + _SSIM_STEPS
+        probe = int((row["ssim"] or 0) * _SSIM_STEPS) + _SSIM_STEPS
         # Only two images of an edit are measured.
         others = [one for at, one in enumerate(row["sha256"][:-1]) if at != row["compared"]]
         return make_key(probe, [row["before"], row["after"], size, others]), make_key(probe, row["sha256"])
@@ -83,7 +83,7 @@ def read_probes(folder: str) -> pa.Table:
     if "perceptual_hash" in rows.column_names:
         probes = rows["perceptual_hash"]
     elif "ssim" in rows.column_names:
-        probes = pc.add(pc.trunc(pc.multiply(rows["ssim"], _SSIM_STEPS)), _SSIM_STEPS)
+        probes = pc.add(pc.trunc(pc.multiply(rows["ssim"].fill_null(0), _SSIM_STEPS)), _SSIM_STEPS)
     else:
         probes = pa.repeat(0, len(rows))
     rows = rows.select(names).append_column("probe", probes.cast(pa.uint64()))

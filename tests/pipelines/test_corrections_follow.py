@@ -227,7 +227,7 @@ def test_the_other_families_follow_and_their_siblings_inherit_nothing(ray_sessio
     tables, columns = tmp_path / "tables", {"image": "image", "instruction": "ask", "reasoning": "why"}
     for number in range(5):
         write_image(tables / f"{number}.png", number)
-        write_image(tmp_path / f"photos/kite/{number}.png", 10 + number, "a red circle")
+        write_image(tmp_path / f"photos/kite/{number}.png", 10 + number, f"a red circle, view {number}")
     write_image(tmp_path / "photos/small.png", 30, "a blue square", side=40)
     write_tables(tables, {})
     for number in range(2):
