@@ -223,6 +223,7 @@ def write_video(path, seed, caption):
         file.mux(stream.encode())
 
 
+@pytest.mark.chaos
 def test_the_other_families_follow_and_their_siblings_inherit_nothing(ray_session, tmp_path):
     tables, columns = tmp_path / "tables", {"image": "image", "instruction": "ask", "reasoning": "why"}
     for number in range(5):
@@ -265,7 +266,7 @@ def test_the_other_families_follow_and_their_siblings_inherit_nothing(ray_sessio
     ids = [f"{project.catalogue(key)['sample_id'][at].as_py():016x}" for key, at in taken_down.items()]
     add_forgotten(project.home, [Forgotten(sample_id=one, family="", records=()) for one in ids])
 
-    # Deleting row 2 gives its name to its sibling.
+    # Row 2 is deleted. Its sibling is edited, takes its place, and must not be taken for it.
     write_tables(tables, dict.fromkeys((0, 3, 7), "better"), skipped=[2])
     for path in (tables / "0.png", *tmp_path.glob("photos/kite/*.png")):
         add_tag(path)
@@ -283,7 +284,8 @@ def test_the_other_families_follow_and_their_siblings_inherit_nothing(ray_sessio
     assert None not in (restored["topic"], restored["aesthetic"])
     assert project.catalogue("subject/corrected")["reason"].to_pylist().count("rejected_by_user") == 1
     with visit(project.home) as visitor:
-        for key, first, last in ("edit/scored", names[0], names[6]), ("video/scored", clips[0], clips[-1]):
+        for key in "edit/scored", "video/scored":
+            first, *_, last = project.catalogue(key)["source"].to_pylist()
             assert visitor.read(f"/data/{key}").count("corrected: reject") == 1
             assert "corrected: reject" in visitor.read(f"/data/{key}", source=first)
             assert visitor.sources(f"/data/{key}", reason="forgotten") == [last]
