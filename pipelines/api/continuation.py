@@ -83,6 +83,9 @@ def _fit_to_data(model: StoredModel, more: int, data: SharedData) -> Workspace:
     longer, key, end = prepare_continuation(model, more), model.place.asset.key, model.length + more
     if (step := find_intact_step(model.place.folder, end + 1)) is None:
         raise UserError("its checkpoints are damaged", model.name, advise_new_training(model))
+    if model.place.manifest and step < model.length:
+        what = f"{model.name} has no intact checkpoint after step {step:,}, so the later steps are repeated"
+        print(f"warning: {what}", file=sys.stderr)
     single = Workspace(longer.home, runs_of(longer.recipe, longer.home)[0].recipe)
     _list_sources(single, key, data)
     _require_same_tokenizer(model, single, data)

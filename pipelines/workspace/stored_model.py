@@ -175,7 +175,8 @@ class StoredModel:
         if self.place.manifest:
             return int(self.place.manifest.metadata["steps"])
         progress = read_progress(self.place.folder)
-        return (progress and progress.steps) or max(self.steps, default=0)
+        stage = self.stored.recipe.stages.get(self.stage) if self.stored.recipe else None
+        return (progress and progress.steps) or (stage and stage.steps) or max(self.steps, default=0)
 
     def at(self, step: str) -> StoredModel:
         """Return the model at a checkpoint: one step (`500`), an average of several (`400+500`), or `best`.

@@ -290,7 +290,7 @@ def test_a_purge_removes_a_restored_and_rewritten_record(project):
     project.run("t2i/corrected")
 
     def find_tars():
-        return [path for path in Path(project.home).rglob("*.tar") if b"a private name" in path.read_bytes()]
+        return [path for path in Path(project.home).rglob("*.tar*") if b"a private name" in path.read_bytes()]
 
     assert find_tars()
     forget(["small.png"], yes=True, home=project.home, purge=True)

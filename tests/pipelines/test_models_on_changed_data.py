@@ -30,7 +30,7 @@ from nextscale.pipelines.workspace.model_data import find_model_data
 from nextscale.pipelines.workspace.resolve import find_stored, stored_models
 
 STAGE = {"workers": 1, "packs_per_step": 2, "warmup_steps": 1}
-PACKING = {"held_out": 0.3, "max_tokens": 300, "min_balance": 0}
+PACKING = {"held_out": 0.3, "min_held_out": 6, "max_tokens": 300, "min_balance": 0}
 
 
 def write_photos(folder, numbers):
@@ -75,7 +75,7 @@ def story(ray_session, tmp_path_factory):
         (photos / removed).with_suffix(suffix).unlink()
         (photos / renamed).with_suffix(suffix).rename(photos / f"moved{suffix}")
     (photos / edited).with_suffix(".txt").write_text("a scene at night")
-    write_photos(photos, range(12, 18))
+    write_photos(photos, range(12, 24))
     said = go_on(home, 3)
     new = find_stored(None, home, None).name
     return SimpleNamespace(
@@ -90,7 +90,7 @@ def home(story, tmp_path):
 
 def test_continue_names_the_changes_and_trains_only_the_added_steps(story):
     for line in (
-        "6 records added",
+        "12 records added",
         f"1 record removed: {story.removed}",
         f"1 record changed: {story.edited}",
     ):
@@ -136,19 +136,21 @@ def test_the_pages_show_an_earlier_model_with_its_own_data(story):
         for url in addresses(visitor.read("/data/t2i/captioned", model=story.old), "/record/")[:2]:
             assert "at noon" in visitor.read(url)
         page = visitor.read("/variants/data", first=story.old, second=story.new)
-        assert re.findall(r"<h3>.*: (\d+)</h3>", page) == ["6", "1", "1"]
+        assert re.findall(r"<h3>.*: (\d+)</h3>", page) == ["12", "1", "1"]
 
 
 def test_models_are_compared_on_the_documents_that_both_held_out(story, home):
     models = [find_stored(name, home, None) for name in (story.old, story.new)]
     old, new = (read_document_losses(one.place.folder, one.length) for one in models)
-    assert old.keys() < new.keys()
+    assert old.keys() < new.keys(), "the documents that `min_held_out` added stay held out"
     metrics = {one.name: one for one in compare(resume(home), [story.old, story.new]).metrics}
     for name in ("held-out loss", "held-out image loss"):
         whole, shared = metrics[name], metrics[f"{name} on {len(old)} shared documents"]
         assert whole.difference_cell(story.new) == "not comparable"
         assert shared.samples[story.old].mean == pytest.approx(whole.samples[story.old].mean, rel=1e-5)
         assert shared.samples[story.new].mean != pytest.approx(whole.samples[story.new].mean, rel=1e-5)
+    with visit(home) as visitor:
+        assert "hold out different documents" in visitor.read("/variants", model=[story.old, story.new])
     shutil.rmtree(f"{models[0].place.folder}/held-out")  # Earlier releases did not write this folder.
     assert "has not recorded the loss of each" in compare(resume(home), [story.old, story.new]).notes[0]
     assert compare(resume(home), [models[0].trainings()[0].name, story.old]).notes == []

@@ -119,7 +119,7 @@ def test_a_dataset_is_built_corrected_trained_on_and_exported(browser, published
     wait_for_command("nextscale run has")
 
     click(browser, "Compare", "header a")
-    sees(browser, ["Added: 1", "Removed: 2", "With another text: 1", "<i>my</i> favourite heart"])
+    sees(browser, ["Added: 1", "Removed: 2", "With another text or image: 1", "<i>my</i> favourite heart"])
     click(browser, "Data", "header a[href='/data']")
     click(browser, "Export the dataset")
     sees(browser, ["Exported to"])
