@@ -237,7 +237,9 @@ def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project
 
 def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_project):
     old, home = open_project("0.5.0"), "--home=unified-home"
-    assert {one["state"] for one in old.json("status", home)["assets"]} == {"fresh"}
+    states = {one["asset"]: one["state"] for one in old.json("status", home)["assets"]}
+    corrected = ("t2i/scored", "edit/scored", "subject/scored", "video/scored", "video/tracked")
+    assert states == dict.fromkeys(states, "fresh") | dict.fromkeys(corrected, "outdated")
     assert "validation (2 files) is held out, test (2 files) is left out" in old("status", home)
     for command in (json.loads(Path(UNIFIED_COMMAND).read_text()), [home]):
         assert [one["asset"] for one in old.json("run", *command)["assets"] if not one["reused"]] == []

@@ -1,0 +1,61 @@
+"""SIGKILL while `continue` takes in changed data, then the same command: the same bytes as without a kill."""
+
+import shutil
+import signal
+import subprocess
+
+import pytest
+from tests.forked_workers import kill_group, warm_python
+from tests.pipelines.inbox import add_images
+from tests.pipelines.test_random_changes import RECIPE
+from tests.pipelines.test_run_kill import NEVER_FINISHING, finished_checkpoints, published
+from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, child_process, wait_until
+
+pytestmark = [pytest.mark.chaos, pytest.mark.usefixtures("forked_python")]
+
+KILLED = {
+    "t2i/scored": "curated/t2i/scored",
+    "tokens/t2i": "tokens/t2i",
+    "packs/finetune": "packs/finetune",
+    "training/finetune": "checkpoints/finetune",
+}
+CONTINUE = ("continue", "--steps=3")
+
+
+def test_a_kill_during_an_update_changes_no_byte(tmp_path):
+    def start(home, arguments, held=""):
+        command = [warm_python(), "-c", NEVER_FINISHING, held, *arguments, f"--home={home}"]
+        options = {"stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE, "text": True, "cwd": tmp_path}
+        return child_process(command, stop_signal=signal.SIGTERM, start_new_session=True, **options)
+
+    def finish(home, arguments):
+        with start(home, arguments) as run:
+            _, log = run.communicate(timeout=JOB_DEADLINE_SECONDS)
+        assert run.returncode == 0, log
+        return published(home)
+
+    def count_finished(folder):
+        return len([*folder.rglob("units/*.json"), *finished_checkpoints(folder)])
+
+    home, photos = tmp_path / "killed", tmp_path / "photos"
+    add_images(photos, *range(1, 9))
+    finish(home, ("run", *RECIPE, "--set=sources.t2i.shard_records=64", "--set=tokens.min_psnr=0"))
+    undisturbed = shutil.copytree(home, tmp_path / "undisturbed", symlinks=True)
+    add_images(photos, 0)
+    (photos / "004.png").write_bytes(b"damaged")
+    (photos / "005.txt").write_text("a cat with number 005")
+    for asset, name in KILLED.items():
+        before = count_finished(home / name)
+        with start(home, CONTINUE, asset) as run:
+            try:
+                wait_until(
+                    lambda name=name, before=before: count_finished(home / name) > before,
+                    f"a checkpoint or a finished unit of {asset}",
+                    seconds=JOB_DEADLINE_SECONDS,
+                    process=run,
+                )
+            finally:
+                kill_group(run)
+                print(run.communicate(timeout=DEADLINE_SECONDS)[1])
+    # The recipe has the added steps once the training has begun, so the command no longer names them.
+    assert finish(home, ("continue",)) == finish(undisturbed, CONTINUE)
