@@ -116,8 +116,10 @@ def build_documents(
         yield from ((document, {}) for document, _ in text_documents(batch, source, _ANY_SIZE))
     elif family == "understanding":
         yield from dialogue_documents(batch, source, _ANY_SIZE)
+    elif family == "t2i":
+        yield from image_documents(batch, source)
     else:
-        builders = {"t2i": image_documents, "edit": edit_documents, "thinking": triplet_documents}
+        builders = {"edit": edit_documents, "thinking": triplet_documents}
         yield from builders[family](batch, source)
 
 
