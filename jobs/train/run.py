@@ -289,7 +289,7 @@ class _Trainer:
             key = f"stages.{self._task.settings.stage_name}.resume_from"
             self._world.log(
                 f"continuing from step {self._stage.resumed_steps} of {name_of(resumed)}, on the current "
-                f"data. To train anew instead: nextscale run --set {key}=null"
+                f"data. To train from step 1: nextscale run --set {key}=null"
             )
         if self.checkpoints.has_earlier_history:
             self._loader = replace(self._loader, spreads_views=False)

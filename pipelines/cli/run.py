@@ -146,7 +146,7 @@ def run(
     - `nextscale run --recipe demo --set stages.sft.learning_rate=1e-4 --name low-rate`
     - `nextscale run --unset stages.pretrain.steps`: go back to the steps of the recipe or its fit
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
-    - `nextscale run --rebuild 'tokenizer/*'`: fit the frozen tokenizer to the current data, and train anew
+    - `nextscale run --rebuild 'tokenizer/*'`: fit the frozen tokenizer to the current data, and retrain
     """
     require_family(family)
     if folder is not None:

@@ -24,7 +24,8 @@ def client_of(figures):
             key=key,
             is_usable=True,
             outputs={
-                n: SimpleNamespace(manifest=SimpleNamespace(metadata=one)) for n, one in enumerate(drops)
+                n: SimpleNamespace(asset=SimpleNamespace(corrects=""), manifest=SimpleNamespace(metadata=one))
+                for n, one in enumerate(drops)
             },
         )
         for key, drops in figures.items()

@@ -186,7 +186,7 @@ def test_only_edits_from_files_become_outdated() -> None:
     def read_corrections(source: str) -> str:
         recipe = read_recipe(str(SHIPPED / "folder.yaml"), [f"sources.edit={source}"])
         (scored,) = (asset for asset in job_assets(recipe) if asset.key == "edit/scored")
-        return scored.corrections.get(scored.version, "")
+        return " ".join(text for version, text in scored.corrections.items() if int(version) >= 6)
 
     assert "aligned" in read_corrections("{kind: pairs, uri: /edits}")
     assert not read_corrections("{kind: scene_edits, count: 9}")
