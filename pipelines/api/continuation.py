@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
@@ -66,6 +67,10 @@ def continue_model(model: StoredModel, more: int, experiment: bool = False, adop
     Raises:
         UserError: the training cannot go on from the model's weights. The home then keeps its recipe.
     """
+    if not (model.place.manifest or model.steps) and len(phases := model.phases()) > 1:
+        # A continuation that was killed while it wrote its first checkpoint begins again.
+        before = replace(phases[-2], step=())
+        model, more = before, more or model.length - before.length
     data = SharedData()
     workspace = _fit_to_data(model, more, data)
     home, selection = workspace.home, selection_of(workspace.recipe, model.stage)

@@ -31,7 +31,7 @@ def continue_training(
 
     If the learning rate has decayed, it warms up and decays again over the added steps. The model's recipe,
     with the new number of steps, becomes the home's current recipe. The original model is kept. If the
-    training is interrupted, run the command again without `--steps`.
+    command is interrupted after a checkpoint, run it again without `--steps`.
 
     If the data has changed, the command packs it as it is now, lists the changes, and goes on with it. It
     never trains from step 1: if it cannot go on, it says why.

@@ -35,7 +35,7 @@ def test_a_kill_during_an_update_changes_no_byte(tmp_path):
         return published(home)
 
     def count_finished(folder):
-        return len([*folder.rglob("units/*.json"), *finished_checkpoints(folder)])
+        return len(finished_checkpoints(folder) or [*folder.rglob("units/*.json")])
 
     home, photos = tmp_path / "killed", tmp_path / "photos"
     add_images(photos, *range(1, 9))
@@ -57,5 +57,6 @@ def test_a_kill_during_an_update_changes_no_byte(tmp_path):
             finally:
                 kill_group(run)
                 print(run.communicate(timeout=DEADLINE_SECONDS)[1])
-    # The recipe has the added steps once the training has begun, so the command no longer names them.
-    assert finish(home, ("continue",)) == finish(undisturbed, CONTINUE)
+    (receipt,) = home.glob("checkpoints/finetune/*/checkpoints/step-00000005/rank-*.json")
+    receipt.unlink()  # as if the kill had come while the checkpoint was written
+    assert finish(home, CONTINUE) == finish(undisturbed, CONTINUE)
