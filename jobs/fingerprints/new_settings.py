@@ -14,7 +14,10 @@ from typing import Any
 from pydantic import BaseModel
 
 FINGERPRINTED: dict[str, str] = json.loads(Path(__file__).with_name("fingerprinted.json").read_text())
-"""The fields that are always fingerprinted, as space-separated names by `<module below jobs>.<class>`."""
+"""The fields that are always fingerprinted, as space-separated names by the name of their class.
+
+The module is not part of the key, so a class can move. These class names are released, and never change.
+"""
 
 
 def without_new_defaults(settings: Any, dumped: Any) -> Any:
@@ -39,10 +42,7 @@ def without_new_defaults(settings: Any, dumped: Any) -> Any:
 
 @cache
 def _new_fields(section: type[BaseModel]) -> list[str]:
-    classes = (
-        f"{base.__module__.removeprefix('nextscale.jobs.')}.{base.__name__}" for base in section.__mro__
-    )
-    old = {name for key in classes for name in FINGERPRINTED.get(key, "").split()}
+    old = {name for base in section.__mro__ for name in FINGERPRINTED.get(base.__name__, "").split()}
     return [
         name for name, field in section.model_fields.items() if name not in old and not field.is_required()
     ]

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from pydantic import BaseModel, create_model
+from pydantic import create_model
 from tests.releases.fingerprints import of_asset, of_sources, record
 from tests.releases.old_homes import RELEASES
 from tests.shipped_recipes import list_required_settings
@@ -22,6 +22,7 @@ from nextscale.infra.manifest import fingerprint
 from nextscale.infra.section import Section
 from nextscale.jobs.fingerprints.new_settings import FINGERPRINTED
 from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.pack.settings import Packing
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.compat.shipped_recipes import _WATERMARKED
@@ -131,13 +132,24 @@ def test_new_settings_are_left_out_at_any_depth():
     }
 
 
-def test_every_class_whose_defaults_are_hashed_is_where_it_was():
-    for path, fields in FINGERPRINTED.items():
-        module, _, name = path.rpartition(".")
-        section = getattr(import_module(f"nextscale.jobs.{module}"), name)
-        assert issubclass(section, BaseModel)
-        assert (section.__module__, section.__name__) == (f"nextscale.jobs.{module}", name)
-        assert set(fields.split()) <= section.model_fields.keys(), path
+def test_each_name_whose_defaults_are_hashed_belongs_to_one_class():
+    root = HERE.parents[1]
+    modules = [
+        ".".join(file.relative_to(root).with_suffix("").parts) for file in root.glob("jobs/**/*settings.py")
+    ]
+    values = [one for module in modules for one in vars(import_module(f"nextscale.{module}")).values()]
+    sections = {one for one in values if isinstance(one, type) and hasattr(one, "model_fields")}
+    for name, fields in FINGERPRINTED.items():
+        hashed = set(fields.split())
+        (section,) = [one for one in sections if one.__name__ == name and hashed & one.model_fields.keys()]
+        assert hashed <= section.model_fields.keys(), name
+
+
+@pytest.mark.parametrize(("name", "is_same"), [("Packing", True), ("Renamed", False)])
+def test_a_fingerprint_depends_on_the_name_of_a_settings_class_and_not_on_its_module(name, is_same):
+    fields = {key: (field.annotation, field) for key, field in Packing.model_fields.items()}
+    moved = create_model(name, __base__=Section, __module__="elsewhere", **fields)
+    assert (as_compared(moved(max_tokens=999)) == as_compared(Packing(max_tokens=999))) == is_same
 
 
 @pytest.mark.parametrize("name", FIRST)
