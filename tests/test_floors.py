@@ -19,7 +19,7 @@ ROOT = Path(__file__).parents[1]
 
 MAY_IMPORT: dict[str, set[str]] = {
     "model": set(),
-    "infra": set(),
+    "infra": {"_old_names"},
     "jobs": {"model", "infra"},
     "assets": {
         "infra",

@@ -4,6 +4,8 @@ A job's name outlives the code that wrote it: it is in Dagster's history, and in
 that was submitted to a Ray cluster.
 """
 
+from nextscale._old_names import resolve_current_name
+
 _RENAMED_MODULES = {
     "_cards.run": "data_cards.run",
     "benchmarks._canvas.make": "benchmarks.editcanvas.make",
@@ -17,13 +19,13 @@ _RENAMED_MODULES = {
     "tokenizer._copy": "tokenizer.copy_stage",
     "tokenizer._pretrained": "tokenizer.pretrained",
 }
-"""The current name of each renamed job module, keyed by its name up to release 0.3.0.
+"""The name that each renamed job module had in release 0.4.0, keyed by its name up to release 0.3.0.
 
-Both names are relative to `nextscale.jobs`.
+Both names are relative to `nextscale.jobs`. Later moves are in `moved.json`, so this table never grows.
 """
 
 
 def resolve_job_module(module: str) -> str:
     """Return the current name of a job's module, given its full name in any release."""
     name = module.removeprefix("nextscale.jobs.")
-    return f"nextscale.jobs.{_RENAMED_MODULES.get(name, name)}"
+    return resolve_current_name(f"jobs.{_RENAMED_MODULES.get(name, name)}")

@@ -2,7 +2,8 @@
 
 An old name gives the same module object as the current name. For example, `jobs.readers` (0.1.0) and
 `nextscale.jobs.readers` (0.1.1) are both `nextscale.jobs.formats.token_readers`. `moved.json` lists what has
-moved, as `{old module: {new module: [names]}}`. The value `"*"` means that the whole module has moved.
+moved, as `{old module: {new module: [names]}}`. The value `"*"` means that the whole module has moved, or
+the package with everything in it. A module that an entry names may have moved again since.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import os
 import sys
 import warnings
 from collections.abc import Collection, Sequence
+from functools import cache
 from importlib import import_module
 from importlib.abc import Loader
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
@@ -38,8 +40,47 @@ def install() -> None:
 
 def resolve_current_name(name: str) -> str:
     """Return the current full name of a module, given its name in any release."""
-    short = name.removeprefix("nextscale.")
-    return f"nextscale.{_MODULES.get(short, short)}"
+    return f"nextscale.{_follow_moves(name.removeprefix('nextscale.'))}"
+
+
+def find_moved_names(module: str) -> dict[str, str]:
+    """Return the names that have moved out of a module, each with the full name of its new module."""
+    return _index_moved_names().get(resolve_current_name(module), {})
+
+
+@cache
+def _follow_moves(name: str) -> str:
+    """Return the current name of a module. Both names lack the prefix `nextscale.`."""
+    parent, _, child = name.rpartition(".")
+    if not parent:
+        return name
+    # Packages are compared by their current names, because Python looks up `from old_package import child`
+    # under the name that the package has today.
+    parent = _follow_moves(parent)
+    for old_parent, new in _index_moved_modules().get(child, ()):
+        if _follow_moves(old_parent) == parent:
+            return _follow_moves(new)
+    return f"{parent}.{child}"
+
+
+@cache
+def _index_moved_modules() -> dict[str, list[tuple[str, str]]]:
+    """Return the old package and the new name of each moved module, by the last part of its old name."""
+    index: dict[str, list[tuple[str, str]]] = {}
+    for old, new in _MODULES.items():
+        parent, _, child = old.rpartition(".")
+        index.setdefault(child, []).append((parent, new))
+    return index
+
+
+@cache
+def _index_moved_names() -> dict[str, dict[str, str]]:
+    """Return `_NAMES` with the current full name of every module."""
+    index: dict[str, dict[str, str]] = {}
+    for old, homes in _NAMES.items():
+        for name, home in homes.items():
+            index.setdefault(resolve_current_name(old), {})[name] = resolve_current_name(home)
+    return index
 
 
 def forward(name: str) -> None:
@@ -86,12 +127,12 @@ def _forward_names(name: str, module: ModuleType, gone: Collection[str] = ()) ->
 
     `gone` lists the former submodules, which resolve to their stand-ins.
     """
-    homes, own = _NAMES.get(name.removeprefix("nextscale."), {}), vars(module).get("__getattr__")
+    homes, own = find_moved_names(name), vars(module).get("__getattr__")
 
     def find(attribute: str) -> object:
         if attribute in homes:
-            _warn(f"{name}.{attribute}", f"nextscale.{homes[attribute]}.{attribute}", stacklevel=3)
-            return getattr(import_module(f"nextscale.{homes[attribute]}"), attribute)
+            _warn(f"{name}.{attribute}", f"{homes[attribute]}.{attribute}", stacklevel=3)
+            return getattr(import_module(homes[attribute]), attribute)
         if attribute == "__all__" and homes:  # `import *` reads this.
             return [one for one in (*vars(module), *homes) if not one.startswith("_")]
         if attribute in gone:
@@ -126,7 +167,7 @@ class _Finder(Loader):
     ) -> ModuleSpec | None:
         parent = name.rpartition(".")[0]
         has_moved = name.startswith("nextscale.") and resolve_current_name(name) != name
-        if not has_moved and name.startswith("nextscale.") and name.removeprefix("nextscale.") in _NAMES:
+        if not has_moved and name.startswith("nextscale.") and find_moved_names(name):
             if (spec := PathFinder.find_spec(name, path)) and isinstance(spec.loader, SourceFileLoader):
                 spec.loader = _WithForwards(name, spec.loader.path)
             return spec

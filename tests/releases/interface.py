@@ -28,7 +28,7 @@ from pydantic import BaseModel
 from starlette.routing import Mount
 from tests.shipped_recipes import list_required_settings
 
-from nextscale._old_names import _NAMES, resolve_current_name
+from nextscale._old_names import find_moved_names, resolve_current_name
 from nextscale.assets.home.project import Project
 from nextscale.jobs.recipe import Recipe, read_recipe
 from nextscale.jobs.serve.deployment import Replica
@@ -138,15 +138,13 @@ def _load(package: Path) -> Any:
 
 def _forwarded(name: str) -> str:
     """Where a name is, if it or its whole module has moved; `test_old_names.py` imports those."""
-    parts = name.split(".")
-    for end in range(2, len(parts) + 1) if parts[0] == "nextscale" else ():
-        old, rest = ".".join(parts[:end]), parts[end:]
-        new = resolve_current_name(old)
-        if rest and (home := _NAMES.get(new.removeprefix("nextscale."), {}).get(rest[0])):
-            new = f"nextscale.{home}"
-        if new != old:
-            return ".".join([new, *rest])
-    return name
+    parent, _, child = name.rpartition(".")
+    if not parent.startswith("nextscale."):
+        return name
+    parent = _forwarded(parent)
+    if home := find_moved_names(parent).get(child):
+        return _forwarded(f"{home}.{child}")
+    return resolve_current_name(f"{parent}.{child}")
 
 
 class _Unpack(griffe.Extension):

@@ -7,6 +7,7 @@ import json
 import os
 import re
 import runpy
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -20,6 +21,7 @@ from documents import SMALL, image, make_model, text
 from tests.jobs.support import commit
 from tokenflow_weights import SMALL_CLIPB, random_weights
 
+from nextscale._old_names import resolve_current_name
 from nextscale.infra.manifest import Output
 from nextscale.jobs.formats.schemas import PACKS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
 from nextscale.jobs.vlm.settings import SourceText
@@ -139,7 +141,36 @@ def test_every_module_that_moved_is_the_same_under_both_old_names(installed):
     for old, new in modules.items():
         module = importlib.import_module(f"nextscale.{new}")
         assert importlib.import_module(old) is importlib.import_module(f"nextscale.{old}") is module
-        assert module.__spec__.name == f"nextscale.{new}"
+        assert module.__spec__.name == resolve_current_name(new)
+
+
+def test_forwards_follow_chains_of_moves_and_cover_whole_packages(tmp_path):
+    package = tmp_path / "nextscale"
+    shutil.copytree(SOURCE / "nextscale", package)
+    (package / "jobs/third/deep").mkdir(parents=True)
+    for name in ("__init__", "third/__init__", "third/deep/__init__", "third/stayed"):
+        (package / f"jobs/{name}.py").touch()
+    (package / "jobs/third/deep/tool.py").write_text("VALUE = object()")
+    moves = {
+        "jobs.loose": {"jobs.first.tool": "*"},
+        "jobs.first.tool": {"jobs.first.deep.tool": "*"},
+        "jobs.first.stayed": {"jobs.first.tool": ["VALUE"]},
+        "jobs.first": {"jobs.second": "*"},
+        "jobs.second": {"jobs.third": "*"},
+    }
+    (package / "moved.json").write_text(json.dumps(moves))
+    code = """from nextscale.jobs.first import tool
+from nextscale.jobs.second.stayed import VALUE
+import importlib.util, nextscale.jobs.loose as loose, nextscale.jobs.first.deep.tool as deep
+assert tool is loose is deep and VALUE is tool.VALUE
+print(tool.__name__, importlib.util.find_spec("nextscale.jobs.first.nothing"))"""
+    assert python(code, tmp_path, setup="").stdout == "nextscale.jobs.third.deep.tool None\n"
+
+
+def test_no_module_has_a_name_that_is_forwarded():
+    files = [file.relative_to(ROOT) for layer in LAYERS for file in (ROOT / layer).rglob("*.py")]
+    names = [".".join(["nextscale", *file.with_suffix("").parts]) for file in files]
+    assert [name for name in names if resolve_current_name(name) != name] == []
 
 
 @pytest.mark.parametrize(
