@@ -1,9 +1,10 @@
 """This package defines the pipeline's steps as Dagster assets, and decides which of them must run.
 
-The modules at the top level declare the assets of a recipe, with their data quality checks. The work itself
-is done by the jobs in `nextscale.jobs`. Read `job_asset.py` first, which defines an asset, and then
-`graph.py`, which lists them all. `home/` locates the outputs in storage, `execution/` turns the declarations
-into Dagster steps, `planner/` runs the missing steps, and `lineage/` traces records to checkpoints.
+The folders `ingest/`, `curate/`, `tokenize/`, `pack/`, `train/` and `evaluate/` declare the assets of a
+recipe, with their data quality checks. The work itself is done by the jobs in `nextscale.jobs`. Read
+`job_asset.py` first, which defines an asset, and then `graph.py`, which lists them all. `home/` locates the
+outputs in storage, `execution/` turns the declarations into Dagster steps, `planner/` runs the missing steps,
+and `lineage/` traces records to checkpoints.
 
 The package uses these terms:
 

@@ -6,40 +6,31 @@ from dataclasses import replace
 
 from pydantic import BaseModel
 
-from nextscale.assets import (
-    benchmarks,
+from nextscale.assets.curate import (
     corrections,
-    data_cards,
     decontamination,
-    diffusion,
     edit,
-    evaluation,
-    family_evaluation,
-    fetch,
     in_context,
-    metrics,
-    overview,
-    packing,
-    reinforcement,
-    replay,
     subject,
     t2i,
     text,
     thinking,
-    tokenizer,
-    tokens,
-    training,
     understanding,
     video,
 )
+from nextscale.assets.evaluate import benchmarks, evaluation, family_evaluation, metrics, overview
+from nextscale.assets.ingest import fetch
 from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.pack import data_cards, packing
 from nextscale.assets.partitions import FAMILIES
 from nextscale.assets.selection import select as select
-from nextscale.infra.document import Family
+from nextscale.assets.tokenize import diffusion, tokenizer, tokens
+from nextscale.assets.train import reinforcement, replay, training
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import PHONE_CORRECTION, Redacting
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.discover import raw_asset
+from nextscale.jobs.ingest.sources.discover import raw_asset
 
 _FACE_CORRECTION = "small faces are found in large images"
 _SEMANTIC = "tokenizer/semantic"

@@ -19,14 +19,14 @@ from nextscale.assets.checks.kept_records import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.checks.sidecars import SIDECARS_READ
 from nextscale.assets.checks.split_copies import SPLITS_APART
 from nextscale.assets.partitions import SEPARATOR, Partitioning
-from nextscale.infra import storage
-from nextscale.infra.document import Family
 from nextscale.infra.families import SOURCE_SPECS, families_with_records
+from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
-from nextscale.infra.manifest import digest, fingerprint
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.vlm.settings import Asked
+from nextscale.infra.outputs.document import Family
+from nextscale.infra.outputs.manifest import digest, fingerprint
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.settings import Asked
 
 _FILTER = ("t2i/selected", "t2i/captioned")
 """The keys of the assets that get a warning check for one filter rejecting most of their records.

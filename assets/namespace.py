@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
+from nextscale.infra.outputs.document import Family
 
 if TYPE_CHECKING:
     import dagster as dg

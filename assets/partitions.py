@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Literal
 
 from nextscale.assets.namespace import UNPREFIXED, Namespace
-from nextscale.infra.document import Family
 from nextscale.infra.families import FAMILIES as FAMILIES
+from nextscale.infra.outputs.document import Family
 
 if TYPE_CHECKING:
     import dagster as dg

@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources.settings import Sources
+from nextscale.jobs.ingest.sources.settings import Sources
 
 GROUP = "group:"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.outputs.catalogue import Counts
 
 
 @dataclass(frozen=True)

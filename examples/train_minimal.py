@@ -22,8 +22,8 @@ from PIL import Image
 from torch import Tensor, nn
 
 import nextscale
-from nextscale.jobs.media.images import DecodeError, decode, fit
-from nextscale.jobs.media.tensors import compute_dtype, mixed_precision, to_tensor
+from nextscale.jobs.common.media.images import DecodeError, decode, fit
+from nextscale.jobs.common.media.tensors import compute_dtype, mixed_precision, to_tensor
 from nextscale.jobs.train.muon import Muon  # torch's, but it can use fp32, which is much faster on a CPU
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.text import load_text_tokenizer

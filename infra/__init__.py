@@ -1,8 +1,8 @@
 """The lowest layer of nextscale: storage, manifests, launching jobs on Ray, and settings.
 
 This package imports no other part of nextscale. Read `job.py` first, which defines what a job receives and
-returns. Then read `manifest.py` for the files that a job writes, `storage.py` for local and remote file
-access, and `launch.py` for how a job is started.
+returns. Then read `outputs/manifest.py` for the files that a job writes, `files/storage.py` for local and
+remote file access, and `launching/launch.py` for how a job is started.
 
 The package uses these terms:
 

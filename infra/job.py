@@ -13,11 +13,11 @@ from typing import Any, Generic, TypeVar, cast
 
 from pydantic import BaseModel, ConfigDict, Field, field_serializer
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE, SOURCE_CHANGED, Counts
 from nextscale.infra.compat.job_names import resolve_job_module
-from nextscale.infra.inference import Inference
-from nextscale.infra.manifest import FileEntry, Manifest, Output, read_table
+from nextscale.infra.config.inference import Inference
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE, SOURCE_CHANGED, Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, read_table
 from nextscale.infra.reporter import Reporter
 
 S = TypeVar("S", bound=BaseModel)

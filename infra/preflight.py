@@ -22,12 +22,18 @@ from pathlib import Path
 
 from pydantic import BaseModel
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.local_ray import capacity, ensure_ray
-from nextscale.infra.machines import Machine, count_cores, on_every_node, read_node_resources, this_node
-from nextscale.infra.manifest import digest
-from nextscale.infra.torch_weights import can_get_weights
+from nextscale.infra.files import storage
+from nextscale.infra.files.torch_weights import can_get_weights
+from nextscale.infra.hardware.machines import (
+    Machine,
+    count_cores,
+    on_every_node,
+    read_node_resources,
+    this_node,
+)
+from nextscale.infra.launching.local_ray import capacity, ensure_ray
+from nextscale.infra.outputs.manifest import digest
 
 VERSION_VARIABLE = "NEXTSCALE_VERSION"
 MARK = "NEXTSCALE_CLUSTER "

@@ -3,7 +3,7 @@
     python -m nextscale.jobs.main --job nextscale.jobs.curate.t2i.filter:run --spec URI
 
 URI is the location of the job's JobSpec as JSON. The job writes its progress to standard output as messages
-(see `infra.messages`). Its result is the manifest in the spec's output folder.
+(see `infra.launching.messages`). Its result is the manifest in the spec's output folder.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from __future__ import annotations
 import argparse
 import sys
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import load_job, spec_type
-from nextscale.infra.messages import MessageReporter
+from nextscale.infra.launching.messages import MessageReporter
 from nextscale.infra.preflight import require_version
 
 

@@ -17,7 +17,7 @@ from nextscale.assets.execution.metadata import counts_metadata, picture_markdow
 from nextscale.assets.execution.pools import CORES
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.what_if import compare_packers as compare
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.pipelines.in_op import RunLog, failing_in_one_line
 
 NAME = "compare_packers"

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 from nextscale.assets.home.history.recipes import CURRENT
 from nextscale.assets.home.project import Project
-from nextscale.infra import storage
+from nextscale.infra.config.settings import RECIPE_VARIABLE, dagster_home, resolve_home
+from nextscale.infra.config.yaml_model import load_yaml_model
+from nextscale.infra.files import storage
 from nextscale.infra.plugins.trust import trust
-from nextscale.infra.settings import RECIPE_VARIABLE, dagster_home, resolve_home
-from nextscale.infra.yaml_model import load_yaml_model
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.common.recipe import Recipe
 
 if TYPE_CHECKING:
     from nextscale.pipelines.workspace.home import Workspace

@@ -208,7 +208,7 @@ def ray_session(forked_python: str) -> Iterator[None]:
     """One local Ray with two cores for the whole test session."""
     import ray
 
-    from nextscale.infra.local_ray import ensure_ray
+    from nextscale.infra.launching.local_ray import ensure_ray
 
     ensure_ray()
     yield

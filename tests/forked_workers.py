@@ -35,12 +35,12 @@ from typing import Any
 import psutil
 
 IMPORTED = (
-    "nextscale.jobs.models.load",
-    "nextscale.jobs.charts.style",
+    "nextscale.jobs.common.models.load",
+    "nextscale.jobs.common.charts.style",
     "nextscale.model.semantic",
     "nextscale.assets.planner.plan",
     "nextscale.pipelines.project",
-    "nextscale.jobs.scenes.videos",
+    "nextscale.jobs.sample_data.scenes.videos",
     "boto3",
     "cv2",
     "dagster",

@@ -24,10 +24,10 @@ import torch
 import transformers
 from PIL import Image
 
-from nextscale.infra.launch import InProcessLauncher
-from nextscale.infra.machines import Gpu
-from nextscale.jobs.extract.codes import PictureEncoder
-from nextscale.jobs.runtime import units
+from nextscale.infra.hardware.machines import Gpu
+from nextscale.infra.launching.launch import InProcessLauncher
+from nextscale.jobs.common.runtime import units
+from nextscale.jobs.tokenize.extract.codes import PictureEncoder
 from nextscale.jobs.train.engine import start_engine
 from nextscale.model.tokenizer.autoencoder import LatentEncoder
 from tests.autoencoders import save_autoencoder
@@ -126,16 +126,18 @@ def pretend_gpu_machine(**card: Any) -> Iterator[dict[str, JobCounts]]:
     gpu = PretendGpu(**card)
     machine, listed = _Machine(gpu), [Gpu(name=gpu.name, gib=gpu.memory / 2**30, capability=gpu.capability)]
     replacements = {
-        "infra.launch.InProcessLauncher.run": machine.run_job,
-        "infra.machines.local_gpus": lambda: listed,
-        "infra.machines.triton_problems": dict,
+        "infra.launching.launch.InProcessLauncher.run": machine.run_job,
+        "infra.hardware.machines.local_gpus": lambda: listed,
+        "infra.hardware.machines.triton_problems": dict,
         "assets.execution.memory_check.may_have_gpu": lambda: True,
         "model.tokenizer.autoencoder.LatentEncoder.forward": machine.count_within(
             "in_encoder", LatentEncoder.forward
         ),
-        "jobs.extract.codes.PictureEncoder.encode": machine.count_within("in_batches", PictureEncoder.encode),
-        "jobs.runtime.units._outcomes": _run_units,
-        "jobs.runtime.units._start_ahead": lambda _module: None,
+        "jobs.tokenize.extract.codes.PictureEncoder.encode": machine.count_within(
+            "in_batches", PictureEncoder.encode
+        ),
+        "jobs.common.runtime.units._outcomes": _run_units,
+        "jobs.common.runtime.units._start_ahead": lambda _module: None,
         "jobs.train.harness._run_on_ray": machine.run_training,
         "jobs.train.run.spare_cores": lambda: 0,
         "jobs.train.run.start_engine": _start_without_deepspeed,

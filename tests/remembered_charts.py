@@ -1,7 +1,7 @@
 """Draw each chart once: many tests run a job on the same data, and a chart often takes longer than the job.
 
-A chart depends on its arguments alone. `jobs/charts/test_pictures.py` checks that, drawing every chart anew
-and in full.
+A chart depends on its arguments alone. `jobs/common/charts/test_pictures.py` checks that, drawing every chart
+anew and in full.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 
 from matplotlib.figure import Figure
 
-from nextscale.jobs.charts import bars, style
+from nextscale.jobs.common.charts import bars, style
 from nextscale.jobs.pack import show
 
 CHARTS = {bars: ("bar_chart", "funnel", "histogram", "loss_curves"), show: ("pack_fill", "packer_bars")}

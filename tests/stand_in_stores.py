@@ -203,7 +203,7 @@ def stand_in_stores(patch):
     """The server, with every client pointed at it and at nothing else."""
     from huggingface_hub import constants
 
-    from nextscale.infra import hub_datasets
+    from nextscale.infra.files import hub_datasets
 
     server = Stores()
     azure = f"AccountName=account;AccountKey={TOKEN};BlobEndpoint={server.address}/account"

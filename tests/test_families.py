@@ -18,12 +18,12 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home import forgotten_images
 from nextscale.assets.home.forgotten import Forgotten, add_forgotten
 from nextscale.assets.planner.plan import materialize_stale
-from nextscale.infra.document import format_id
 from nextscale.infra.families import FAMILIES, FAMILY_SPECS, SOURCE_SPECS, TEXT_ONLY
+from nextscale.infra.outputs.document import format_id
+from nextscale.jobs.common.recipe import Curation
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import Redacting
-from nextscale.jobs.recipe import Curation
-from nextscale.jobs.sources.settings import Sources
+from nextscale.jobs.ingest.sources.settings import Sources
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 from nextscale.pipelines.workspace.drafting import begin
 
@@ -78,15 +78,19 @@ def test_released_families_keep_their_positions():
 
 
 def test_the_recipe_has_a_source_and_a_section_for_each_family():
-    assert list(Sources.model_fields) == list(SOURCE_SPECS), "add it to Sources in jobs/sources/settings.py"
+    assert list(Sources.model_fields) == list(SOURCE_SPECS), (
+        "add it to Sources in jobs/ingest/sources/settings.py"
+    )
     assert SOURCE_SPECS.keys() <= Curation.model_fields.keys(), (
-        "add it to Curation in jobs/recipe/__init__.py"
+        "add it to Curation in jobs/common/recipe/__init__.py"
     )
 
 
 @pytest.mark.parametrize("family", FAMILIES)
 def test_a_family_publishes_documents_that_a_stage_can_mix(recipe, assets, family):
-    assert family in recipe._curated_families(), "add it to _curated_families in jobs/recipe/__init__.py"
+    assert family in recipe._curated_families(), (
+        "add it to _curated_families in jobs/common/recipe/__init__.py"
+    )
     found = publishers(assets, family)
     assert found, "add its assets to job_assets in assets/graph.py, and set `tokens` in its last stage"
     assert {asset.has_images for asset in found} == {family not in TEXT_ONLY}, (

@@ -35,26 +35,26 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.curate.scores.builtin_settings",
         "jobs.curate.scores.licence_settings",
         "jobs.curate.scores.licences",
-        "jobs.fingerprints",
-        "jobs.media.images",
-        "jobs.media.words",
-        "jobs.preflight.gpu_use",
-        "jobs.preflight.memory",
-        "jobs.preflight.model_checks",
-        "jobs.recipe",
+        "jobs.common.fingerprints",
+        "jobs.common.media.images",
+        "jobs.common.media.words",
+        "jobs.plan.preflight.gpu_use",
+        "jobs.plan.preflight.memory",
+        "jobs.plan.preflight.model_checks",
+        "jobs.common.recipe",
         "jobs.reinforce.judge_identity",
         "jobs.curate.captions",
-        "jobs.sources.listings.caption_probe",
-        "jobs.sources.listings.uncounted_records",
-        "jobs.sources.discover",
-        "jobs.sources.fetched",
-        "jobs.sources.places",
-        "jobs.sources.shards",
-        "jobs.tokenizer.pretrained_names",
+        "jobs.ingest.sources.listings.caption_probe",
+        "jobs.ingest.sources.listings.uncounted_records",
+        "jobs.ingest.sources.discover",
+        "jobs.ingest.sources.fetched",
+        "jobs.ingest.sources.places",
+        "jobs.ingest.sources.shards",
+        "jobs.tokenize.tokenizer.pretrained_names",
         "jobs.train.checkpoint_files",
         "jobs.train.pack_shuffle",
         "jobs.train.so_far",
-        "jobs.vlm.review",
+        "jobs.common.vlm.review",
     },
     "pipelines": {
         "assets",
@@ -64,15 +64,15 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.curate.corrections.log",
         "jobs.curate.corrections.texts",
         "jobs.curate.pictures.thresholds",
-        "jobs.fingerprints",
-        "jobs.generation.options",
-        "jobs.models.exported",
-        "jobs.models.finetune_defaults",
-        "jobs.models.resolve",
-        "jobs.recipe",
-        "jobs.sources.listings.changes",
-        "jobs.sources.discover",
-        "jobs.sources.places",
+        "jobs.common.fingerprints",
+        "jobs.generate.options",
+        "jobs.common.models.exported",
+        "jobs.common.models.finetune_defaults",
+        "jobs.common.models.resolve",
+        "jobs.common.recipe",
+        "jobs.ingest.sources.listings.changes",
+        "jobs.ingest.sources.discover",
+        "jobs.ingest.sources.places",
         "jobs.train.checkpoint_files",
         "jobs.train.progress",
         "jobs.train.so_far",
@@ -90,43 +90,43 @@ LOADED_LATE = ("pipelines/pages", "pipelines/datasets")
 
 
 JOBS_FLOORS = (
-    "media",
-    "charts",
-    "formats",
-    "runtime",
-    "fingerprints",
-    "models",
-    "recipe",
-    "encoders",
-    "vlm",
-    "sources",
-    "fetch",
+    "common.media",
+    "common.charts",
+    "common.formats",
+    "common.runtime",
+    "common.fingerprints",
+    "common.models",
+    "common.recipe",
+    "common.encoders",
+    "common.vlm",
+    "ingest.sources",
+    "ingest.fetch",
     "curate",
-    "scenes",
-    "example_data",
+    "sample_data.scenes",
+    "sample_data.example_data",
     "pack",
-    "data_cards",
+    "pack.data_cards",
     "train",
-    "tokenizer",
-    "semantic",
-    "extract",
-    "diffusion",
-    "generation",
+    "tokenize.tokenizer",
+    "tokenize.semantic",
+    "tokenize.extract",
+    "tokenize.diffusion",
+    "generate",
+    "generate.serve",
+    "generate.replay",
     "evaluate",
-    "serve",
     "reinforce",
-    "replay",
     "benchmarks",
-    "what_if",
-    "estimate",
-    "preflight",
+    "plan.what_if",
+    "plan.estimate",
+    "plan.preflight",
     "main",
 )
 """What is in `jobs/`, lowest first. Below them all are the settings of every folder: the recipe's parts."""
 
 JOBS_COMPAT_FLOORS = {
-    "earlier_listings": "sources",
-    "old_endings": "vlm",
+    "earlier_listings": "ingest.sources",
+    "old_endings": "common.vlm",
     "legacy_trainings": "train",
     "pt_checkpoints": "train",
 }
@@ -203,9 +203,8 @@ def climbs_in_jobs(root: Path) -> list[str]:
         name = path.relative_to(root).as_posix()
         own = _floor(name.removesuffix(".py").replace("/", "."))
         if own is None:
-            problems += [f"{name} is on no floor"] * (
-                name not in ("jobs/__init__.py", "jobs/compat/__init__.py")
-            )
+            is_group = path.name == "__init__.py" and not imported(path, late=False) - {"site", "nextscale"}
+            problems += [f"{name} is on no floor"] * (not is_group)
             continue
         floors = {one: _floor(one.removeprefix("nextscale.")) for one in _modules_imported(path, root)}
         problems += [f"{name} imports {one}" for one, floor in sorted(floors.items()) if (floor or 0) > own]
@@ -215,10 +214,10 @@ def climbs_in_jobs(root: Path) -> list[str]:
 def _floor(module: str) -> int | None:
     """0 for settings, from 1 for the folders of `jobs/`, None for any other module."""
     package, _, rest = module.partition(".")
-    folder, _, below = rest.partition(".")
-    if folder == "compat":
-        folder = JOBS_COMPAT_FLOORS.get(below, folder)
-    if package != "jobs" or folder not in JOBS_FLOORS:
+    if rest.startswith("compat."):
+        rest = JOBS_COMPAT_FLOORS.get(rest.removeprefix("compat."), rest)
+    folder = max((one for one in JOBS_FLOORS if f"{rest}.".startswith(f"{one}.")), key=len, default=None)
+    if package != "jobs" or folder is None:
         return None
     return 0 if module.endswith("settings") else 1 + JOBS_FLOORS.index(folder)
 
@@ -243,26 +242,34 @@ def test_no_import_goes_up_between_the_folders_of_jobs() -> None:
 @pytest.mark.parametrize(
     ("file", "line", "problem"),
     [
-        ("models/card.py", "from nextscale.jobs.train.run import run", "imports nextscale.jobs.train.run"),
         (
-            "fetch/run.py",
+            "common/models/card.py",
+            "from nextscale.jobs.train.run import run",
+            "imports nextscale.jobs.train.run",
+        ),
+        (
+            "ingest/fetch/run.py",
             "def f():\n    import nextscale.jobs.curate.show",
             "imports nextscale.jobs.curate.show",
         ),
-        ("media/images.py", "from nextscale.jobs import train", "imports nextscale.jobs.train"),
-        ("pack/settings.py", "import nextscale.jobs.media.images", "imports nextscale.jobs.media.images"),
+        ("common/media/images.py", "from nextscale.jobs import train", "imports nextscale.jobs.train"),
+        (
+            "pack/settings.py",
+            "import nextscale.jobs.common.media.images",
+            "imports nextscale.jobs.common.media.images",
+        ),
         ("loose.py", "", "is on no floor"),
         ("attic/box.py", "", "is on no floor"),
         ("compat/box.py", "", "is on no floor"),
         ("compat/old_endings.py", "import nextscale.jobs.train", "imports nextscale.jobs.train"),
         (
-            "vlm/request.py",
+            "common/vlm/request.py",
             "import nextscale.jobs.compat.pt_checkpoints",
             "imports nextscale.jobs.compat.pt_checkpoints",
         ),
         ("compat/pt_checkpoints.py", "import nextscale.jobs.train", None),
-        ("train/run.py", "from nextscale.jobs.models.load import load_text", None),
-        ("models/load.py", "from nextscale.jobs.train.settings import Stage", None),
+        ("train/run.py", "from nextscale.jobs.common.models.load import load_text", None),
+        ("common/models/load.py", "from nextscale.jobs.train.settings import Stage", None),
     ],
 )
 def test_a_climbing_import_in_jobs_is_found(
@@ -270,7 +277,7 @@ def test_a_climbing_import_in_jobs_is_found(
 ) -> None:
     (tmp_path / "jobs/train").mkdir(parents=True)
     place = tmp_path / "jobs" / file
-    place.parent.mkdir(exist_ok=True)
+    place.parent.mkdir(parents=True, exist_ok=True)
     place.write_text(line)
     assert climbs_in_jobs(tmp_path) == ([f"jobs/{file} {problem}"] if problem else [])
 
@@ -394,11 +401,23 @@ def test_no_import_goes_up() -> None:
 @pytest.mark.parametrize(
     ("file", "line", "problem"),
     [
-        ("infra/storage.py", "from nextscale.jobs.recipe import Recipe", "imports nextscale.jobs.recipe"),
-        ("model/scales.py", "import nextscale.infra.storage", "imports nextscale.infra.storage"),
+        (
+            "infra/files/storage.py",
+            "from nextscale.jobs.common.recipe import Recipe",
+            "imports nextscale.jobs.common.recipe",
+        ),
+        ("model/scales.py", "import nextscale.infra.files.storage", "imports nextscale.infra.files.storage"),
         ("jobs/pack/run.py", "import nextscale.assets", "jobs/pack/run.py imports nextscale.assets"),
-        ("assets/tokens.py", "def f():\n    from nextscale.jobs.extract.run import run", "jobs.extract.run"),
-        ("assets/tokens.py", "from nextscale.pipelines.project import load_recipe", "pipelines.project"),
+        (
+            "assets/tokenize/tokens.py",
+            "def f():\n    from nextscale.jobs.tokenize.extract.run import run",
+            "jobs.tokenize.extract.run",
+        ),
+        (
+            "assets/tokenize/tokens.py",
+            "from nextscale.pipelines.project import load_recipe",
+            "pipelines.project",
+        ),
         ("pipelines/definitions.py", "from nextscale.model.text import load_text_tokenizer", "model.text"),
         ("pipelines/cli/up.py", "import nextscale.jobs.train.run", "imports nextscale.jobs.train.run"),
         ("pipelines/cli/up.py", "def f():\n    import jobs.train", "write nextscale.jobs.train"),
@@ -415,15 +434,17 @@ def test_a_climbing_import_is_found(tmp_path: Path, file: str, line: str, proble
 
 def test_imports_going_down_are_fine(tmp_path: Path) -> None:
     (tmp_path / "assets").mkdir()
-    (tmp_path / "assets" / "x.py").write_text("import dagster\nfrom nextscale.infra.manifest import Output\n")
+    (tmp_path / "assets" / "x.py").write_text(
+        "import dagster\nfrom nextscale.infra.outputs.manifest import Output\n"
+    )
     assert climbs(tmp_path) == []
 
 
 def test_what_dagster_loads_is_light() -> None:
     modules = (
-        "infra.launch",
-        "jobs.semantic.settings",
-        "jobs.recipe",
+        "infra.launching.launch",
+        "jobs.tokenize.semantic.settings",
+        "jobs.common.recipe",
         "pipelines.code_location",
         "pipelines.pages.server",
     )

@@ -39,39 +39,45 @@ GUARDS = {
         "dagster._utils.interrupts": "test_dagster_shows_a_captured_interrupt",
         "dagster._utils.schedules": "test_dagster_can_schedule_every_accepted_expression",
     },
-    "infra/gpu_memory.py": {"_C _cuda_clearCublasWorkspaces": "test_torch_can_free_the_workspace_of_cublas"},
-    "infra/hub_datasets.py": {
+    "infra/hardware/gpu_memory.py": {
+        "_C _cuda_clearCublasWorkspaces": "test_torch_can_free_the_workspace_of_cublas"
+    },
+    "infra/files/hub_datasets.py": {
         "_repo_and_revision_exist": "test_a_dataset_is_read_although_every_request_fails_once"
     },
-    "infra/job_server.py": {"ray._raylet": "test_ray_finds_a_token_without_its_mode"},
-    "infra/local_ray.py": {
+    "infra/launching/job_server.py": {"ray._raylet": "test_ray_finds_a_token_without_its_mode"},
+    "infra/launching/local_ray.py": {
         "_client_job": "test_workers_do_not_import_from_the_current_folder",
         "ray._private.ray_constants ray_constants.ENABLE_RAY_CLUSTER": "test_it_listens_on_loopback_only",
         "ray._private.utils utils.set_sigterm_handler": "test_starting_ray_keeps_the_handler_of_sigterm",
         "ray._private.worker _global_node": "test_a_dead_raylet_is_noticed",
         "timed_out_during_startup": "test_a_local_ray_that_does_not_start_is_removed_and_tried_again",
     },
-    "infra/machines.py": {"ray._common.utils": "test_on_a_cluster_its_nodes_count_and_not_this_machine"},
+    "infra/hardware/machines.py": {
+        "ray._common.utils": "test_on_a_cluster_its_nodes_count_and_not_this_machine"
+    },
     "infra/plugins/child.py": {
         "SourceFileLoader.get_code": "test_a_plugin_ignores_stale_bytecode",
         "os._exit": "test_an_edit_during_a_run_is_not_loaded_after_a_crash",
     },
     "infra/preflight.py": {"_private _global_node": "test_a_ray_job_publishes_the_same_bytes_as_in_process"},
-    "infra/remote_file.py": {"_fetch_range": "test_files_are_listed_and_read_and_a_change_is_noticed"},
-    "infra/yaml_model.py": {"control_character": "test_hostile_yaml_is_refused_with_its_line"},
+    "infra/files/remote_file.py": {"_fetch_range": "test_files_are_listed_and_read_and_a_change_is_noticed"},
+    "infra/config/yaml_model.py": {"control_character": "test_hostile_yaml_is_refused_with_its_line"},
     "jobs/compat/pt_checkpoints.py": {"_checkpoint_offset": "test_torch_locates_a_tensor_in_its_file"},
-    "jobs/encoders/open_clip_model.py": {
+    "jobs/common/encoders/open_clip_model.py": {
         "open_clip.factory._find_checkpoint_in_dir": "test_a_published_model_embeds_as_open_clip_does"
     },
-    "jobs/media/images.py": {
+    "jobs/common/media/images.py": {
         "truncated": "test_half_a_file_is_truncated",
         "AvifImagePlugin.DEFAULT_MAX_THREADS": "test_pillow_takes_its_avif_threads_from_a_global",
     },
-    "jobs/serve/deployment.py": {
+    "jobs/generate/serve/deployment.py": {
         "ray._common ray.serve._private add_port_to_grpc_server": "test_servers_listen_on_loopback_only"
     },
-    "jobs/sources/text_files/csv_rows.py": {"field_limit": "test_a_row_that_cannot_be_read_says_why"},
-    "jobs/tokenizer/perceptual.py": {"torchmetrics.functional.image.lpips": "test_it_is_the_formula"},
+    "jobs/ingest/sources/text_files/csv_rows.py": {"field_limit": "test_a_row_that_cannot_be_read_says_why"},
+    "jobs/tokenize/tokenizer/perceptual.py": {
+        "torchmetrics.functional.image.lpips": "test_it_is_the_formula"
+    },
     "jobs/train/dataset.py": {
         "torch.utils.data._utils": "test_workers_deliver_every_pack_once_and_the_home_s_model_reads_them"
     },
@@ -198,7 +204,7 @@ def test_torch_can_free_the_workspace_of_cublas():
 
 FIND_TOKEN = """
 from ray import job_submission
-from nextscale.infra.job_server import connect
+from nextscale.infra.launching.job_server import connect
 
 job_submission.JobSubmissionClient = lambda *_, headers, **more: print(*headers.values())
 connect("http://127.0.0.1:1")
@@ -212,7 +218,7 @@ def test_ray_finds_a_token_without_its_mode():
 
 LOSE_RAYLET = """
 import os, pathlib, sys, ray
-from nextscale.infra.local_ray import ensure_ray, has_lost_own_ray
+from nextscale.infra.launching.local_ray import ensure_ray, has_lost_own_ray
 
 ensure_ray()
 before = has_lost_own_ray()

@@ -64,7 +64,7 @@ def test_no_file_of_the_source_is_a_link():
 @pytest.mark.integration
 def test_the_wheel_has_every_module_and_data_file(sdist):
     wheel = build(sdist, "standard")
-    assert "nextscale/jobs/models/builtin/transformer/model.safetensors" in wheel.namelist()
+    assert "nextscale/model/weights/builtin/transformer/model.safetensors" in wheel.namelist()
     assert missing(wheel) == []
 
 

@@ -97,7 +97,7 @@ def test_a_quick_test_that_starts_ray_or_a_browser_fails(run_tier):
 
 def test_the_real_ray_is_refused(forked_python, tmp_path):
     """This notices if a new version of Ray starts its processes in another way."""
-    code = "from nextscale.infra.local_ray import ensure_ray; ensure_ray()"
+    code = "from nextscale.infra.launching.local_ray import ensure_ray; ensure_ray()"
     environment = os.environ | {REFUSALS_VARIABLE: str(tmp_path / "refusals")}
     done = subprocess.run([forked_python, "-c", code], env=environment, capture_output=True, text=True)
     assert done.returncode == 1

@@ -3,7 +3,7 @@
 import pytest
 
 from bootstrap.torch_builds import CUDA_BUILDS, Driver, choose_build, detect_driver
-from nextscale.infra.gpu_setup import MIN_DRIVER
+from nextscale.infra.hardware.gpu_setup import MIN_DRIVER
 
 PROPRIETARY = "NVRM version: NVIDIA UNIX x86_64 Kernel Module  550.54.15  Tue Mar  5 22:23:56 UTC 2024\n"
 OPEN = "NVRM version: NVIDIA UNIX Open Kernel Module for aarch64  580.95.05\nGCC version: 12.2.0\n"

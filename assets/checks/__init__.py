@@ -25,23 +25,23 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE, RESTORED
-from nextscale.infra.checked_tars import open_checked_tar
-from nextscale.infra.manifest import Manifest, _read_manifests, read_manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.files.checked_tars import open_checked_tar
+from nextscale.infra.outputs.catalogue import CATALOGUE, RESTORED
+from nextscale.infra.outputs.manifest import Manifest, _read_manifests, read_manifest, read_table
+from nextscale.jobs.common.vlm.review import review
+from nextscale.jobs.common.vlm.settings import Asked
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
-from nextscale.jobs.sources.listings.uncounted_records import (
+from nextscale.jobs.ingest.sources.listings.uncounted_records import (
     files_without_records,
     find_damaged_tars,
     lost_records,
 )
-from nextscale.jobs.sources.shards import SHARDS, Shard, read_shards
-from nextscale.jobs.vlm.review import review
-from nextscale.jobs.vlm.settings import Asked
+from nextscale.jobs.ingest.sources.shards import SHARDS, Shard, read_shards
 
 if TYPE_CHECKING:
-    from nextscale.jobs.recipe import Recipe
+    from nextscale.jobs.common.recipe import Recipe
 
 T = TypeVar("T")
 Row = dict[str, Any]
@@ -334,7 +334,7 @@ ANSWERED = Check(
 
 
 def _check_decodable(output: Published) -> Verdict:
-    from nextscale.jobs.media.images import DecodeError, decode_reduced
+    from nextscale.jobs.common.media.images import DecodeError, decode_reduced
 
     problems: list[str] = []
     opened, tars = 0, spread(output.manifest.paths(".tar"), DECODED)

@@ -22,13 +22,13 @@ from pydantic import BaseModel, ValidationError
 
 from nextscale.assets.checks import Published, ThresholdCheck
 from nextscale.infra.families import BUILT_FROM
+from nextscale.jobs.common.media.words import letters
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.settings import SUGGESTED_MODEL, Asked
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule
 from nextscale.jobs.curate.video.rules import SOURCE_RULES
-from nextscale.jobs.media.words import letters
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import Listed, Mix
-from nextscale.jobs.vlm.settings import SUGGESTED_MODEL, Asked
+from nextscale.jobs.ingest.sources.settings import Listed, Mix
 
 
 def _measure_column(column: str, measure: Callable[[str], float]) -> Callable[[pa.Table], list[float]]:

@@ -7,12 +7,12 @@ from collections import Counter
 
 from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.checks.advice import advise
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.families import families_with_records
-from nextscale.infra.manifest import read_table
-from nextscale.infra.splits import REASONS
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.manifest import read_table
+from nextscale.infra.outputs.splits import REASONS
+from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.curate.scores.builtin_settings import Licences
 from nextscale.jobs.curate.scores.licence_settings import UNKNOWN
 from nextscale.jobs.curate.scores.licences import read_stated_licence

@@ -6,11 +6,11 @@ from collections import Counter
 from functools import lru_cache
 
 from nextscale.assets.checks import Check, Published, Verdict
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.manifest import read_table
-from nextscale.infra.splits import SPLIT, VALIDATION
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.manifest import read_table
+from nextscale.infra.outputs.splits import SPLIT, VALIDATION
+from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.curate.captions import apply_template, fallback_caption
 
 

@@ -16,10 +16,10 @@ import pyarrow as pa
 
 from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.checks.advice import format_change, read_setting
-from nextscale.infra.document import Family
 from nextscale.infra.families import FAMILY_SPECS
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 
 Sizes = npt.NDArray[np.float64]
 """An array of shape (N, 2) with the width and height in pixels of each image or scale schedule."""
@@ -60,7 +60,7 @@ def _levels(key: str, recipe: Recipe) -> list[str]:
 
 def _side_needed(level: Level) -> int:
     """Return the shorter side, in pixels, that makes an image of any shape large enough for a level."""
-    from nextscale.jobs.media.images import MAX_ENLARGEMENT
+    from nextscale.jobs.common.media.images import MAX_ENLARGEMENT
 
     return math.ceil(float(_sizes_of(level).min(axis=1).max()) / MAX_ENLARGEMENT)
 
@@ -75,7 +75,7 @@ def _count_too_small(images: Sizes, level: Level) -> int:
 
     Extraction resizes each image to the scale schedule with the nearest aspect ratio.
     """
-    from nextscale.jobs.media.images import MAX_ENLARGEMENT
+    from nextscale.jobs.common.media.images import MAX_ENLARGEMENT
 
     schedules = _sizes_of(level)
     own, offered = (np.log(sizes[:, 0] / sizes[:, 1]) for sizes in (images, schedules))

@@ -7,8 +7,8 @@ import json
 import pyarrow.compute as pc
 
 from nextscale.assets.checks import Check, Published, Verdict
-from nextscale.infra.catalogue import CATALOGUE, UNREADABLE_METADATA
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.outputs.catalogue import CATALOGUE, UNREADABLE_METADATA
+from nextscale.infra.system.terminal_text import printable
 
 
 def _check_sidecars(output: Published) -> Verdict:

@@ -9,12 +9,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.assets.checks import Check, Published, Verdict
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.manifest import read_manifest, read_table
-from nextscale.infra.splits import REASONS, SPLIT, TEST, VALIDATION
-from nextscale.infra.terminal_text import printable
-from nextscale.jobs.sources.shards import has_splits, read_shards
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.manifest import read_manifest, read_table
+from nextscale.infra.outputs.splits import REASONS, SPLIT, TEST, VALIDATION
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.ingest.sources.shards import has_splits, read_shards
 
 
 def _check_copies(output: Published) -> Verdict:

@@ -9,10 +9,10 @@ from __future__ import annotations
 from contextlib import suppress
 
 from nextscale.assets.home.corrections import change_log, read_corrections
-from nextscale.infra import storage
-from nextscale.infra.document import parse_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import parse_id
 from nextscale.jobs.curate.content_keys import list_stored_outputs
 from nextscale.jobs.curate.corrections.follow import MEASURED_BY, Listing, read_contents
 from nextscale.jobs.curate.corrections.log import Action, Contents, Log

@@ -16,12 +16,12 @@ from nextscale.assets.home.forgotten import read_forgotten
 from nextscale.assets.home.history.recipes import CURRENT
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops
-from nextscale.infra import storage
-from nextscale.infra.document import Family
-from nextscale.infra.safe_yaml import load_stored
-from nextscale.jobs.fingerprints.places import map_places
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import Source
+from nextscale.infra.config.safe_yaml import load_stored
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.common.fingerprints.places import map_places
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.ingest.sources.settings import Source
 
 
 def find_legacy_home(home: str, recipe: Recipe) -> OldHome | None:

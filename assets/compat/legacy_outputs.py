@@ -12,7 +12,7 @@ from nextscale.assets.home.dagster_records import CHECKS_TAG, MaterializationRec
 from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.common.recipe import Recipe
 
 
 def is_legacy_version(version: str) -> bool:

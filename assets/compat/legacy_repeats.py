@@ -9,7 +9,7 @@ from nextscale.assets.home.history.origins import Origin, find_origin
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.selection import select
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 
 
 def explain_legacy_repeat(project: Project, asset: JobAsset, then: Origin | None, now: Origin) -> str:

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nextscale.jobs.sources.places import roots
-from nextscale.jobs.sources.settings import Source
+from nextscale.jobs.ingest.sources.places import roots
+from nextscale.jobs.ingest.sources.settings import Source
 
 
 def upgrade_record_name(source: Source | None, name: str) -> str:

@@ -12,10 +12,10 @@ from pathlib import PurePath
 import yaml
 
 from nextscale.assets.home.history.recipes import CURRENT
-from nextscale.infra import storage
-from nextscale.infra.safe_yaml import load_stored
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.config.safe_yaml import load_stored
+from nextscale.infra.files import storage
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.recipe import Recipe
 
 _KEYS = ("pretrained", "text_tokenizer")
 

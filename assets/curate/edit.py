@@ -25,19 +25,21 @@ from nextscale.assets.checks import (
     spread,
     thresholds_hold,
 )
-from nextscale.assets.fetch import records_asset
-from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import (
+from nextscale.assets.curate.plugin_stages import score_assets
+from nextscale.assets.curate.vlm_stages import vlm_asset_fields
+from nextscale.assets.ingest.fetch import records_asset
+from nextscale.assets.ingest.reader_corrections import (
     LIST_CORRECTION,
     PREVIEW_CORRECTION,
     add_correction,
     reader_version_fields,
 )
-from nextscale.assets.vlm_stages import vlm_asset_fields
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.manifest import read_table
+from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.manifest import read_table
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.settings import SPEED_ONLY, SourceText, VlmSettings
 from nextscale.jobs.curate.edit.changes import COLUMNS, explain_excess_change
 from nextscale.jobs.curate.edit.rules import RULES
 from nextscale.jobs.curate.edit.settings import (
@@ -52,9 +54,14 @@ from nextscale.jobs.curate.edit.settings import (
     SyntheticSettings,
 )
 from nextscale.jobs.curate.scores.settings import bounds_of
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import EditTableSource, Mix, PairsSource, Source, as_names, without_fetch
-from nextscale.jobs.vlm.settings import SPEED_ONLY, SourceText, VlmSettings
+from nextscale.jobs.ingest.sources.settings import (
+    EditTableSource,
+    Mix,
+    PairsSource,
+    Source,
+    as_names,
+    without_fetch,
+)
 
 _PAIR_CORRECTION = "several inputs of one edit are read, and so are instructions in sidecars and tables"
 _ALIGNMENT_CORRECTION = (
@@ -366,7 +373,7 @@ def _difference_problem(before: bytes, after: bytes) -> str | None:
     """
     from PIL import ImageChops
 
-    from nextscale.jobs.media.images import DecodeError, decode
+    from nextscale.jobs.common.media.images import DecodeError, decode
 
     try:
         pictures = [decode(before), decode(after)]

@@ -7,12 +7,12 @@ from typing import Any
 
 from nextscale.assets.checks import EMBEDDINGS, Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.assets.tokenizer import semantic_assets
+from nextscale.assets.tokenize.tokenizer import semantic_assets
 from nextscale.infra.job import Resources
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.pictures.settings import AUTO, Embedding, EmbedSettings
 from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN, thresholds_of, with_thresholds
-from nextscale.jobs.fingerprints.shipped_models import find_shipped
-from nextscale.jobs.recipe import Recipe
 
 _MARGIN = 0.1
 """The amount by which `min_similarity` may be below its `auto` value before a check warns.

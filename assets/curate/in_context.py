@@ -6,12 +6,12 @@ Each document shows example pairs of an edit, followed by a query image to which
 from __future__ import annotations
 
 from nextscale.assets.checks import DECODABLE, DOCUMENTS, UNIQUE_IDS, Check, Published, Verdict, no_problems
+from nextscale.assets.evaluate.metrics import _lineage
 from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.assets.metrics import _lineage
-from nextscale.assets.training import GPUS
+from nextscale.assets.train.training import GPUS
 from nextscale.infra.job import Resources
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.settings import InContextSettings
-from nextscale.jobs.recipe import Recipe
 
 _COMPOSED = "in_context/composed"
 

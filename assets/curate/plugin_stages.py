@@ -13,9 +13,9 @@ from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.checks.filter_rates import HAS_INPUT
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.job import Resources
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.curate.scores.settings import PerRecord, PerRecordSettings, Score, score_key
-from nextscale.jobs.sources.settings import Source
+from nextscale.jobs.ingest.sources.settings import Source
 
 
 def score_assets(

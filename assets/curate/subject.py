@@ -20,23 +20,23 @@ from nextscale.assets.checks import (
     no_problems,
     thresholds_hold,
 )
-from nextscale.assets.embedding_stages import StageEncoder
+from nextscale.assets.curate.embedding_stages import StageEncoder
+from nextscale.assets.curate.plugin_stages import score_assets
+from nextscale.assets.curate.vlm_stages import vlm_asset_fields
+from nextscale.assets.ingest.reader_corrections import image_version_fields
 from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import image_version_fields
-from nextscale.assets.vlm_stages import vlm_asset_fields
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.manifest import read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.manifest import read_table
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.settings import SPEED_ONLY, SourceText
 from nextscale.jobs.curate.pictures.rules import RULES as PICTURE_RULES
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, ScoreSettings
 from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN, with_thresholds
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.subject.rules import IN_LARGE_GROUP, RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings, ConfirmSettings, GroupSettings
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import Source, without_fetch
-from nextscale.jobs.vlm.settings import SPEED_ONLY, SourceText
+from nextscale.jobs.ingest.sources.settings import Source, without_fetch
 
 _NEIGHBOUR_CORRECTION = (
     "pairs are found by nearest neighbours, and less similar views of a subject are kept; for more of them, "

@@ -26,16 +26,19 @@ from nextscale.assets.checks import (
     thresholds_hold,
 )
 from nextscale.assets.checks.held_out_captions import HELD_OUT_CAPTIONS
-from nextscale.assets.embedding_stages import StageEncoder
+from nextscale.assets.curate.embedding_stages import StageEncoder
+from nextscale.assets.curate.plugin_stages import per_record_asset, score_assets
+from nextscale.assets.curate.vlm_stages import vlm_asset_fields
+from nextscale.assets.ingest.reader_corrections import add_correction, image_version_fields
 from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.assets.plugin_stages import per_record_asset, score_assets
-from nextscale.assets.reader_corrections import add_correction, image_version_fields
-from nextscale.assets.tokenizer import semantic_assets
-from nextscale.assets.vlm_stages import vlm_asset_fields
-from nextscale.infra import storage
+from nextscale.assets.tokenize.tokenizer import semantic_assets
+from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
-from nextscale.infra.manifest import read_manifest, read_table
-from nextscale.infra.splits import REASONS, TEST
+from nextscale.infra.outputs.manifest import read_manifest, read_table
+from nextscale.infra.outputs.splits import REASONS, TEST
+from nextscale.jobs.common.media.words import letters
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.settings import SPEED_ONLY, fills_captions
 from nextscale.jobs.curate.pictures.rules import RULES
 from nextscale.jobs.curate.pictures.settings import Captions, EmbedSettings, ScoreSettings
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
@@ -52,10 +55,7 @@ from nextscale.jobs.curate.t2i.settings import (
     TopicSettings,
     TypicalSettings,
 )
-from nextscale.jobs.media.words import letters
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import Drawn, FolderSource, Source, without_fetch
-from nextscale.jobs.vlm.settings import SPEED_ONLY, fills_captions
+from nextscale.jobs.ingest.sources.settings import Drawn, FolderSource, Source, without_fetch
 
 COMPARED = 128
 """The maximum number of evenly spaced images that the semantic duplicate check compares with all others."""

@@ -13,15 +13,15 @@ from nextscale.assets.checks import (
     no_problems,
     thresholds_hold,
 )
-from nextscale.assets.fetch import records_asset
+from nextscale.assets.curate.plugin_stages import score_assets
+from nextscale.assets.ingest.fetch import records_asset
+from nextscale.assets.ingest.reader_corrections import add_correction, reader_version_fields
 from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import add_correction, reader_version_fields
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.text.rules import RULES
 from nextscale.jobs.curate.text.settings import TextFilterSettings, TextMixSettings, TextScoreSettings
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import MessagesSource
+from nextscale.jobs.ingest.sources.settings import MessagesSource
 
 _CHAT_CORRECTION = "dialogues that have images, videos or sounds, or are labelled as bad, are rejected"
 

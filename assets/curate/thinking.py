@@ -17,10 +17,10 @@ from nextscale.assets.checks import (
     no_problems,
     thresholds_hold,
 )
-from nextscale.assets.fetch import records_asset
-from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import (
+from nextscale.assets.curate.plugin_stages import score_assets
+from nextscale.assets.curate.vlm_stages import vlm_asset_fields
+from nextscale.assets.ingest.fetch import records_asset
+from nextscale.assets.ingest.reader_corrections import (
     BARS_CORRECTION,
     MARK_CORRECTION,
     PADDING_CORRECTION,
@@ -29,14 +29,14 @@ from nextscale.assets.reader_corrections import (
     add_tar_correction,
     reader_version_fields,
 )
-from nextscale.assets.vlm_stages import vlm_asset_fields
+from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 from nextscale.jobs.curate.pictures.settings import Filters, ScoreSettings
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.thinking.rules import RULES, TEXT_RULES
 from nextscale.jobs.curate.thinking.settings import TripletSettings, WriteSettings
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import without_fetch
-from nextscale.jobs.vlm.settings import SPEED_ONLY
+from nextscale.jobs.ingest.sources.settings import without_fetch
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:

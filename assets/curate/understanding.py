@@ -19,11 +19,17 @@ from nextscale.assets.checks import (
     no_problems,
     thresholds_hold,
 )
-from nextscale.assets.fetch import records_asset
+from nextscale.assets.curate.plugin_stages import score_assets
+from nextscale.assets.curate.vlm_stages import vlm_asset_fields
+from nextscale.assets.ingest.fetch import records_asset
+from nextscale.assets.ingest.reader_corrections import (
+    PREVIEW_CORRECTION,
+    add_correction,
+    reader_version_fields,
+)
 from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import PREVIEW_CORRECTION, add_correction, reader_version_fields
-from nextscale.assets.vlm_stages import vlm_asset_fields
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.understanding.rules import RULES
 from nextscale.jobs.curate.understanding.settings import (
@@ -32,9 +38,7 @@ from nextscale.jobs.curate.understanding.settings import (
     ReadTextSettings,
     WriteSettings,
 )
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import LlavaOneVisionSource, TableSource, without_fetch
-from nextscale.jobs.vlm.settings import SPEED_ONLY
+from nextscale.jobs.ingest.sources.settings import LlavaOneVisionSource, TableSource, without_fetch
 
 _TABLE_CORRECTION = "dialogues with a sound or a bad answer are rejected, and parts with a `value` are read"
 _LLAVA_CORRECTION = (

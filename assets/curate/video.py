@@ -21,19 +21,21 @@ from nextscale.assets.checks import (
     no_problems,
     thresholds_hold,
 )
-from nextscale.assets.fetch import records_asset
-from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import (
+from nextscale.assets.curate.plugin_stages import score_assets
+from nextscale.assets.curate.vlm_stages import vlm_asset_fields
+from nextscale.assets.ingest.fetch import records_asset
+from nextscale.assets.ingest.reader_corrections import (
     LIST_CORRECTION,
     MARK_CORRECTION,
     add_correction,
     add_tar_correction,
     reader_version_fields,
 )
-from nextscale.assets.vlm_stages import vlm_asset_fields
-from nextscale.infra.catalogue import CATALOGUE
+from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.job import Resources
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.settings import SPEED_ONLY, Asked
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.video.rules import MOTION_RULES, RULES, SOURCE_RULES
 from nextscale.jobs.curate.video.settings import (
@@ -44,9 +46,7 @@ from nextscale.jobs.curate.video.settings import (
     VideoFilterSettings,
     VideoScoreSettings,
 )
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import VideoSource
-from nextscale.jobs.vlm.settings import SPEED_ONLY, Asked
+from nextscale.jobs.ingest.sources.settings import VideoSource
 
 MANY = 20
 """The minimum number of clips in a drop for a check to warn if all of them are rejected.

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from nextscale.infra.job import Resources
-from nextscale.jobs.vlm.settings import Asked, InClusterVllm, TransformersModel, VlmSettings
+from nextscale.jobs.common.vlm.settings import Asked, InClusterVllm, TransformersModel, VlmSettings
 
 _CORRECTED = (
     "replies that echo the prompt, contradict themselves or are cut off are rejected, plain text is "

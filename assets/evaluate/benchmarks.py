@@ -8,11 +8,11 @@ from typing import Any, TypeVar
 from pydantic import BaseModel
 
 from nextscale.assets.checks import ANSWERED, CONSERVATION, Check, Published, Verdict, no_problems
+from nextscale.assets.curate.vlm_stages import _resources
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.training import GPUS
-from nextscale.assets.vlm_stages import _resources
+from nextscale.assets.train.training import GPUS
 from nextscale.infra.job import Resources
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.jobs.benchmarks.settings import (
     Benchmark,
@@ -27,8 +27,8 @@ from nextscale.jobs.benchmarks.settings import (
     PromptSettings,
     ScoreSettings,
 )
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.vlm.settings import SPEED_ONLY
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 
 GROUP = "benchmarks"
 

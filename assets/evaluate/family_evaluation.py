@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
+from nextscale.assets.evaluate.metrics import _lineage
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.metrics import _lineage
-from nextscale.assets.tokens import TOKENIZER, tokens_read
-from nextscale.assets.training import GPUS
+from nextscale.assets.tokenize.tokens import TOKENIZER, tokens_read
+from nextscale.assets.train.training import GPUS
 from nextscale.infra.job import Resources
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluationSettings
-from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.settings import HOW_IT_RUNS, TrainSettings
 
 

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.tokens import _family, tokens_read
-from nextscale.assets.training import GPUS
+from nextscale.assets.tokenize.tokens import _family, tokens_read
+from nextscale.assets.train.training import GPUS
 from nextscale.infra.families import FAMILIES
 from nextscale.infra.job import Resources
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.overview.settings import OVERVIEW, OverviewSettings
-from nextscale.jobs.recipe import Recipe
 
 
 def assets(recipe: Recipe, tokens: Sequence[JobAsset]) -> list[JobAsset]:

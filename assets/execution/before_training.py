@@ -11,14 +11,14 @@ import pyarrow.compute as pc
 
 from nextscale.assets.home.locate import Locator, Place
 from nextscale.assets.partitions import Drops
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Output, read_table
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.manifest import Output, read_table
+from nextscale.jobs.common.fingerprints.pins import apply_pins
 from nextscale.jobs.curate.corrections.settings import CORRECTED_IMAGES
 from nextscale.jobs.evaluate.settings import CAPTIONS
-from nextscale.jobs.fingerprints.pins import apply_pins
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.jobs.train.settings import Previews
 
 PREVIEW_JOB = "nextscale.jobs.evaluate.watched:run"

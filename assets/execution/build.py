@@ -60,18 +60,18 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED
 from nextscale.assets.partitions import Drops, dagster_mapping, partitions_of
 from nextscale.assets.stage_result import StageResult
-from nextscale.infra import storage
-from nextscale.infra.alive import in_turn
+from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import StoppedError, UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.launch import submission_id
-from nextscale.infra.manifest import Manifest, find_manifest
+from nextscale.infra.launching.launch import submission_id
+from nextscale.infra.outputs.manifest import Manifest, find_manifest
 from nextscale.infra.plugins.archive import archive_plugins
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.reporter import Reporter, SilentReporter
-from nextscale.infra.settings import dagster_home
+from nextscale.infra.system.alive import in_turn
+from nextscale.jobs.common.fingerprints.pins import apply_pins, pin, revisions
 from nextscale.jobs.curate.corrections.log import FILE as CORRECTIONS_FILE
-from nextscale.jobs.fingerprints.pins import apply_pins, pin, revisions
 from nextscale.jobs.train.settings import TrainSettings
 
 REUSED = "reused"

@@ -10,11 +10,11 @@ from nextscale.assets.execution.memory_check import machines_of
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
-from nextscale.infra.gpu_setup import SetupProblem
-from nextscale.infra.machines import old_gpu_problem
-from nextscale.infra.out_of_memory import raise_unless_check_is_off
-from nextscale.jobs.preflight.gpu_use import describe_gpu_use
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.hardware.gpu_setup import SetupProblem
+from nextscale.infra.hardware.machines import old_gpu_problem
+from nextscale.infra.hardware.out_of_memory import raise_unless_check_is_off
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.plan.preflight.gpu_use import describe_gpu_use
 
 
 def check_gpu_use_of(project: Project, assets: Sequence[JobAsset]) -> list[str]:

@@ -13,8 +13,8 @@ import dagster as dg
 import sqlalchemy as sql
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.permissions import explain_unwritable
-from nextscale.infra.sqlite_reading import SIDE_FILES, connect_for_reading
+from nextscale.infra.files.permissions import explain_unwritable
+from nextscale.infra.files.sqlite_reading import SIDE_FILES, connect_for_reading
 
 
 @cache

@@ -14,7 +14,7 @@ from typing import Any
 
 import dagster as dg
 
-from nextscale.infra.alive import find_dead, show_life
+from nextscale.infra.system.alive import find_dead, show_life
 
 _UNFINISHED = [
     dg.DagsterRunStatus.NOT_STARTED,

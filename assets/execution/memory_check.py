@@ -9,13 +9,13 @@ from typing import Any
 from nextscale.assets.execution.model_check import settings_of
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
-from nextscale.infra.gpu_checks import describe_missing_bf16, describe_mixed_gpus, transport_report
-from nextscale.infra.gpu_presence import may_have_gpu
+from nextscale.infra.hardware.gpu_checks import describe_missing_bf16, describe_mixed_gpus, transport_report
+from nextscale.infra.hardware.gpu_presence import may_have_gpu
+from nextscale.infra.hardware.machines import Machine
 from nextscale.infra.job import JobSpec
-from nextscale.infra.machines import Machine
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.fingerprints.pins import apply_pins
-from nextscale.jobs.preflight.memory import check_memory, fit_job, hardware_of
+from nextscale.jobs.common.fingerprints.pins import apply_pins
+from nextscale.jobs.plan.preflight.memory import check_memory, fit_job, hardware_of
 
 
 def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | None = None) -> list[str]:

@@ -10,10 +10,10 @@ import dagster as dg
 import pyarrow.parquet as pq
 
 from nextscale.assets.columns import describe_column
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest, Output
-from nextscale.jobs.data_cards.settings import MARKDOWN
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.jobs.pack.data_cards.settings import MARKDOWN
 
 INLINE_CHARACTERS = 1000
 """The length in characters from which Dagster hides Markdown metadata behind a link."""

@@ -9,7 +9,7 @@ from nextscale.assets.compat.text_tokenizers import was_trained
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import SEPARATOR
-from nextscale.jobs.preflight.model_checks import check_models
+from nextscale.jobs.plan.preflight.model_checks import check_models
 
 
 def check_models_of(project: Project, assets: Sequence[JobAsset], runs: bool) -> list[str]:

@@ -11,7 +11,7 @@ from nextscale.assets.execution.model_check import settings_of
 from nextscale.assets.home.history.recipes import CURRENT
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.infra.plugins.host import Host
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.plugins.trust import require_trusted

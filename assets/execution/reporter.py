@@ -9,7 +9,7 @@ from typing import Any
 import dagster as dg
 
 from nextscale.assets.execution.metadata import picture_markdown
-from nextscale.infra.job_progress import JobProgress
+from nextscale.infra.launching.job_progress import JobProgress
 from nextscale.infra.reporter import Reporter
 
 SECONDS = 2.0

@@ -20,12 +20,12 @@ from nextscale.assets.home.pinned_listings import pin_listings_once
 from nextscale.assets.home.project import Project
 from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.assets.partitions import FAMILIES, SEPARATOR, Drops, partitions_of
-from nextscale.infra.alive import in_turn
-from nextscale.infra.document import Family
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.discover import discover, inventory_of, raw_asset, raw_outputs
+from nextscale.infra.outputs.document import Family
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.infra.system.alive import in_turn
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.ingest.sources.discover import discover, inventory_of, raw_asset, raw_outputs
 
 _PARTITIONS_PER_CALL = 10_000
 """The maximum number of partitions that are added to Dagster in one call.

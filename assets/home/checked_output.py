@@ -9,7 +9,7 @@ from nextscale.assets.checks import Context, Published
 from nextscale.assets.home.locate import Locator, Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import FAMILIES, level_of, partition_keys
-from nextscale.infra.manifest import Manifest
+from nextscale.infra.outputs.manifest import Manifest
 
 
 def build_checked_output(place: Place, manifest: Manifest, project: Project) -> Published:

@@ -20,8 +20,8 @@ from nextscale.assets.compat.legacy_home import list_legacy_drops
 from nextscale.assets.home.locate import _sort_drops, find_drops, latest, latest_by_partition
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import FAMILIES, Drops
-from nextscale.infra.settings import default_history
-from nextscale.infra.sqlite_reading import connect_for_reading
+from nextscale.infra.config.settings import default_history
+from nextscale.infra.files.sqlite_reading import connect_for_reading
 
 if TYPE_CHECKING:
     import dagster as dg

@@ -12,7 +12,7 @@ import json
 from contextlib import suppress
 from typing import NamedTuple
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 
 
 class ChainLink(NamedTuple):

@@ -10,8 +10,8 @@ from nextscale.assets.home.history.removed_packs import locate_remains
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import SEPARATOR
-from nextscale.infra import storage
-from nextscale.infra.manifest import MANIFEST
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import MANIFEST
 
 _MAX_DROP_DISTANCE = 8
 """The number of drops on either side of a drop that are searched for records that have moved."""

@@ -15,10 +15,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.assets.home.forgotten import read_forgotten
-from nextscale.infra import storage
-from nextscale.infra.document import parse_id
 from nextscale.infra.families import SOURCE_SPECS, families_with_records
-from nextscale.infra.manifest import read_table, table_bytes
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import parse_id
+from nextscale.infra.outputs.manifest import read_table, table_bytes
 from nextscale.jobs.curate.content_keys import is_among, list_stored_outputs, read_keys, read_probes
 from nextscale.jobs.curate.forgotten import SCHEMA, read_signatures
 

@@ -14,11 +14,11 @@ from pydantic import BaseModel, Field, ValidationError
 
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.selection import select
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_json_format
-from nextscale.infra.manifest import digest
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.common.recipe import Recipe
 
 FOLDER = "recipes/frozen"
 FORMAT = 1

@@ -9,9 +9,9 @@ from dataclasses import replace
 
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
-from nextscale.infra import storage
-from nextscale.infra.catalogue import SOURCE_CHANGED
-from nextscale.infra.manifest import UNAVAILABLE, Manifest
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
+from nextscale.infra.outputs.manifest import UNAVAILABLE, Manifest
 
 
 def is_incomplete(manifest: Manifest | None) -> bool:

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import FAMILIES, Drops, Partitioning, upstream_partitions
-from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources.discover import raw_asset
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.ingest.sources.discover import raw_asset
 
 
 class NotReadyError(UserError):

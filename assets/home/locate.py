@@ -28,11 +28,11 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.assets.partitions import FAMILIES, Drops, partition_keys
 from nextscale.assets.selection import select
-from nextscale.infra import storage
-from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Manifest, digest, find_manifest, fingerprint
-from nextscale.jobs.sources.discover import is_left_out, raw_asset
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import Family
+from nextscale.infra.outputs.manifest import Manifest, digest, find_manifest, fingerprint
+from nextscale.jobs.ingest.sources.discover import is_left_out, raw_asset
 
 if TYPE_CHECKING:
     import dagster as dg

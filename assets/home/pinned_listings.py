@@ -11,9 +11,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 from nextscale.assets.home.project import Project
-from nextscale.infra import storage
-from nextscale.infra.document import Family
-from nextscale.jobs.sources.discover import identify_listing, raw_asset
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.ingest.sources.discover import identify_listing, raw_asset
 
 
 def pin_listings(project: Project) -> Project:

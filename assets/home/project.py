@@ -14,13 +14,13 @@ from nextscale.assets.home.forgotten import merge_forgotten
 from nextscale.assets.home.reviews import merge_reviews
 from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.assets.stage_result import StageResult
-from nextscale.infra import storage
-from nextscale.infra.document import Family
-from nextscale.infra.launch import InProcessLauncher, Launcher, RayJobsLauncher
-from nextscale.infra.manifest import MANIFEST, Manifest, find_manifest
+from nextscale.infra.files import storage
+from nextscale.infra.launching.launch import InProcessLauncher, Launcher, RayJobsLauncher
+from nextscale.infra.outputs.document import Family
+from nextscale.infra.outputs.manifest import MANIFEST, Manifest, find_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.discover import raw_outputs
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.ingest.sources.discover import raw_outputs
 
 Watch = Callable[[str, str | None], Reporter]
 """A function that returns an additional progress reporter, such as a terminal, for an asset and partition."""

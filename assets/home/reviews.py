@@ -11,11 +11,11 @@ from collections.abc import Iterable
 
 from pydantic import BaseModel, ValidationError
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_json_format
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_json_format
 from nextscale.jobs.benchmarks.settings import Decision, EditCanvas
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.common.recipe import Recipe
 
 REVIEWS = "recipes/reviews.json"
 

@@ -1,8 +1,8 @@
 """This module shares the progress of a home's running jobs with `nextscale status` in another process.
 
-The process that runs a job holds a liveness file (`infra/alive.py`) for its output, and writes the job's
-progress into that file's note. A killed job therefore stops being shown at once. Importing this module does
-not import Dagster.
+The process that runs a job holds a liveness file (`infra/system/alive.py`) for its output, and writes the
+job's progress into that file's note. A killed job therefore stops being shown at once. Importing this module
+does not import Dagster.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
-from nextscale.infra.alive import read_live_notes, replace_note
+from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.job import JobSpec
-from nextscale.infra.job_progress import JobProgress, ProgressSnapshot
-from nextscale.infra.settings import dagster_home
+from nextscale.infra.launching.job_progress import JobProgress, ProgressSnapshot
+from nextscale.infra.system.alive import read_live_notes, replace_note
 
 FOLDER = "at_work"
 """The name of the folder for the liveness files of running jobs, next to Dagster's history."""

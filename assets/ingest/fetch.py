@@ -6,14 +6,20 @@ import hashlib
 import re
 
 from nextscale.assets.checks import Check, Published, Row, Verdict, no_problems, read_member
+from nextscale.assets.ingest.reader_corrections import reader_version_fields
 from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.assets.reader_corrections import reader_version_fields
-from nextscale.infra.document import Family
 from nextscale.infra.job import Resources
-from nextscale.infra.terminal_text import printable
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.discover import raw_asset
-from nextscale.jobs.sources.settings import FetchSettings, Source, _plugins_of, fetch_limits, is_fetched
+from nextscale.infra.outputs.document import Family
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.ingest.sources.discover import raw_asset
+from nextscale.jobs.ingest.sources.settings import (
+    FetchSettings,
+    Source,
+    _plugins_of,
+    fetch_limits,
+    is_fetched,
+)
 
 HASHED = 64
 """The approximate number of downloaded images per tar whose checksum is verified. They are evenly spaced."""
@@ -27,7 +33,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     imported = [
         stage(
             f"{family}/imported",
-            "fetch.import_plugin",
+            "ingest.fetch.import_plugin",
             (raw_asset(family),),
             FetchSettings(source=source),
             "The records that the source's plug-in yields, stored so that it is called only once.",
@@ -40,7 +46,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     return imported + [
         stage(
             f"{family}/fetched",
-            "fetch.run",
+            "ingest.fetch.run",
             (_listing(family, source),),
             FetchSettings(source=source),
             "The images downloaded from the source's URLs, and a log of the server responses.",

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from nextscale.jobs.sources.places import roots
-from nextscale.jobs.sources.settings import Drawn, Listed, Mix, Source, WebDatasetSource
+from nextscale.jobs.ingest.sources.places import roots
+from nextscale.jobs.ingest.sources.settings import Drawn, Listed, Mix, Source, WebDatasetSource
 
 _CORRECTED = (
     "storage errors are not mistaken for corrupt data, and more file, table and caption formats are read "

@@ -16,7 +16,7 @@ from functools import cache
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import Home, catalogue_rows, input_folders, is_first
 from nextscale.assets.lineage.match import Among, Condition, Row
-from nextscale.infra.document import format_id, parse_id
+from nextscale.infra.outputs.document import format_id, parse_id
 
 PAIR = ("reference", "target")
 PARENTS = "parents"

@@ -11,8 +11,8 @@ from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import Home, input_folders
 from nextscale.assets.lineage.match import Among, matching
 from nextscale.assets.lineage.reads import find_reading, list_saved_steps
-from nextscale.infra import storage
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.files import storage
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.reinforce.settings import CAPTIONED, USED_IMAGES
 from nextscale.jobs.train.checkpoint_files import files_by_step
 from nextscale.jobs.train.settings import BEST, steps_in

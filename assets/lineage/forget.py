@@ -25,11 +25,11 @@ from nextscale.assets.lineage.home import CATALOGUE, Home, catalogue_rows, files
 from nextscale.assets.lineage.identify import FORMS, ID, as_pack, find_samples, require_found, video_names
 from nextscale.assets.lineage.match import Among, Condition, Row, matching
 from nextscale.assets.lineage.trace import RecordTrace, trace_records
-from nextscale.assets.packing import HELD_OUT, PACKS
-from nextscale.infra import storage
-from nextscale.infra.document import format_id, parse_id
+from nextscale.assets.pack.packing import HELD_OUT, PACKS
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import INPUTS, MANIFEST, Manifest, read_manifest
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import format_id, parse_id
+from nextscale.infra.outputs.manifest import INPUTS, MANIFEST, Manifest, read_manifest
 from nextscale.jobs.curate.forgotten import ForgottenImages
 
 _RELATED = ("sample_id", "duplicate_of")

@@ -9,11 +9,11 @@ from nextscale.assets.compat.legacy_outputs import is_stand_in
 from nextscale.assets.compat.record_names import list_legacy_names, upgrade_record_name
 from nextscale.assets.home.locate import Place, raw_family
 from nextscale.assets.lineage.match import Condition, Row, matching
-from nextscale.infra import storage
-from nextscale.infra.document import Family
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.places import names_of, place_of
-from nextscale.jobs.sources.settings import Source
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.ingest.sources.places import names_of, place_of
+from nextscale.jobs.ingest.sources.settings import Source
 
 CATALOGUE = "data/catalogue"
 """The path prefix of the catalogue files in an output. A packing output has several such files."""

@@ -10,10 +10,10 @@ from unicodedata import is_normalized, normalize
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import Home, catalogue_rows, is_first
 from nextscale.assets.lineage.match import Called, Condition, Ending, Row, Within
-from nextscale.infra import storage
-from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources.places import video_of
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import format_id
+from nextscale.jobs.ingest.sources.places import video_of
 
 DIGITS = 16
 LEAST_DIGITS = 6

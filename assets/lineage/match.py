@@ -18,8 +18,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
-from nextscale.jobs.sources.places import CLIP_TIMES
+from nextscale.infra.files import storage
+from nextscale.jobs.ingest.sources.places import CLIP_TIMES
 
 Row = dict[str, Any]
 

@@ -20,15 +20,15 @@ import pyarrow.compute as pc
 
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import input_folders
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE, count_rows
-from nextscale.infra.checked_tars import open_checked_tar
-from nextscale.infra.document import format_id
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.infra.manifest import MANIFEST, FileEntry, Output, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.files.checked_tars import open_checked_tar
+from nextscale.infra.outputs.catalogue import CATALOGUE, count_rows
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import MANIFEST, FileEntry, Output, read_table
 from nextscale.jobs.curate.forgotten import REASON
-from nextscale.jobs.sources.fetched import pictures_tar
-from nextscale.jobs.sources.shards import publish_shards, read_shards
+from nextscale.jobs.ingest.sources.fetched import pictures_tar
+from nextscale.jobs.ingest.sources.shards import publish_shards, read_shards
 
 _READS_SOURCE = ("/imported", "/fetched", *(source.measuring_stage for source in SOURCE_SPECS.values()))
 _KEPT_COLUMNS = ("sample_id", "source", "shard", "part", "subset", "attempts", "tar", "member")

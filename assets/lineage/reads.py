@@ -18,10 +18,10 @@ import numpy.typing as npt
 from nextscale.assets.compat.legacy_outputs import is_legacy_version
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import files
-from nextscale.assets.packing import PACKS
-from nextscale.infra import storage
-from nextscale.infra.manifest import read_table
-from nextscale.jobs.recipe import Recipe
+from nextscale.assets.pack.packing import PACKS
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import read_table
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.train.checkpoint_files import files_by_step, is_finished
 from nextscale.jobs.train.pack_shuffle import count_begun_epochs, shuffle_packs
 

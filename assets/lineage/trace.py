@@ -15,13 +15,13 @@ from nextscale.assets.lineage.checkpoints import TRAINING, Checkpoint, checkpoin
 from nextscale.assets.lineage.home import Home, catalogue_rows, files, input_folders
 from nextscale.assets.lineage.identify import as_pack, find_samples, require_found
 from nextscale.assets.lineage.match import Among, Row, matching
-from nextscale.assets.packing import HELD_OUT, PACKS
+from nextscale.assets.pack.packing import HELD_OUT, PACKS
 from nextscale.assets.partitions import level_of
-from nextscale.infra import storage
-from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_table
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import format_id, parse_id
+from nextscale.infra.outputs.manifest import read_table
+from nextscale.jobs.common.recipe import Recipe
 
 
 @dataclass(frozen=True)

@@ -18,12 +18,12 @@ import pyarrow.parquet as pq
 
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.tokens import TOKENIZER, tokens_read
-from nextscale.infra import storage
-from nextscale.infra.document import parse_id
+from nextscale.assets.tokenize.tokens import TOKENIZER, tokens_read
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import parse_id
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.scores.settings import score_key
 from nextscale.jobs.pack.settings import _COMPOSED, LEFT_OUT, PackSettings
-from nextscale.jobs.recipe import Recipe
 
 PACKS, HELD_OUT = "data/packs-", "data/held-out-"
 """The path prefixes of the files with training packs, and of the files with held-out (validation) packs."""

@@ -20,17 +20,17 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.plan import StageStatus, statuses
 from nextscale.assets.planner.status import FILES_CHANGED
 from nextscale.assets.selection import select
-from nextscale.infra.manifest import digest
-from nextscale.jobs.sources.discover import raw_asset
+from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.ingest.sources.discover import raw_asset
 
 PACKS = "+packs/*"
 """The asset selection for the packs of every stage and all their upstream assets."""
 
 TRAININGS = frozenset(
     {
-        "nextscale.jobs.semantic.train:run",
-        "nextscale.jobs.tokenizer.fit:run",
-        "nextscale.jobs.tokenizer.train:run",
+        "nextscale.jobs.tokenize.semantic.train:run",
+        "nextscale.jobs.tokenize.tokenizer.fit:run",
+        "nextscale.jobs.tokenize.tokenizer.train:run",
         "nextscale.jobs.train.run:run",
     }
 )

@@ -78,7 +78,7 @@ def _kind(asset: JobAsset) -> str:
         return "generate_replay"
     if asset.group == "diffusion":
         return "train_diffusion_decoder"
-    if asset.job == "nextscale.jobs.tokenizer.pretrained:run":
+    if asset.job == "nextscale.jobs.tokenize.tokenizer.pretrained:run":
         return "import_tokenizer"
     if asset.key == "evaluation/tokenizer" and "tokenizer/pixel" not in asset.inputs:
         return "evaluate_tokenizer"

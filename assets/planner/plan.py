@@ -42,8 +42,8 @@ from nextscale.assets.planner.status import State as State
 from nextscale.assets.planner.status import all_statuses, status_of
 from nextscale.assets.selection import select
 from nextscale.assets.stage_result import StageResult as StageResult
-from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
+from nextscale.infra.outputs.document import Family
 
 
 def materialize_stale(

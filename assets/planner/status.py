@@ -18,7 +18,7 @@ from nextscale.assets.home.locate import Locator
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops, partition_keys
-from nextscale.infra.catalogue import SOURCE_CHANGED, Counts
+from nextscale.infra.outputs.catalogue import SOURCE_CHANGED, Counts
 
 State = Literal["fresh", "outdated", "stale", "missing", "failed", "running"]
 

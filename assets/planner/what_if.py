@@ -9,13 +9,13 @@ import dagster as dg
 from nextscale.assets.home.locate import find_drops, locate
 from nextscale.assets.home.pinned_listings import pin_listings
 from nextscale.assets.home.project import Project
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, find_manifest, fingerprint, input_hashes
+from nextscale.infra.outputs.manifest import Manifest, find_manifest, fingerprint, input_hashes
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.pack.settings import Packing, PackSettings
-from nextscale.jobs.what_if.settings import ComparePackersSettings
+from nextscale.jobs.plan.what_if.settings import ComparePackersSettings
 
 PACKERS = "what_if/packers"
 
@@ -63,4 +63,4 @@ def compare_packers(
         settings=settings,
     )
     done = find_manifest(spec.output)
-    return spec.output, done or project.launcher.run("nextscale.jobs.what_if.packers:run", spec, report)
+    return spec.output, done or project.launcher.run("nextscale.jobs.plan.what_if.packers:run", spec, report)

@@ -5,15 +5,15 @@ from __future__ import annotations
 from functools import partial
 
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.training import FINITE, GPUS, RESUMABLE
+from nextscale.assets.train.training import FINITE, GPUS, RESUMABLE
 from nextscale.infra.job import Resources
-from nextscale.jobs.diffusion.settings import (
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.tokenize.diffusion.settings import (
     Diffusion,
     DiffusionEvaluationSettings,
     DiffusionSettings,
     StageName,
 )
-from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.settings import HOW_IT_RUNS
 
 _DESCRIPTIONS: dict[StageName, str] = {
@@ -34,7 +34,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         training = JobAsset(
             key=f"diffusion/{stage}",
             group="diffusion",
-            job="nextscale.jobs.diffusion.train:run",
+            job="nextscale.jobs.tokenize.diffusion.train:run",
             area=f"checkpoints/diffusion/{stage}",
             inputs=("t2i/captioned", "tokenizer/joint", *(before.key for before in trainings)),
             drops=recipe.tokenizer.drops,
@@ -49,7 +49,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     evaluation = JobAsset(
         key="evaluation/diffusion",
         group="diffusion",
-        job="nextscale.jobs.diffusion.assess:run",
+        job="nextscale.jobs.tokenize.diffusion.assess:run",
         area="evals/diffusion",
         inputs=("t2i/captioned", "tokenizer/decoder", *(asset.key for asset in trainings)),
         drops=recipe.tokenizer.drops,

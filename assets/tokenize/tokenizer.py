@@ -13,14 +13,15 @@ from typing import Literal
 
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.tokenizer_imports import copy_asset, import_asset
-from nextscale.assets.training import GPUS, RESUMABLE
+from nextscale.assets.tokenize.tokenizer_imports import copy_asset, import_asset
+from nextscale.assets.train.training import GPUS, RESUMABLE
 from nextscale.infra.job import Resources
-from nextscale.infra.manifest import Output, read_manifest
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.semantic.settings import SemanticSettings
-from nextscale.jobs.tokenizer.pretrained_names import brings_semantic_encoder
-from nextscale.jobs.tokenizer.settings import (
+from nextscale.infra.outputs.manifest import Output, read_manifest
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.settings import fills_captions
+from nextscale.jobs.tokenize.semantic.settings import SemanticSettings
+from nextscale.jobs.tokenize.tokenizer.pretrained_names import brings_semantic_encoder
+from nextscale.jobs.tokenize.tokenizer.settings import (
     CodebookSettings,
     FaceSettings,
     Level,
@@ -29,7 +30,6 @@ from nextscale.jobs.tokenizer.settings import (
     TokenizerShared,
 )
 from nextscale.jobs.train.settings import HOW_IT_RUNS
-from nextscale.jobs.vlm.settings import fills_captions
 
 Stage = Literal["pixel", "joint", "decoder"]
 
@@ -71,7 +71,7 @@ def semantic_assets(recipe: Recipe) -> list[JobAsset]:
         JobAsset(
             key="tokenizer/semantic",
             group="tokenizer",
-            job="nextscale.jobs.semantic.train:run",
+            job="nextscale.jobs.tokenize.semantic.train:run",
             area="checkpoints/tokenizer/semantic",
             inputs=("t2i/captioned" if waits else "t2i/filtered", "t2i/scored"),
             drops=recipe.tokenizer.drops,
@@ -109,7 +109,7 @@ def assets(recipe: Recipe, curated: Sequence[JobAsset] = ()) -> list[JobAsset]:
             JobAsset(
                 key="tokenizer/faces",
                 group="tokenizer",
-                job="nextscale.jobs.tokenizer.faces:run",
+                job="nextscale.jobs.tokenize.tokenizer.faces:run",
                 area="curated/faces",
                 inputs=("t2i/captioned",),
                 settings=lambda _, __: FaceSettings(),
@@ -128,7 +128,7 @@ def assets(recipe: Recipe, curated: Sequence[JobAsset] = ()) -> list[JobAsset]:
         JobAsset(
             key=f"tokenizer/{stage}",
             group="tokenizer",
-            job="nextscale.jobs.tokenizer.train:run",
+            job="nextscale.jobs.tokenize.tokenizer.train:run",
             area=f"checkpoints/tokenizer/{stage}",
             inputs=("t2i/captioned", *(asset.key for asset in faces), *before[stage]),
             drops=recipe.tokenizer.drops,
@@ -163,7 +163,7 @@ def _codebook(recipe: Recipe, images: tuple[str, ...]) -> JobAsset:
     return JobAsset(
         key="tokenizer/joint",
         group="tokenizer",
-        job="nextscale.jobs.tokenizer.fit:run",
+        job="nextscale.jobs.tokenize.tokenizer.fit:run",
         area="checkpoints/tokenizer/joint",
         inputs=images,
         drops=recipe.tokenizer.drops,
@@ -185,7 +185,7 @@ def _evaluation(recipe: Recipe, measured: list[JobAsset], images: tuple[str, ...
     return JobAsset(
         key="evaluation/tokenizer",
         group="evaluation",
-        job="nextscale.jobs.tokenizer.assess:run",
+        job="nextscale.jobs.tokenize.tokenizer.assess:run",
         area="evals/tokenizer",
         inputs=(*images, *(asset.key for asset in measured)),
         drops=recipe.tokenizer.drops,

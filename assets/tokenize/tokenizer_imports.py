@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nextscale.assets.job_asset import JobAsset
-from nextscale.jobs.tokenizer.pretrained_names import CopySettings, ImportSettings, Part, part_name
+from nextscale.jobs.tokenize.tokenizer.pretrained_names import CopySettings, ImportSettings, Part, part_name
 
 _DESCRIPTIONS: dict[Part, str] = {
     "semantic": "The semantic encoder that comes with the pretrained tokenizer, unchanged.",
@@ -21,7 +21,7 @@ def import_asset(name: str, part: Part) -> JobAsset:
     return JobAsset(
         key=f"tokenizer/{part}",
         group="tokenizer",
-        job="nextscale.jobs.tokenizer.pretrained:run",
+        job="nextscale.jobs.tokenize.tokenizer.pretrained:run",
         area=f"checkpoints/tokenizer/{part}",
         inputs=("tokenizer/joint",) if part == "decoder" else (),
         settings=lambda _recipe, _partition: settings,
@@ -35,7 +35,7 @@ def copy_asset(stage: str, before: str) -> JobAsset:
     return JobAsset(
         key=f"tokenizer/{stage}",
         group="tokenizer",
-        job="nextscale.jobs.tokenizer.copy_stage:run",
+        job="nextscale.jobs.tokenize.tokenizer.copy_stage:run",
         area=f"checkpoints/tokenizer/{stage}",
         inputs=(before,),
         settings=lambda _recipe, _partition: CopySettings(),

@@ -20,14 +20,14 @@ from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.checks.kept_records import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import level_of
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
-from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.extract.settings import StageUse, TokensSettings, UsedSettings
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import Family
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.tokenize.extract.settings import StageUse, TokensSettings, UsedSettings
 
 SCHEDULES = b"nextscale.schedules"
 """The key in a token file's schema metadata that maps each scale schedule's name to {"cell", "grids"}."""
@@ -63,7 +63,7 @@ def used_assets(recipe: Recipe, curated: Sequence[JobAsset]) -> list[JobAsset]:
         JobAsset(
             key=f"used/{family}",
             group="used",
-            job="nextscale.jobs.extract.find_used:run",
+            job="nextscale.jobs.tokenize.extract.find_used:run",
             area=f"tokens/used-{family}",
             inputs=tuple(documents.key for documents in datasets),
             settings=partial(_used_settings, family),
@@ -115,7 +115,7 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
     common: dict[str, Any] = {
         "key": f"tokens/{documents.tokens}",
         "group": "tokens",
-        "job": "nextscale.jobs.extract.run:run",
+        "job": "nextscale.jobs.tokenize.extract.run:run",
         "area": f"tokens/{documents.tokens}",
         "records_from": (documents.key,),
         "settings": _settings,

@@ -6,16 +6,18 @@ from typing import Any
 
 import numpy as np
 
-from nextscale.assets import benchmarks, evaluation, in_context, metrics
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
-from nextscale.assets.embedding_stages import StageEncoder
+from nextscale.assets.curate import in_context
+from nextscale.assets.curate.embedding_stages import StageEncoder
+from nextscale.assets.evaluate import benchmarks, evaluation, metrics
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.reward_changes import read_changes
-from nextscale.assets.training import GPUS, METRICS, RESUMABLE, STANDARD_ERRORS
+from nextscale.assets.train.reward_changes import read_changes
+from nextscale.assets.train.training import GPUS, METRICS, RESUMABLE, STANDARD_ERRORS
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 from nextscale.jobs.curate.pictures.settings import Embedding
-from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.judge_identity import identity
 from nextscale.jobs.reinforce.settings import (
     AT_LAUNCH,
@@ -32,7 +34,6 @@ from nextscale.jobs.reinforce.settings import (
     ReinforceSettings,
     VlmReward,
 )
-from nextscale.jobs.vlm.settings import SPEED_ONLY
 
 MIN_STEPS = 5
 """The minimum number of steps per quarter of an RL training at which falling rewards are checked.

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from nextscale.assets.checks import CONSERVATION, UNIQUE_IDS
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.training import GPUS
+from nextscale.assets.train.training import GPUS
 from nextscale.infra.job import Resources
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.replay.settings import ReplaySettings
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.generate.replay.settings import ReplaySettings
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
@@ -23,7 +23,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         JobAsset(
             key="t2i/replay",
             group="replay",
-            job="nextscale.jobs.replay.run:run",
+            job="nextscale.jobs.generate.replay.run:run",
             area="curated/t2i/replay",
             inputs=(),
             settings=lambda _recipe, _partition: settings,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from nextscale.infra.manifest import Manifest
+from nextscale.infra.outputs.manifest import Manifest
 
 
 @dataclass(frozen=True)

@@ -15,9 +15,9 @@ import pyarrow as pa
 
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
-from nextscale.jobs.recipe import Device, Recipe
+from nextscale.jobs.common.recipe import Device, Recipe
 from nextscale.jobs.train.settings import BEST, HOW_IT_RUNS, IN_PACKS, TrainSettings
 
 METRICS = "data/metrics.parquet"

@@ -25,17 +25,17 @@ from torch import Tensor
 from torch.nn.functional import max_pool2d
 
 from bench.harness import write_result
-from nextscale.jobs.generation.generator import Ask, Generator
-from nextscale.jobs.generation.output_files import images
-from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.jobs.models.exported import read_exported
-from nextscale.jobs.models.load import load_text, load_tokenizer
-from nextscale.jobs.models.resolve import find_exported
-from nextscale.jobs.scenes.editing.edit import SceneEdit
-from nextscale.jobs.scenes.edits import sample_edit
-from nextscale.jobs.scenes.truth import truth_of
-from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.common.media.tensors import to_images, to_tensor
+from nextscale.jobs.common.models.exported import read_exported
+from nextscale.jobs.common.models.load import load_text, load_tokenizer
+from nextscale.jobs.common.models.resolve import find_exported
+from nextscale.jobs.generate.generator import Ask, Generator
+from nextscale.jobs.generate.output_files import images
+from nextscale.jobs.ingest.sources.settings import EditTask
+from nextscale.jobs.sample_data.scenes.editing.edit import SceneEdit
+from nextscale.jobs.sample_data.scenes.edits import sample_edit
+from nextscale.jobs.sample_data.scenes.truth import truth_of
+from nextscale.jobs.sample_data.scenes.verify import verify
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.config import ContextMode, ExtraInput, TransformerConfig

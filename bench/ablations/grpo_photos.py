@@ -37,11 +37,11 @@ from torch import Tensor
 import nextscale
 from bench.data.flowers_data import COLOURS, SIGLIP, read_rows, write_caption
 from bench.harness import RESULTS, describe_run, kept, write_result
-from nextscale.infra.inference import Inference
-from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
-from nextscale.jobs.generation.generator import Generator, sample_seeds
-from nextscale.jobs.models.load import model_hash
+from nextscale.infra.config.inference import Inference
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
+from nextscale.jobs.common.models.load import model_hash
+from nextscale.jobs.generate.generator import Generator, sample_seeds
 from nextscale.jobs.reinforce.compare import measure_change
 from nextscale.jobs.reinforce.settings import TRAINING
 from nextscale.pipelines.workspace.drafting import SHIPPED

@@ -26,22 +26,22 @@ import torch
 from PIL import Image
 
 from bench.harness import write_result
-from nextscale.infra.manifest import Output, digest, read_table
-from nextscale.infra.storage import publish_bytes
-from nextscale.jobs.charts.bars import loss_curves
+from nextscale.infra.files.storage import publish_bytes
+from nextscale.infra.outputs.manifest import Output, digest, read_table
+from nextscale.jobs.common.charts.bars import loss_curves
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.media.tensors import to_images
+from nextscale.jobs.common.models.exported import read_exported
+from nextscale.jobs.common.models.resolve import find_exported
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.generation.generator import Ask, Generator, of_images
-from nextscale.jobs.generation.output_files import images
-from nextscale.jobs.media.tensors import to_images
-from nextscale.jobs.models.exported import read_exported
-from nextscale.jobs.models.resolve import find_exported
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.generate.generator import Ask, Generator, of_images
+from nextscale.jobs.generate.output_files import images
 from nextscale.jobs.reinforce.flow_grpo_server import make_server
 from nextscale.jobs.reinforce.run import reinforce
 from nextscale.jobs.reinforce.settings import HOW_IT_RUNS, Reinforcement, ReinforceSettings
-from nextscale.jobs.scenes.prompts import random_prompts
-from nextscale.jobs.scenes.verify import verify
+from nextscale.jobs.sample_data.scenes.prompts import random_prompts
+from nextscale.jobs.sample_data.scenes.verify import verify
 from nextscale.jobs.train.loop import Task
 from nextscale.jobs.train.publish import METRICS, WINDOW, is_trained
 from nextscale.jobs.train.world import ALONE

@@ -14,7 +14,7 @@ import numpy as np
 from PIL import Image
 
 from bench.harness import write_result
-from nextscale.jobs.charts.bands import band_chart
+from nextscale.jobs.common.charts.bands import band_chart
 from nextscale.pipelines.workspace.comparison import compare
 from nextscale.pipelines.workspace.home import resume
 

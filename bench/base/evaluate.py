@@ -28,19 +28,19 @@ from bench.base.photos import SIDE, correct_articles, read_photos
 from bench.base.scenes import Scene, find_mask
 from bench.harness import kept, write_result
 from bench.quality.photo_judges import FLOWERS, embed_with_dinov2, make_images_once, name_images, score_names
-from nextscale.infra.inference import Inference
-from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.infra.config.inference import Inference
+from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.media.images import decode, fit
+from nextscale.jobs.common.media.tensors import to_images, to_tensor
+from nextscale.jobs.common.media.videos import Video
+from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.curate.subject.documents import instruction
 from nextscale.jobs.curate.subject.folder_names import name_subject
 from nextscale.jobs.evaluate.families.results import Result, measure_pixel_error, score_result
 from nextscale.jobs.evaluate.judges import load_judge
 from nextscale.jobs.evaluate.scores import precision_recall
-from nextscale.jobs.generation import output_files
-from nextscale.jobs.media.images import decode, fit
-from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.jobs.media.videos import Video
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.tokenizer.latents import cache_latents
+from nextscale.jobs.generate import output_files
+from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
 from nextscale.model.scales import ScaleSchedule
 
 SAMPLES, EDITS_PER_KIND, PAIRS_PER_VIDEO, SHOWN = 100, 3, 4, 8

@@ -26,9 +26,9 @@ from bench.base.evaluate import list_subjects, load_model
 from bench.base.photos import read_photos
 from bench.harness import write_result
 from bench.quality.photo_judges import load_judge
-from nextscale.jobs.charts.sheets import reconstruction_sheet
-from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.jobs.models.small_decoder import load_small_decoder
+from nextscale.jobs.common.charts.sheets import reconstruction_sheet
+from nextscale.jobs.common.media.tensors import to_images, to_tensor
+from nextscale.jobs.common.models.small_decoder import load_small_decoder
 
 PHOTOS = 20
 """The number of photos of flowers, and of other subjects."""

@@ -22,8 +22,8 @@ import pyarrow.parquet as pq
 
 from bench.base.photos import TABLE, Photo
 from bench.data.flowers_data import SIGLIP, choose_labels, embed_files, read_rows
+from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
 from nextscale.jobs.curate.t2i.main_subject.columns import CROP
-from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
 
 _GROCERIES = {
     "Granny-Smith": "green apples",

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from PIL import Image
 
-from nextscale.jobs.media.images import decode
+from nextscale.jobs.common.media.images import decode
 
 TABLE = Path(__file__).with_name("photos.tsv")
 SIDE = 128

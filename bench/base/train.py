@@ -19,7 +19,7 @@ import nextscale
 from bench.base.photos import correct_articles, read_photos
 from bench.data.flowers_data import read_credits
 from bench.quality.flowers_train import write_credit
-from nextscale.jobs.example_data.write import FAMILIES
+from nextscale.jobs.sample_data.example_data.write import FAMILIES
 from nextscale.pipelines.cli.export import export
 
 _CREDITS = [

@@ -27,10 +27,10 @@ from torchvision.models import resnet18
 from torchvision.models.feature_extraction import create_feature_extractor
 
 import nextscale
-from nextscale.infra.inference import Inference
-from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.tokenizer.latents import cache_latents
+from nextscale.infra.config.inference import Inference
+from nextscale.jobs.common.media.tensors import to_tensor
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
 from nextscale.jobs.train.muon import Muon
 from nextscale.model.hub import local_file
 from nextscale.model.tokenizer.small_decoder import SmallDecoder

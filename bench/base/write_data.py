@@ -36,7 +36,7 @@ from bench.base.scenes import (
     read_cutouts,
 )
 from bench.data.flowers_data import CAPTION_FORMS
-from nextscale.jobs.media import videos
+from nextscale.jobs.common.media import videos
 
 PHOTOS, EDITED_SCENES, SUBJECTS, CLIPS = 1200, 300, 110, 120
 """The size of a round, which the time to encode its images limits."""

@@ -17,8 +17,8 @@ from torch import Tensor
 from bench.baselines.race_judges import save
 from bench.data.flowers_data import read_rows
 from bench.quality.photo_judges import FLOWERS, list_photos
-from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.tokenizer.latents import cache_latents
+from nextscale.jobs.common.media.tensors import to_tensor
+from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 from nextscale.model.tokenizer.tokenizer import draw_ranks

@@ -12,7 +12,7 @@ from typing import Any
 from PIL import Image, ImageDraw
 from torch import Tensor
 
-from nextscale.jobs.charts import style
+from nextscale.jobs.common.charts import style
 
 TITLES = {
     "real": "real images",

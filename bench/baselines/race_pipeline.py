@@ -23,11 +23,11 @@ from torch import Tensor
 
 from bench.harness import kept
 from bench.orchestration.demo import nextscale, status
+from nextscale.jobs.common.formats.token_readers import DocumentReader, read_on
+from nextscale.jobs.common.models.load import load_text, load_tokenizer
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.formats.token_readers import DocumentReader, read_on
-from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
-from nextscale.jobs.models.load import load_text, load_tokenizer
-from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.generate.generator import Ask, Generator, of_images, sample_seeds
 from nextscale.jobs.train.checkpoints import read_checkpoint
 from nextscale.jobs.train.start import overwrite
 from nextscale.model.tokenizer import ImageTokenizer

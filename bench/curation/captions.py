@@ -27,10 +27,10 @@ from torch import Tensor
 from transformers import AutoModel, AutoProcessor
 
 from bench.harness import write_result
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.vlm.settings import SUGGESTED_MODEL
 from nextscale.jobs.curate.catalogue import read_catalogue
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.vlm.settings import SUGGESTED_MODEL
 from nextscale.model.hub import local_folder
 from nextscale.model.pretrained import load_published, quiet
 

@@ -39,8 +39,8 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from bench.harness import peak_mib, write_result
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import FileEntry, Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.pictures.settings import Duplicates

@@ -23,9 +23,9 @@ import torch
 from PIL import Image, ImageDraw, ImageEnhance, ImageOps
 
 from bench.harness import write_result
-from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.runtime.batch_runner import Runner
+from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.model.encoder_config import read_encoder_config
 
 EDITED = 24

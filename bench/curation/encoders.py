@@ -28,10 +28,10 @@ import torch
 from transformers import pipeline
 
 from bench.harness import write_result
+from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.curate.pictures.embedders import open_embedder
 from nextscale.jobs.curate.pictures.settings import Embedding, Topics, TransformersEmbedder
 from nextscale.jobs.curate.t2i.zero_shot import PictureClassifier
-from nextscale.jobs.media.images import decode
 from nextscale.model.hub import local_folder
 from nextscale.model.pretrained import quiet
 

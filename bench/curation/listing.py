@@ -25,6 +25,7 @@ _SPLITS = ("train",) * 8 + ("val", "test")
 _CLASSES = 100
 _BEFORE_SPLITS = "67f28601"
 
+# The program also runs on an earlier commit, so it uses import names that both commits have.
 _PROGRAM = """
 import sys, time
 import nextscale

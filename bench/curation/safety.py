@@ -26,11 +26,11 @@ import huggingface_hub.constants
 from PIL import Image, ImageDraw, ImageFont, ImageOps
 
 from bench.harness import RESULTS, peak_mib, write_result
+from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.curate.faces.blur import blur
 from nextscale.jobs.curate.faces.detect import detector
 from nextscale.jobs.curate.faces.settings import FaceBlur
 from nextscale.jobs.curate.scores.blocked_hashes import BlockedHashes, perceptual_hash
-from nextscale.jobs.media.images import decode
 
 Figures = dict[str, Any]
 
@@ -201,7 +201,7 @@ def _jpeg(image: Image.Image) -> bytes:
 
 
 def _sheet(options: argparse.Namespace, name: str, shown: list[tuple[Image.Image, str]]) -> None:
-    from nextscale.jobs.charts.sheets import contact_sheet
+    from nextscale.jobs.common.charts.sheets import contact_sheet
 
     if options.sheets:
         images, labels = zip(*shown, strict=True)

@@ -28,6 +28,7 @@ import cv2
 import pyarrow as pa
 
 from bench.harness import write_result
+from nextscale.jobs.common.media.videos import Frame, encode
 from nextscale.jobs.curate.video.clips import open_video, split
 from nextscale.jobs.curate.video.filter import decide
 from nextscale.jobs.curate.video.flow import dis_flow
@@ -36,10 +37,9 @@ from nextscale.jobs.curate.video.score import SCHEMA, score_row
 from nextscale.jobs.curate.video.select import select
 from nextscale.jobs.curate.video.settings import SelectSettings, VideoCuration, VideoFilterSettings
 from nextscale.jobs.curate.video.track import INTERVALS
-from nextscale.jobs.media.videos import Frame, encode
-from nextscale.jobs.scenes.videos import FPS, frames, sample_video
-from nextscale.jobs.sources import VideoRecord
-from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.ingest.sources import VideoRecord
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.sample_data.scenes.videos import FPS, frames, sample_video
 
 PACKAGES = ["av", "numpy", "opencv-python-headless", "scenedetect-headless"]
 SEED = 2026

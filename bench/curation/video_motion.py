@@ -28,15 +28,15 @@ import pyarrow as pa
 import torch
 
 from bench.harness import write_result
-from nextscale.infra.checksums import checksum
+from nextscale.infra.files.checksums import checksum
+from nextscale.jobs.common.media.videos import Frame, Video
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.video.flow import Flow, Flows, Frames, compute_reduced, dis_flow, open_flow
 from nextscale.jobs.curate.video.moments import clip_measures
 from nextscale.jobs.curate.video.motion import SIDE, STEP, measure
 from nextscale.jobs.curate.video.rules import MOTION_RULES
 from nextscale.jobs.curate.video.settings import PaperMotion, RaftFlow, ResidualMotion
-from nextscale.jobs.media.videos import Frame, Video
-from nextscale.jobs.scenes.videos import KEEP, frames, sample_video
+from nextscale.jobs.sample_data.scenes.videos import KEEP, frames, sample_video
 
 SEED = 2026
 MODES = (ResidualMotion(), PaperMotion())

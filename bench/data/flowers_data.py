@@ -31,7 +31,7 @@ from safetensors.torch import load_file, save_file
 from torch import Tensor
 
 import nextscale
-from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
+from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
 
 Row = dict[str, Any]
 

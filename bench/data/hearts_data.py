@@ -15,7 +15,7 @@ from pathlib import Path
 
 from PIL import Image, ImageDraw
 
-from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS
+from nextscale.jobs.sample_data.scenes.world import BACKGROUNDS, COLORS
 
 IMAGES = 20
 LOOKS = list(product(COLORS, BACKGROUNDS))

@@ -21,8 +21,8 @@ import torch
 import nextscale
 from bench.harness import write_result
 from bench.quality.scenes import share
-from nextscale.jobs.scenes.prompts import random_prompts
-from nextscale.jobs.scenes.verify import verify
+from nextscale.jobs.sample_data.scenes.prompts import random_prompts
+from nextscale.jobs.sample_data.scenes.verify import verify
 from nextscale.model.scales import nearest
 
 MOST_SKIPPED = 3

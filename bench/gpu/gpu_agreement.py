@@ -20,14 +20,14 @@ from PIL import Image
 from torch import Tensor
 
 import nextscale
-from nextscale.infra.inference import Inference
-from nextscale.jobs.encoders.encoder import load_encoder
-from nextscale.jobs.extract.codes import AS_IT_IS, PictureEncoder
-from nextscale.jobs.extract.prepare import Picture
-from nextscale.jobs.generation.model import Model
-from nextscale.jobs.media.tensors import compute_dtype, to_tensor
-from nextscale.jobs.models.load import load_text
-from nextscale.jobs.runtime.batch_runner import Runner
+from nextscale.infra.config.inference import Inference
+from nextscale.jobs.common.encoders.encoder import load_encoder
+from nextscale.jobs.common.media.tensors import compute_dtype, to_tensor
+from nextscale.jobs.common.models.load import load_text
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.generate.model import Model
+from nextscale.jobs.tokenize.extract.codes import AS_IT_IS, PictureEncoder
+from nextscale.jobs.tokenize.extract.prepare import Picture
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.tokenizer import Correction, ImageTokenizer

@@ -20,12 +20,12 @@ import torch
 from torch import Tensor
 
 from bench.gpu.gpu_agreement import Check, closeness, cosine, extract_codes, generate_examples, same
-from nextscale.jobs.extract.prepare import Picture
-from nextscale.jobs.extract.settings import Views
-from nextscale.jobs.extract.views import canvas
-from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.models.load import load_text, load_transformer
-from nextscale.jobs.models.resolve import require_export
+from nextscale.jobs.common.media.tensors import to_tensor
+from nextscale.jobs.common.models.load import load_text, load_transformer
+from nextscale.jobs.common.models.resolve import require_export
+from nextscale.jobs.tokenize.extract.prepare import Picture
+from nextscale.jobs.tokenize.extract.settings import Views
+from nextscale.jobs.tokenize.extract.views import canvas
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.run import PADDED_TO
 from nextscale.jobs.train.world import World

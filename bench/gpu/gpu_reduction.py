@@ -19,7 +19,7 @@ import torch.distributed as dist
 from torch.multiprocessing.spawn import spawn
 
 from bench.training import train_step
-from nextscale.jobs.media.tensors import compute_dtype
+from nextscale.jobs.common.media.tensors import compute_dtype
 from nextscale.jobs.train.engine import original_linear, start_engine
 from nextscale.jobs.train.world import World
 from nextscale.model.transformer.config import TransformerConfig

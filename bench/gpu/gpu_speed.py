@@ -20,17 +20,22 @@ import torch.distributed as dist
 
 from bench.harness import timed
 from bench.training import train_step
-from nextscale.infra.machines import local_gpus
-from nextscale.infra.nccl import nccl_transport
-from nextscale.jobs.estimate.activations import Learner, generation_bytes, tokenizer_inference_bytes, weights
-from nextscale.jobs.estimate.gpu_cards import weakest_card
-from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS
-from nextscale.jobs.estimate.loads import USABLE
-from nextscale.jobs.estimate.training_memory import TransformerTraining, count_transformer_parameters
+from nextscale.infra.hardware.machines import local_gpus
+from nextscale.infra.hardware.nccl import nccl_transport
+from nextscale.jobs.common.media.tensors import compute_dtype
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generation.device import tokenizer_dtype
-from nextscale.jobs.generation.generator import Ask, Generator
-from nextscale.jobs.media.tensors import compute_dtype
+from nextscale.jobs.generate.device import tokenizer_dtype
+from nextscale.jobs.generate.generator import Ask, Generator
+from nextscale.jobs.plan.estimate.activations import (
+    Learner,
+    generation_bytes,
+    tokenizer_inference_bytes,
+    weights,
+)
+from nextscale.jobs.plan.estimate.gpu_cards import weakest_card
+from nextscale.jobs.plan.estimate.hours import ASSUMED_TFLOPS
+from nextscale.jobs.plan.estimate.loads import USABLE
+from nextscale.jobs.plan.estimate.training_memory import TransformerTraining, count_transformer_parameters
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.world import World
 from nextscale.model.memory import GIB

@@ -25,7 +25,7 @@ from typing import Any
 import psutil
 
 from bench.harness import RESULTS, write_result
-from nextscale.infra.machines import local_gpus
+from nextscale.infra.hardware.machines import local_gpus
 
 RECIPE = Path(__file__).with_suffix(".yaml")
 PHOTOS_RECIPE = RECIPE.with_name("gpu_photos.yaml")

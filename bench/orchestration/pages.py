@@ -39,9 +39,9 @@ from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.home.corrections import add_actions, mark_applied
 from nextscale.assets.home.locate import Locator
 from nextscale.assets.planner.plan import materialize_stale
-from nextscale.infra.catalogue import CATALOGUE, Counts
-from nextscale.infra.document import format_id
-from nextscale.infra.manifest import FileEntry, Manifest, Output, read_manifest, read_table
+from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, read_manifest, read_table
 from nextscale.jobs.curate.corrections.log import Target
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 from nextscale.pipelines.workspace.drafting import begin

@@ -1,6 +1,6 @@
 """Calibrate the rates that `nextscale plan` uses, or compare its estimates with runs that it has not seen.
 
-    python -m bench.orchestration.plan rates  # three short runs on synthetic data -> jobs/estimate/rates.json
+    python -m bench.orchestration.plan rates  # three short synthetic runs -> jobs/plan/estimate/rates.json
     python -m bench.orchestration.plan demo [--home HOME]
     python -m bench.orchestration.plan folder --pictures FOLDER [--home HOME] [--set KEY=VALUE]
 
@@ -23,11 +23,11 @@ from scipy.optimize import nnls
 
 from bench.harness import hardware, write_result
 from bench.orchestration.demo import PACKAGES, nextscale
-from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.estimate.rates import RATES, Rate, Rates
-from nextscale.jobs.estimate.sources import survey
-from nextscale.jobs.estimate.work import Work
-from nextscale.jobs.sources.discover import raw_asset
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.ingest.sources.discover import raw_asset
+from nextscale.jobs.plan.estimate.rates import RATES, Rate, Rates
+from nextscale.jobs.plan.estimate.sources import survey
+from nextscale.jobs.plan.estimate.work import Work
 from nextscale.pipelines.cli.plan import recipe_work
 from nextscale.pipelines.workspace.drafting import draft
 
@@ -76,7 +76,7 @@ class Seen:
 
 
 def measure_rates() -> None:
-    """Run the three calibration runs, fit each job's rate to them, and write `jobs/estimate/rates.json`."""
+    """Run the three calibration runs, fit each job's rate to them, and write `rates.json`."""
     recipes, runs = [], []
     for selection, settings in RUNS:
         with TemporaryDirectory() as home:

@@ -47,10 +47,10 @@ from nextscale.assets.partitions import DROPS, Drops, partition_keys
 from nextscale.assets.planner.backlog import find_backlog
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.assets.selection import select
-from nextscale.infra.catalogue import CATALOGUE, Counts
-from nextscale.infra.manifest import FileEntry, Manifest, Output, digest, table_bytes
+from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, digest, table_bytes
+from nextscale.jobs.ingest.sources.discover import discover, raw_outputs
 from nextscale.jobs.pack.inputs import find_files
-from nextscale.jobs.sources.discover import discover, raw_outputs
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.status import status
 from nextscale.pipelines.cli.up import LOOPBACK, next_free

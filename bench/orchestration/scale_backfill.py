@@ -33,7 +33,7 @@ import yaml
 from bench.harness import write_result
 from nextscale.assets.execution.pools import CORES
 from nextscale.assets.execution.runs import LOCATION
-from nextscale.jobs.sources.discover import discover
+from nextscale.jobs.ingest.sources.discover import discover
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 from nextscale.pipelines.workspace.drafting import begin
 

@@ -33,7 +33,7 @@ import pyarrow.parquet as pq
 import nextscale
 from bench.data.hearts_data import write_hearts
 from bench.harness import timed, write_result
-from nextscale.infra.manifest import MANIFEST, Output, read_manifest
+from nextscale.infra.outputs.manifest import MANIFEST, Output, read_manifest
 from nextscale.jobs.train.so_far import METRICS
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 from nextscale.pipelines.workspace.home import Workspace, resume, was_begun

@@ -62,7 +62,7 @@ def nextscale() -> Look:
     import cv2
 
     from nextscale.jobs.curate.pictures.measures import score_row
-    from nextscale.jobs.sources import Record
+    from nextscale.jobs.ingest.sources import Record
 
     cv2.setNumThreads(1)
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import sys
 
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.t2i.score import run
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import FolderSource
-from nextscale.jobs.sources.shards import publish_shards
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import FolderSource
+from nextscale.jobs.ingest.sources.shards import publish_shards
 
 
 def main() -> None:

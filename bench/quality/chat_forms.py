@@ -19,11 +19,11 @@ from fastapi.testclient import TestClient
 import nextscale
 from bench.harness import write_result
 from bench.quality.scenes import SIZE, claims
-from nextscale.jobs.scenes.draw import draw, png_bytes
-from nextscale.jobs.scenes.world import Scene, sample_scene
-from nextscale.jobs.serve.api import create_api
-from nextscale.jobs.serve.engine import Engine
-from nextscale.jobs.serve.order import Order
+from nextscale.jobs.generate.serve.api import create_api
+from nextscale.jobs.generate.serve.engine import Engine
+from nextscale.jobs.generate.serve.order import Order
+from nextscale.jobs.sample_data.scenes.draw import draw, png_bytes
+from nextscale.jobs.sample_data.scenes.world import Scene, sample_scene
 
 SEED = 4_000_000
 """The seed of the test scenes. No recipe trains on scenes with this seed."""

@@ -29,11 +29,11 @@ from bench.data.emoji_scenes import BACKGROUNDS, LAYOUTS, Scene, random_scene
 from bench.data.emoji_things import CLDR, FONT, Thing, read_things
 from bench.harness import write_result
 from nextscale.infra.errors import UserError
-from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.evaluate.judges import EncoderJudge, load_judge
 from nextscale.jobs.evaluate.scores import nearest_neighbours, prompt_agreement
-from nextscale.jobs.generation.generator import Generator
-from nextscale.jobs.media.tensors import to_tensor
+from nextscale.jobs.generate.generator import Generator
 from nextscale.pipelines.workspace.trained import find_trained
 
 JUDGE = "google/siglip-base-patch16-224"

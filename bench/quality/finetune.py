@@ -24,16 +24,16 @@ from transformers import pipeline
 from bench.data.hearts_data import LOOKS, caption, write_hearts
 from bench.harness import write_result
 from bench.orchestration.demo import nextscale
-from nextscale.jobs.charts.sheets import SampleRow, sample_grid
-from nextscale.jobs.fingerprints.shipped_models import export_part
-from nextscale.jobs.generation.generator import Ask, Generator, of_images
-from nextscale.jobs.generation.output_files import images
-from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.models.exported import Exported, read_exported
-from nextscale.jobs.models.resolve import find_exported
-from nextscale.jobs.scenes.prompts import random_prompts
-from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.scenes.world import KINDS
+from nextscale.jobs.common.charts.sheets import SampleRow, sample_grid
+from nextscale.jobs.common.fingerprints.shipped_models import export_part
+from nextscale.jobs.common.media.tensors import to_tensor
+from nextscale.jobs.common.models.exported import Exported, read_exported
+from nextscale.jobs.common.models.resolve import find_exported
+from nextscale.jobs.generate.generator import Ask, Generator, of_images
+from nextscale.jobs.generate.output_files import images
+from nextscale.jobs.sample_data.scenes.prompts import random_prompts
+from nextscale.jobs.sample_data.scenes.verify import verify
+from nextscale.jobs.sample_data.scenes.world import KINDS
 from nextscale.model.transformer.generate import generate
 
 JUDGE = "google/siglip-base-patch16-224"

@@ -19,10 +19,10 @@ from torch import Tensor
 from torch.nn.functional import normalize
 
 from bench.data.flowers_data import KINDS, SIGLIP, choose_colours, choose_labels, read_rows
-from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
+from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
+from nextscale.jobs.common.media.images import decode, fit
 from nextscale.jobs.evaluate.embed import _Thumbnails
 from nextscale.jobs.evaluate.scores import find_copies, frechet_distance, nearest_neighbours, precision_recall
-from nextscale.jobs.media.images import decode, fit
 
 FLOWERS = {kind: f"a photo of a {kind}" for kind in KINDS.values()}
 DISTRACTORS = (

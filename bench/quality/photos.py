@@ -36,14 +36,14 @@ from bench.quality.photo_judges import (
     score_images,
     score_names,
 )
-from nextscale.infra.inference import Inference
-from nextscale.jobs.charts.sheets import reconstruction_sheet
+from nextscale.infra.config.inference import Inference
+from nextscale.jobs.common.charts.sheets import reconstruction_sheet
+from nextscale.jobs.common.media.images import decode, fit_to
+from nextscale.jobs.common.media.tensors import to_images, to_tensor
+from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.evaluate.embed import _Thumbnails
 from nextscale.jobs.evaluate.scores import find_copies
-from nextscale.jobs.media.images import decode, fit_to
-from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.tokenizer.garbling import LEAST_PSNR, thumbnail_psnr
+from nextscale.jobs.tokenize.tokenizer.garbling import LEAST_PSNR, thumbnail_psnr
 from nextscale.model.scales import square
 
 SAMPLES, COMPARED, THINGS, LARGE, SUBJECT_PHOTOS = 200, 100, 60, 20, 20

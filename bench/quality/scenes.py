@@ -18,17 +18,18 @@ from typing import Any
 from scipy.stats import binomtest
 
 from bench.harness import write_result
-from nextscale.jobs.fingerprints.shipped_models import export_part
-from nextscale.jobs.generation.generator import Ask, Generator
-from nextscale.jobs.generation.output_files import images, texts
-from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.jobs.models.exported import Exported, read_exported
-from nextscale.jobs.models.resolve import find_exported
-from nextscale.jobs.scenes.captions import phrase
-from nextscale.jobs.scenes.draw import draw
-from nextscale.jobs.scenes.edits import draw_edit
-from nextscale.jobs.scenes.find import find_shapes
-from nextscale.jobs.scenes.truth import (
+from nextscale.jobs.common.fingerprints.shipped_models import export_part
+from nextscale.jobs.common.media.tensors import to_images, to_tensor
+from nextscale.jobs.common.models.exported import Exported, read_exported
+from nextscale.jobs.common.models.resolve import find_exported
+from nextscale.jobs.generate.generator import Ask, Generator
+from nextscale.jobs.generate.output_files import images, texts
+from nextscale.jobs.ingest.sources.settings import EditTask
+from nextscale.jobs.sample_data.scenes.captions import phrase
+from nextscale.jobs.sample_data.scenes.draw import draw
+from nextscale.jobs.sample_data.scenes.edits import draw_edit
+from nextscale.jobs.sample_data.scenes.find import find_shapes
+from nextscale.jobs.sample_data.scenes.truth import (
     Clause,
     Relation,
     Truth,
@@ -37,9 +38,16 @@ from nextscale.jobs.scenes.truth import (
     relation_between,
     truth_of,
 )
-from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, KINDS, SIZES, Scene, random_for, sample_scene
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.sample_data.scenes.verify import verify
+from nextscale.jobs.sample_data.scenes.world import (
+    BACKGROUNDS,
+    COLORS,
+    KINDS,
+    SIZES,
+    Scene,
+    random_for,
+    sample_scene,
+)
 
 PACKAGES = ["torch", "transformers"]
 TASKS: tuple[EditTask, ...] = ("recolour", "add", "remove", "move")

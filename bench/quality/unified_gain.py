@@ -20,7 +20,7 @@ from PIL import Image
 
 from bench.base.evaluate import SAME_IMAGE, load_model
 from bench.harness import write_result
-from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.evaluate.families.held_out import read_curated, read_held_out
 from nextscale.jobs.evaluate.families.results import Result, generate_result, measure_pixel_error
 from nextscale.jobs.evaluate.judges import load_judge

@@ -12,10 +12,10 @@ from pathlib import Path
 
 from PIL import Image, ImageOps
 
-from nextscale.infra.document import Document, TextSegment
-from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.formats.curated_tars import Media, captioned_units, iter_unit
 from nextscale.jobs.curate.edit.in_context import parts_of
-from nextscale.jobs.formats.curated_tars import Media, captioned_units, iter_unit
 
 IMAGES = Path(__file__).parents[2] / "docs/pictures"
 CELL = 144

@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 from PIL import Image, ImageDraw, ImageFont
 
-from nextscale.jobs.media.videos import Video
+from nextscale.jobs.common.media.videos import Video
 
 Pixels = npt.NDArray[np.uint8]
 

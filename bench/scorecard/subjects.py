@@ -52,7 +52,9 @@ def score(setup: Setup) -> list[dict[str, Any]]:
     entries: list[dict[str, Any]] = []
     for method, checkout in setup.checkouts.items():
         declaration = "one_subject_per_folder"
-        can_declare = declaration in (checkout / "jobs/sources/settings.py").read_text(encoding="utf-8")
+        can_declare = declaration in next(checkout.glob("jobs/**/sources/settings.py")).read_text(
+            encoding="utf-8"
+        )
         for name, subjects in cases.items():
             home, settings = (
                 setup.work / f"{method}-{name}",

@@ -33,7 +33,7 @@ from PIL import Image
 from bench.scorecard import planted_videos as plant
 from bench.scorecard.planted_videos import FPS, Pixels
 from bench.scorecard.scoring import Setup, count_decisions, measure_command, read_catalogue, run_curation
-from nextscale.jobs.media.videos import Video
+from nextscale.jobs.common.media.videos import Video
 
 Span = tuple[float, float]
 Entry = dict[str, Any]

@@ -36,22 +36,22 @@ import torch
 from PIL import Image
 
 from bench.harness import seconds_in_turn, write_result
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id, sample_id
-from nextscale.infra.manifest import Manifest, Output, digest
-from nextscale.jobs.extract.codes import PictureEncoder, bucketed, to_pixels
-from nextscale.jobs.extract.encode import Encoder
-from nextscale.jobs.extract.plan import Plan, Tar, tar_units
-from nextscale.jobs.extract.prepare import Picture, Prepared, prepare
-from nextscale.jobs.extract.settings import Tokens, TokensSettings
-from nextscale.jobs.extract.unit import GROUP_DOCUMENTS, Extractor
-from nextscale.jobs.formats.curated_tars import Media, tar_bytes
-from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row
-from nextscale.jobs.media.tensors import mixed_precision
-from nextscale.jobs.runtime.attempts import new_session
-from nextscale.jobs.runtime.units import Unit
-from nextscale.jobs.scenes.sample import make_sample
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id, sample_id
+from nextscale.infra.outputs.manifest import Manifest, Output, digest
+from nextscale.jobs.common.formats.curated_tars import Media, tar_bytes
+from nextscale.jobs.common.formats.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row
+from nextscale.jobs.common.media.tensors import mixed_precision
+from nextscale.jobs.common.runtime.attempts import new_session
+from nextscale.jobs.common.runtime.units import Unit
+from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.jobs.tokenize.extract.codes import PictureEncoder, bucketed, to_pixels
+from nextscale.jobs.tokenize.extract.encode import Encoder
+from nextscale.jobs.tokenize.extract.plan import Plan, Tar, tar_units
+from nextscale.jobs.tokenize.extract.prepare import Picture, Prepared, prepare
+from nextscale.jobs.tokenize.extract.settings import Tokens, TokensSettings
+from nextscale.jobs.tokenize.extract.unit import GROUP_DOCUMENTS, Extractor
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.scales import ScaleSchedule, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig

@@ -22,14 +22,14 @@ from PIL import Image
 from torch import Tensor, nn
 
 from bench.harness import seconds_in_turn, write_result
-from nextscale.infra.inference import Inference
-from nextscale.infra.precision import cpu_has_bf16
-from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
-from nextscale.jobs.generation.generator import Generator
-from nextscale.jobs.media.images import decode, fit
-from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.models.resolve import require_export
-from nextscale.jobs.runtime.batch_runner import Runner
+from nextscale.infra.config.inference import Inference
+from nextscale.infra.hardware.precision import cpu_has_bf16
+from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
+from nextscale.jobs.common.media.images import decode, fit
+from nextscale.jobs.common.media.tensors import to_tensor
+from nextscale.jobs.common.models.resolve import require_export
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.generate.generator import Generator
 from nextscale.model.winograd import WinogradConv2d
 
 IMAGES = 4

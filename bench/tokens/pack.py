@@ -34,7 +34,7 @@ from bench.harness import seconds_in_turn, write_result
 from bench.tokens.memory import run_watched
 from bench.tokens.pack_mix import ETA, VOLUMES, Mix, cost_of, read_captions, write_token_files
 from nextscale.infra.job import Resources
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.pack.compare import PackerFigures, compare, step_figures
 from nextscale.jobs.pack.figures import sample_packs
@@ -180,7 +180,7 @@ def planned(mix: Mix, rows: int, options: argparse.Namespace) -> dict[str, Any]:
 
 def plan_part(options: argparse.Namespace) -> None:
     """Plan the packs and print the metrics as JSON. This runs in the subprocess whose memory is measured."""
-    from nextscale.infra.local_ray import ensure_ray
+    from nextscale.infra.launching.local_ray import ensure_ray
 
     ensure_ray()
     folder, cost = options.part, Cost(*options.cost)

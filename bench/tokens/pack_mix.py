@@ -21,9 +21,9 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import FileEntry, Manifest, Output, read_manifest
-from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, with_metadata
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, read_manifest
+from nextscale.jobs.common.formats.schemas import TOKENS_SCHEMA, with_metadata
 from nextscale.jobs.pack.records import DOCUMENT, FAMILIES, Columns, Cost, Records
 from nextscale.model.scales import table14
 

@@ -26,14 +26,14 @@ from bench.harness import write_result
 from bench.tokens.extract import random_row
 from bench.tokens.memory import run_watched
 from bench.tokens.pack_mix import commit_tokens
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.extract.unit import GROUP_DOCUMENTS
-from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, with_metadata
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.formats.schemas import TOKENS_SCHEMA, with_metadata
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.pack.settings import Packing, PackSettings
+from nextscale.jobs.tokenize.extract.unit import GROUP_DOCUMENTS
 from nextscale.model.scales import table14
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.cost import allowed_pairs
@@ -118,7 +118,7 @@ def save_tokenizer(folder: Path) -> None:
 
 def pack_part(folder: Path) -> None:
     """Run the packing job and print its metrics as JSON. This is the body of the measured subprocess."""
-    from nextscale.infra.local_ray import ensure_ray
+    from nextscale.infra.launching.local_ray import ensure_ray
     from nextscale.jobs.pack.run import run
 
     ensure_ray()

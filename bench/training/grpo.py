@@ -18,13 +18,13 @@ import numpy as np
 import torch
 
 from bench.harness import seconds_in_turn, write_result
-from nextscale.jobs.models.exported import read_exported
-from nextscale.jobs.models.load import load_transformer
-from nextscale.jobs.models.resolve import find_exported
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.models.exported import read_exported
+from nextscale.jobs.common.models.load import load_transformer
+from nextscale.jobs.common.models.resolve import find_exported
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.reinforce.run import reinforce
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.jobs.train.loop import Task
 from nextscale.jobs.train.world import alone
 from nextscale.model.grpo import Objective, policy_loss

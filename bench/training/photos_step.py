@@ -19,9 +19,9 @@ import torch
 
 import nextscale
 from bench.harness import seconds_in_turn, write_result
-from nextscale.infra.precision import cpu_has_bf16
-from nextscale.jobs.formats.token_readers import PackReader
-from nextscale.jobs.models.load import load_transformer
+from nextscale.infra.hardware.precision import cpu_has_bf16
+from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.train.allocator import keep_freed_memory
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.loader import PackLoader, Slot

@@ -30,13 +30,19 @@ import torch
 from safetensors.torch import load_file
 
 from bench.harness import write_result
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import FileEntry, Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.formats.schemas import PACKS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
-from nextscale.jobs.formats.token_readers import PackReader
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.formats.schemas import (
+    PACKS_SCHEMA,
+    DocumentTokens,
+    SegmentTokens,
+    to_row,
+    with_metadata,
+)
+from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.pack.packers import PACKERS, PADDING, Limits
 from nextscale.jobs.pack.records import FAMILIES, Columns, Ints
 from nextscale.jobs.pack.settings import Packing

@@ -12,7 +12,7 @@ from docs.tools.api import api_page
 from docs.tools.commands import commands_page
 from docs.tools.recipe import recipe_page
 from docs.tools.sampling_keywords import KEYWORDS_FILE, keywords_source
-from nextscale.jobs.recipe.schema import editor_schema, recipe_schema
+from nextscale.jobs.common.recipe.schema import editor_schema, recipe_schema
 from nextscale.pipelines.cli.main import app
 
 ROOT = Path(__file__).parents[2]

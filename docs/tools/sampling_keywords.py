@@ -10,7 +10,7 @@ import textwrap
 
 from nextscale.model.transformer.sampling_options import OPTIONS, TYPES
 
-KEYWORDS_FILE = "jobs/generation/sampling_keywords.py"
+KEYWORDS_FILE = "jobs/generate/sampling_keywords.py"
 
 _LINE_LENGTH = 110
 _HEADER = '''\

@@ -6,8 +6,8 @@ from typing import Literal
 
 from pydantic import Field
 
-from nextscale.infra.gpu_presence import may_have_gpu
-from nextscale.infra.section import Section, is_none
+from nextscale.infra.config.section import Section, is_none
+from nextscale.infra.hardware.gpu_presence import may_have_gpu
 
 
 class Inference(Section):

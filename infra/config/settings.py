@@ -20,7 +20,7 @@ from urllib.parse import unquote
 import yaml
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import absolute, is_remote, publish_bytes, publish_if_changed
+from nextscale.infra.files.storage import absolute, is_remote, publish_bytes, publish_if_changed
 
 HOME_VARIABLE = "NEXTSCALE_HOME"
 RECIPE_VARIABLE = "NEXTSCALE_RECIPE"

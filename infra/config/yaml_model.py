@@ -20,9 +20,9 @@ import yaml
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
-from nextscale.infra import safe_yaml
+from nextscale.infra.config import safe_yaml
 from nextscale.infra.errors import UserError
-from nextscale.infra.text import decode_text
+from nextscale.infra.files.text import decode_text
 
 M = TypeVar("M", bound=BaseModel)
 Key = str | int

@@ -7,9 +7,9 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import digest
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import digest
 
 LARGE = 16 << 20
 """The minimum size in bytes of a file whose checksum is cached on disk for later processes."""

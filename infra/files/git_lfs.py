@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
 
 POINTER = b"version https://git-lfs.github.com/spec/"
 """The bytes with which every Git LFS pointer file starts."""

@@ -14,8 +14,8 @@ from typing import Any
 import fsspec
 from fsspec.asyn import sync
 
-from nextscale.infra import hub_datasets
 from nextscale.infra.errors import UserError, one_line
+from nextscale.infra.files import hub_datasets
 
 # fmt: off
 _NETWORK_ERRORS = frozenset({

@@ -6,7 +6,7 @@ from typing import Any
 
 from fsspec.spec import AbstractBufferedFile
 
-from nextscale.infra.object_stores import explain
+from nextscale.infra.files.object_stores import explain
 
 
 class RemoteFile(AbstractBufferedFile):  # type: ignore[misc]

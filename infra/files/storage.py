@@ -30,11 +30,11 @@ from typing import IO, Any, TypeVar, cast
 
 import fsspec
 
-from nextscale.infra import hub_datasets, object_stores
 from nextscale.infra.errors import UserError
-from nextscale.infra.permissions import explain_denied_writes
-from nextscale.infra.remote_file import RemoteFile
-from nextscale.infra.walk import BROKEN_LINK, walk
+from nextscale.infra.files import hub_datasets, object_stores
+from nextscale.infra.files.permissions import explain_denied_writes
+from nextscale.infra.files.remote_file import RemoteFile
+from nextscale.infra.files.walk import BROKEN_LINK, walk
 
 T = TypeVar("T")
 R = TypeVar("R")

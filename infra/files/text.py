@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 
-from nextscale.infra.code_pages import guess_code_page, is_western
+from nextscale.infra.files.code_pages import guess_code_page, is_western
 
 _MARKS = {
     codecs.BOM_UTF32_LE: "utf-32",  # This must come first, as it starts with the UTF-16 mark.

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-from nextscale.infra.machines import Machine
-from nextscale.infra.precision import choose_precision
+from nextscale.infra.hardware.machines import Machine
+from nextscale.infra.hardware.precision import choose_precision
 
 
 def describe_missing_bf16(machines: Sequence[Machine]) -> str | None:

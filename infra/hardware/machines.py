@@ -1,7 +1,7 @@
 """Describe the memory, GPUs and network of the machines that jobs run on.
 
-`python -m nextscale.infra.machines` prints this machine's GPUs as JSON. `local_gpus` runs that command in a
-subprocess, so that its caller neither imports torch nor initialises CUDA.
+`python -m nextscale.infra.hardware.machines` prints this machine's GPUs as JSON. `local_gpus` runs that
+command in a subprocess, so that its caller neither imports torch nor initialises CUDA.
 """
 
 from __future__ import annotations
@@ -18,9 +18,14 @@ from typing import Any, TypeVar
 from pydantic import BaseModel, TypeAdapter
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.gpu_presence import may_have_gpu
-from nextscale.infra.gpu_setup import SetupProblem, diagnose_missing_gpu, install_advice, triton_problems
-from nextscale.infra.nccl import Transport, nccl_transport
+from nextscale.infra.hardware.gpu_presence import may_have_gpu
+from nextscale.infra.hardware.gpu_setup import (
+    SetupProblem,
+    diagnose_missing_gpu,
+    install_advice,
+    triton_problems,
+)
+from nextscale.infra.hardware.nccl import Transport, nccl_transport
 
 T = TypeVar("T")
 

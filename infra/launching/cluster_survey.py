@@ -11,9 +11,9 @@ import subprocess
 import sys
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.job_server import require_answer
-from nextscale.infra.launch import run_preflight
-from nextscale.infra.local_ray import _require_answer
+from nextscale.infra.launching.job_server import require_answer
+from nextscale.infra.launching.launch import run_preflight
+from nextscale.infra.launching.local_ray import _require_answer
 from nextscale.infra.preflight import MARK, Cluster, parse_report
 
 _TIMEOUT_SECONDS = 360

@@ -14,7 +14,7 @@ from urllib.error import HTTPError
 from urllib.request import urlopen
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.local_ray import _require_answer
+from nextscale.infra.launching.local_ray import _require_answer
 
 if TYPE_CHECKING:
     from ray.job_submission import JobSubmissionClient

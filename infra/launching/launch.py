@@ -23,19 +23,19 @@ from functools import cache
 from itertools import count
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from nextscale.infra import job_server as server
-from nextscale.infra import storage
 from nextscale.infra.errors import StoppedError, UserError
-from nextscale.infra.freed_memory import release_freed_memory
-from nextscale.infra.gpu_memory import call_and_release_gpu_memory
+from nextscale.infra.files import storage
+from nextscale.infra.hardware.freed_memory import release_freed_memory
+from nextscale.infra.hardware.gpu_memory import call_and_release_gpu_memory
+from nextscale.infra.hardware.machines import Machine, local_gpus, on_every_node, this_machine, this_node
+from nextscale.infra.hardware.out_of_memory import CHECK_VARIABLE
 from nextscale.infra.job import JobSpec, load_job
-from nextscale.infra.job_server import FINAL as FINAL
-from nextscale.infra.job_server import MISSING as MISSING
-from nextscale.infra.local_ray import capacity, ensure_ray
-from nextscale.infra.machines import Machine, local_gpus, on_every_node, this_machine, this_node
-from nextscale.infra.manifest import Manifest, find_manifest
-from nextscale.infra.messages import deliver
-from nextscale.infra.out_of_memory import CHECK_VARIABLE
+from nextscale.infra.launching import job_server as server
+from nextscale.infra.launching.job_server import FINAL as FINAL
+from nextscale.infra.launching.job_server import MISSING as MISSING
+from nextscale.infra.launching.local_ray import capacity, ensure_ray
+from nextscale.infra.launching.messages import deliver
+from nextscale.infra.outputs.manifest import Manifest, find_manifest
 from nextscale.infra.preflight import (
     MARK,
     VERSION_VARIABLE,

@@ -14,7 +14,7 @@ from traceback import walk_tb
 from typing import Literal
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.ray_bytecode import advise_compilation, compile_agent_modules, has_bytecode
+from nextscale.infra.launching.ray_bytecode import advise_compilation, compile_agent_modules, has_bytecode
 
 _ATTEMPTS = 3
 
@@ -57,7 +57,7 @@ def ensure_ray() -> None:
     # may not be reachable, or a network interface that the user has configured for a cluster.
     for library in ("GLOO", "NCCL"):
         os.environ[f"{library}_SOCKET_IFNAME"] = "lo0" if sys.platform == "darwin" else "lo"
-    os.environ.setdefault("RAY_preload_python_modules", "nextscale.infra.worker_start")
+    os.environ.setdefault("RAY_preload_python_modules", "nextscale.infra.launching.worker_start")
     # Ray replaces 127.0.0.1 with the machine's public address, unless cluster mode is turned off.
     ray_constants.ENABLE_RAY_CLUSTER = False
     os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR] = "0"

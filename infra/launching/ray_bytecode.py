@@ -13,7 +13,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from nextscale.infra.permissions import nearest_existing
+from nextscale.infra.files.permissions import nearest_existing
 
 _IMPORT_AGENTS = """
 import ray.dashboard.agent

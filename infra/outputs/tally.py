@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.outputs.catalogue import Counts
 
 _FORGOTTEN = "forgotten"
 

@@ -15,8 +15,8 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.plugins.settings import Plugin, map_plugins
 from nextscale.infra.plugins.source import Source, is_file
 from nextscale.infra.plugins.source_slice import parse_module

@@ -23,7 +23,7 @@ from types import CodeType, ModuleType
 from typing import Any, NoReturn
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.out_of_memory import is_out_of_memory
+from nextscale.infra.hardware.out_of_memory import is_out_of_memory
 from nextscale.infra.plugins.return_values import BadValueError, as_list, describe_value
 
 Frames = tuple[tuple[str, int], ...]

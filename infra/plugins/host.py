@@ -20,12 +20,12 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.out_of_memory import OutOfMemoryError, oom_kills
+from nextscale.infra.hardware.out_of_memory import OutOfMemoryError, oom_kills
 from nextscale.infra.plugins.archive import prepare_import_root
 from nextscale.infra.plugins.child import Frames, Problem
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.infra.plugins.source import split_target
-from nextscale.infra.processes import Child
+from nextscale.infra.system.processes import Child
 
 V = TypeVar("V")
 

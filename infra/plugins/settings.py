@@ -8,9 +8,9 @@ from typing import Any, Self, TypeVar, cast
 
 from pydantic import BaseModel, Field, JsonValue, ValidationInfo, field_validator, model_validator
 
+from nextscale.infra.config.safe_yaml import convert_unquoted
+from nextscale.infra.config.section import Section, is_none
 from nextscale.infra.plugins.source import Source, find_source, is_file, split_target
-from nextscale.infra.safe_yaml import convert_unquoted
-from nextscale.infra.section import Section, is_none
 
 T = TypeVar("T")
 

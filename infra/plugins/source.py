@@ -15,7 +15,7 @@ from functools import lru_cache
 from importlib.util import decode_source, find_spec
 from pathlib import Path
 
-from nextscale.infra.manifest import digest
+from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.plugins.source_slice import list_referenced_names, parse_module, slice_module
 
 MAX_FILES = 200

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import digest
+from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.plugins.settings import Plugin, plugins_in
 
 _TRUSTED_MARKERS: set[Path] = set()

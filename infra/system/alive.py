@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from nextscale.infra.permissions import explain_denied_writes
+from nextscale.infra.files.permissions import explain_denied_writes
 
 BEAT_SECONDS = 20
 """The interval in seconds at which a process touches its liveness file, as a heartbeat."""

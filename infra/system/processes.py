@@ -16,8 +16,8 @@ from typing import IO, Any
 
 import psutil
 
-from nextscale.infra import tether
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.system import tether
+from nextscale.infra.system.terminal_text import printable
 
 GRACE_SECONDS = 15
 """The time in seconds that processes get to exit after a request to stop, before they are killed."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import shlex
 from pathlib import Path
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.jobs.benchmarks.settings import CanvasPromptSettings, PromptSettings
 from nextscale.model.hub import is_hub_name
 

@@ -10,23 +10,23 @@ from dataclasses import replace
 
 import torch
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.benchmarks.prompts import read_prompts
 from nextscale.jobs.benchmarks.score import DRAWN, picture_path
 from nextscale.jobs.benchmarks.settings import DrawSettings, _AnyKind
 from nextscale.jobs.benchmarks.suite import Case, load_suite
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.captions import normalise
-from nextscale.jobs.diffusion.settings import Refiner
-from nextscale.jobs.generation.device import job_device
-from nextscale.jobs.generation.generator import Ask, Generator, refined_by, sample_seeds
-from nextscale.jobs.generation.output_files import images, png_bytes, texts
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.runtime.units import Unit, run_units
+from nextscale.jobs.generate.device import job_device
+from nextscale.jobs.generate.generator import Ask, Generator, refined_by, sample_seeds
+from nextscale.jobs.generate.output_files import images, png_bytes, texts
+from nextscale.jobs.tokenize.diffusion.settings import Refiner
 from nextscale.model.scales import nearest
 
 

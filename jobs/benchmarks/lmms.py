@@ -27,22 +27,22 @@ from typing import Any
 import uvicorn
 from scipy.stats import beta
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt, digest
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, digest
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.web import Guard
+from nextscale.infra.system.web import Guard
 from nextscale.jobs.benchmarks.scorers import own_environment, packages
 from nextscale.jobs.benchmarks.settings import LmmsEval, LmmsSettings
 from nextscale.jobs.benchmarks.summary import Score, Summary, Z, earlier_alike, publish_summary
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.generation.output_files import png_bytes
-from nextscale.jobs.serve.api import create_api
-from nextscale.jobs.serve.engine import Engine
-from nextscale.jobs.serve.order import Accepted, Ended, Order, Picture, Text
-from nextscale.jobs.serve.settings import Trained
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.generate.output_files import png_bytes
+from nextscale.jobs.generate.serve.api import create_api
+from nextscale.jobs.generate.serve.engine import Engine
+from nextscale.jobs.generate.serve.order import Accepted, Ended, Order, Picture, Text
+from nextscale.jobs.generate.serve.settings import Trained
 
 TABLE_13 = {
     "mmstar/average": "MMStar",

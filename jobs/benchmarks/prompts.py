@@ -14,14 +14,14 @@ from typing import Any
 from huggingface_hub.errors import HfHubHTTPError, LocalEntryNotFoundError
 from pydantic import Field
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.config.section import Section, is_none
 from nextscale.infra.errors import UserError, one_line
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import FileEntry, Manifest, Output, digest
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, digest
 from nextscale.infra.plugins.host import Host
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.section import Section, is_none
 from nextscale.jobs.benchmarks.downloads import missing_dataset_error, require_downloaded
 from nextscale.jobs.benchmarks.editcanvas.cases import read_cases
 from nextscale.jobs.benchmarks.plugin_prompts import prompt_row
@@ -34,7 +34,7 @@ from nextscale.jobs.benchmarks.settings import (
     _AnyKind,
 )
 from nextscale.jobs.benchmarks.suite import OVERALL, Case, Question, load_suite
-from nextscale.jobs.media.images import DecodeError, decode_reduced
+from nextscale.jobs.common.media.images import DecodeError, decode_reduced
 
 FILE = "data/prompts.json"
 

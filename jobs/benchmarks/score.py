@@ -23,11 +23,11 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import count
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import MANIFEST, Manifest, Output, digest, read_manifest, read_table
+from nextscale.infra.outputs.catalogue import count
+from nextscale.infra.outputs.manifest import MANIFEST, Manifest, Output, digest, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.benchmarks.prompts import Prompts, read_prompts
 from nextscale.jobs.benchmarks.scorers import Answer, Query, ask_once, identity
@@ -43,9 +43,9 @@ from nextscale.jobs.benchmarks.suite import (
     load_suite,
 )
 from nextscale.jobs.benchmarks.summary import SCORES, Score, Summary, earlier_alike, publish_summary, worst
-from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.curate.show import show
-from nextscale.jobs.media.images import decode
 
 DRAWN = "data/drawn.json"
 """The path of the file with the generation settings, within the output that holds the images."""

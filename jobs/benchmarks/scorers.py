@@ -22,15 +22,15 @@ from typing import Any
 from PIL import Image
 from pydantic import ValidationError
 
-from nextscale.infra import storage
+from nextscale.infra.config.section import Section
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_json_format
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import digest
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.plugins.host import Host, PluginError
-from nextscale.infra.processes import Child
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.section import Section
+from nextscale.infra.system.processes import Child
 from nextscale.jobs.benchmarks.settings import (
     Judge,
     Official,
@@ -40,23 +40,23 @@ from nextscale.jobs.benchmarks.settings import (
     _AnyKind,
 )
 from nextscale.jobs.benchmarks.suite import Question, load_suite
-from nextscale.jobs.fingerprints.places import as_compared, content_of
-from nextscale.jobs.media.encoding import message_part
-from nextscale.jobs.media.images import decode
+from nextscale.jobs.common.fingerprints.places import as_compared, content_of
+from nextscale.jobs.common.media.encoding import message_part
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.runtime.ahead import Load, ahead
+from nextscale.jobs.common.vlm import question as vlm
+from nextscale.jobs.common.vlm.answer_format import without_thoughts
+from nextscale.jobs.common.vlm.answer_monitor import AnswerMonitor
+from nextscale.jobs.common.vlm.client import Client
+from nextscale.jobs.common.vlm.invalid_answers import ECHO, EMPTY, is_copied
+from nextscale.jobs.common.vlm.request import Message, Request
+from nextscale.jobs.common.vlm.server import read_key
+from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 from nextscale.jobs.reinforce.judge_plugin import score_with_plugin
 from nextscale.jobs.reinforce.settings import ObjectsReward
-from nextscale.jobs.runtime.ahead import Load, ahead
-from nextscale.jobs.scenes.find import find_shapes
-from nextscale.jobs.scenes.truth import Truth
-from nextscale.jobs.scenes.verify import judge
-from nextscale.jobs.vlm import question as vlm
-from nextscale.jobs.vlm.answer_format import without_thoughts
-from nextscale.jobs.vlm.answer_monitor import AnswerMonitor
-from nextscale.jobs.vlm.client import Client
-from nextscale.jobs.vlm.invalid_answers import ECHO, EMPTY, is_copied
-from nextscale.jobs.vlm.request import Message, Request
-from nextscale.jobs.vlm.server import read_key
-from nextscale.jobs.vlm.settings import SPEED_ONLY
+from nextscale.jobs.sample_data.scenes.find import find_shapes
+from nextscale.jobs.sample_data.scenes.truth import Truth
+from nextscale.jobs.sample_data.scenes.verify import judge
 
 SCRIPTS = {"geneval": "evaluation/evaluate_images.py", "dpg": "dpg_bench/compute_dpg_bench.py"}
 
@@ -208,8 +208,8 @@ def _ask_detector(
     """
     detector, version, size = None, "verifier", 1
     if isinstance(settings, ObjectsReward):
+        from nextscale.jobs.common.runtime.batch_runner import Runner
         from nextscale.jobs.reinforce.detector import Detector  # Imported here because it loads torch.
-        from nextscale.jobs.runtime.batch_runner import Runner
 
         detector = Detector(settings, "scorer", Runner.of(spec))
         version, size = f"detector {content_of(settings.detector)}", detector.batch_size

@@ -6,13 +6,13 @@ from typing import Annotated, Literal, Self
 
 from pydantic import BeforeValidator, Field, PrivateAttr, model_validator
 
+from nextscale.infra.config.section import Section, Weights, is_none
 from nextscale.infra.plugins.settings import Plugin
-from nextscale.infra.section import Section, Weights, is_none
-from nextscale.jobs.diffusion.settings import Refinement
+from nextscale.jobs.common.vlm.settings import InClusterVllm, OpenAiEndpoint, TransformersModel
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.extract.settings import FrameLevel
 from nextscale.jobs.reinforce.settings import ObjectsReward, _plugin_by_default
-from nextscale.jobs.vlm.settings import InClusterVllm, OpenAiEndpoint, TransformersModel
+from nextscale.jobs.tokenize.diffusion.settings import Refinement
+from nextscale.jobs.tokenize.extract.settings import FrameLevel
 
 Kind = Literal["scenes", "geneval", "dpg", "wise", "prism", "imgedit", "omnicontext", "gedit"]
 

@@ -19,8 +19,8 @@ from huggingface_hub import snapshot_download
 from PIL import Image
 from pydantic import Field
 
-from nextscale.infra.section import Section
-from nextscale.infra.text import decode_file, split_lines
+from nextscale.infra.config.section import Section
+from nextscale.infra.files.text import decode_file, split_lines
 from nextscale.jobs.benchmarks.settings import _AnyKind
 
 OVERALL = "Overall"

@@ -18,14 +18,14 @@ import numpy.typing as npt
 from matplotlib.ticker import EngFormatter
 from pydantic import Field
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.config.section import Section
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import FileEntry, Manifest, Output, read_manifest
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.section import Section
 from nextscale.jobs.benchmarks.suite import OVERALL
-from nextscale.jobs.charts.style import BLUE, LINES, dress, encode_figure, new_figure
+from nextscale.jobs.common.charts.style import BLUE, LINES, dress, encode_figure, new_figure
 
 SUMMARY, REPORT, SCORES = "data/summary.json", "data/report.md", "data/scores.parquet"
 

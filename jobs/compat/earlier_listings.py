@@ -18,22 +18,27 @@ from pathlib import PurePosixPath
 from types import SimpleNamespace
 from typing import Any, cast
 
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import is_text
-from nextscale.jobs.sources.layouts.groups import groups_of
-from nextscale.jobs.sources.layouts.parallel_lists import find_parallel_lists
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.names import PICTURES, VIDEOS, split
-from nextscale.jobs.sources.published import llava_json
-from nextscale.jobs.sources.read import Reader
-from nextscale.jobs.sources.readers import folder, videos
-from nextscale.jobs.sources.readers.edit_files import Entry, by_path, with_pictures
-from nextscale.jobs.sources.settings import FolderSource, LlavaOneVisionSource, PairsSource, VideoFolderSource
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.survey.file_types import FileType, file_type
-from nextscale.jobs.sources.survey.setting import Setting
-from nextscale.jobs.sources.tabular.tables import parquet_files
-from nextscale.jobs.sources.text_files.json_array import Element
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import is_text
+from nextscale.jobs.ingest.sources.layouts.groups import groups_of
+from nextscale.jobs.ingest.sources.layouts.parallel_lists import find_parallel_lists
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS, split
+from nextscale.jobs.ingest.sources.published import llava_json
+from nextscale.jobs.ingest.sources.read import Reader
+from nextscale.jobs.ingest.sources.readers import folder, videos
+from nextscale.jobs.ingest.sources.readers.edit_files import Entry, by_path, with_pictures
+from nextscale.jobs.ingest.sources.settings import (
+    FolderSource,
+    LlavaOneVisionSource,
+    PairsSource,
+    VideoFolderSource,
+)
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.survey.file_types import FileType, file_type
+from nextscale.jobs.ingest.sources.survey.setting import Setting
+from nextscale.jobs.ingest.sources.tabular.tables import parquet_files
+from nextscale.jobs.ingest.sources.text_files.json_array import Element
 
 CORRECTED_SOURCES = (FolderSource, PairsSource, LlavaOneVisionSource)
 """The classes of the sources that an earlier release may have listed differently."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from nextscale.infra import storage
-from nextscale.jobs.formats.schemas import OLDEST_FORMAT
-from nextscale.jobs.formats.token_readers import PackReader
+from nextscale.infra.files import storage
+from nextscale.jobs.common.formats.schemas import OLDEST_FORMAT
+from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.train.checkpoint_files import PT_MARKER, files_by_step
 from nextscale.jobs.train.loop import Task
 from nextscale.jobs.train.settings import TrainSettings

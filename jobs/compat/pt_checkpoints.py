@@ -24,11 +24,11 @@ import pyarrow as pa
 import torch
 from torch import Tensor
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.lazy import LazyMapping
-from nextscale.infra.manifest import read_table
-from nextscale.jobs.models.load import model_folder
+from nextscale.infra.outputs.manifest import read_table
+from nextscale.jobs.common.models.load import model_folder
 from nextscale.jobs.train.checkpoint_files import PT_MARKER
 from nextscale.jobs.train.world import SharedError, World
 from nextscale.model.transformer.config import TransformerConfig

@@ -11,24 +11,24 @@ from typing import Any, ClassVar
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import count_rows
-from nextscale.infra.document import Document, Family, format_id, sample_id
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import FileEntry, Output, Receipt
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.document import Document, Family, format_id, sample_id
+from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.formats.curated_tars import Media, iter_unit, tar_bytes
+from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import Question
+from nextscale.jobs.common.vlm.settings import VlmSettings
+from nextscale.jobs.common.vlm.transcript import Transcript
+from nextscale.jobs.common.vlm.usage import merge_usage
+from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
 from nextscale.jobs.curate.catalogue import CATALOGUE, read_parts, unanswered
 from nextscale.jobs.curate.originals import tar_units
 from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.redaction.settings import Redaction
-from nextscale.jobs.formats.curated_tars import Media, iter_unit, tar_bytes
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question
-from nextscale.jobs.vlm.settings import VlmSettings
-from nextscale.jobs.vlm.transcript import Transcript
-from nextscale.jobs.vlm.usage import merge_usage
-from nextscale.jobs.vlm.worker_count import limit_workers_to_memory
 
 Row = dict[str, Any]
 

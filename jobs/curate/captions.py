@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import unicodedata
 
+from nextscale.jobs.common.media.words import letters
 from nextscale.jobs.curate.pictures.settings import Captions
-from nextscale.jobs.media.words import letters
-from nextscale.jobs.sources.classes import describe_class
+from nextscale.jobs.ingest.sources.classes import describe_class
 
 Verdict = tuple[str | None, str | None, str | None]
 """The result of validating a caption: (text, None, None) if it is usable, else (None, reason, detail)."""

@@ -14,16 +14,16 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import BASE_FIELDS, PLUGIN_FAILED, SOURCE_CHANGED
-from nextscale.infra.catalogue import CATALOGUE as CATALOGUE
-from nextscale.infra.manifest import FileEntry, Output, read_manifest, read_table
-from nextscale.jobs.runtime.attempts import UNEXPECTED, WORKER_DIED
-from nextscale.jobs.sources.listings.changed_files import CHANGED_DETAIL
-from nextscale.jobs.sources.shards import publish_shards, read_shards
-from nextscale.jobs.vlm.answer_monitor import excerpt
-from nextscale.jobs.vlm.question import Reply
-from nextscale.jobs.vlm.transcript import REPLIES
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, PLUGIN_FAILED, SOURCE_CHANGED
+from nextscale.infra.outputs.catalogue import CATALOGUE as CATALOGUE
+from nextscale.infra.outputs.manifest import FileEntry, Output, read_manifest, read_table
+from nextscale.jobs.common.runtime.attempts import UNEXPECTED, WORKER_DIED
+from nextscale.jobs.common.vlm.answer_monitor import excerpt
+from nextscale.jobs.common.vlm.question import Reply
+from nextscale.jobs.common.vlm.transcript import REPLIES
+from nextscale.jobs.ingest.sources.listings.changed_files import CHANGED_DETAIL
+from nextscale.jobs.ingest.sources.shards import publish_shards, read_shards
 
 EARLIER = "data/earlier.parquet"
 

@@ -1,11 +1,11 @@
-"""Find the classes of the photos that a curation stage has passed on; see `jobs.sources.classes`."""
+"""Find the classes of the photos that a curation stage has passed on; see `jobs.ingest.sources.classes`."""
 
 from __future__ import annotations
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import read_manifest, read_table
 from nextscale.jobs.curate.catalogue import CATALOGUE, EARLIER
-from nextscale.jobs.sources.classes import find_classes
+from nextscale.jobs.ingest.sources.classes import find_classes
 
 
 def read_classes(folder: str) -> dict[str, str]:

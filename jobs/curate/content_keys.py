@@ -18,9 +18,9 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.manifest import MANIFEST, read_manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.manifest import MANIFEST, read_manifest, read_table
 
 PIXEL_HASH = pa.field("pixel_hash", pa.string())
 """The column with a hash of the decoded images of a dialogue, which has no other measures of its pixels."""

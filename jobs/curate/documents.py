@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from nextscale.infra.document import Document, Family, ImageSegment, Segment, TextSegment, format_id
-from nextscale.jobs.formats.curated_tars import Media
+from nextscale.infra.outputs.document import Document, Family, ImageSegment, Segment, TextSegment, format_id
+from nextscale.jobs.common.formats.curated_tars import Media
 
 
 def caption_of(document: Document) -> str:

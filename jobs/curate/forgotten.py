@@ -19,13 +19,13 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.formats import require_format
-from nextscale.infra.manifest import read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_format
+from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.curate.content_keys import compute_keys
 from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks
-from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord
-from nextscale.jobs.sources.places import CLIP_TIMES
+from nextscale.jobs.ingest.sources import AnyRecord, DialogueRecord, EditRecord
+from nextscale.jobs.ingest.sources.places import CLIP_TIMES
 
 REASON = "forgotten"
 

@@ -11,16 +11,16 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Output, Receipt, digest
-from nextscale.jobs.fetch.rounds import Pointer, read_pointer
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.runtime.unit_progress import count_reused
-from nextscale.jobs.runtime.units import Unit
-from nextscale.jobs.sources.read import has_changed_files
-from nextscale.jobs.sources.settings import Source
-from nextscale.jobs.sources.shards import Shard, contents
+from nextscale.infra.outputs.manifest import Output, Receipt, digest
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.runtime.unit_progress import count_reused
+from nextscale.jobs.common.runtime.units import Unit
+from nextscale.jobs.ingest.fetch.rounds import Pointer, read_pointer
+from nextscale.jobs.ingest.sources.read import has_changed_files
+from nextscale.jobs.ingest.sources.settings import Source
+from nextscale.jobs.ingest.sources.shards import Shard, contents
 
 Work = Callable[[Unit[Shard]], Receipt]
 

@@ -14,9 +14,9 @@ from typing import Any, Protocol, cast
 
 from PIL import Image
 
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.ingest.sources.settings import EditTask
 
-_TARGET = "nextscale.jobs.scenes.oracle:SceneOracle"
+_TARGET = "nextscale.jobs.sample_data.scenes.oracle:SceneOracle"
 
 Truth = Mapping[str, Any]
 """The ground truth of a synthetic record, as JSON values."""

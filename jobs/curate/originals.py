@@ -12,18 +12,18 @@ from typing import Any, TypeVar
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import SOURCE_CHANGED
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest
-from nextscale.infra.splits import SPLIT
-from nextscale.jobs.media.images import decode_rgba
-from nextscale.jobs.media.padding import Box
-from nextscale.jobs.media.portable import encode_png_or_jpeg
-from nextscale.jobs.runtime.units import Unit
-from nextscale.jobs.sources import AnyRecord, Record
-from nextscale.jobs.sources.read import read_pictures
-from nextscale.jobs.sources.settings import Source
-from nextscale.jobs.sources.shards import Shard
+from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.infra.outputs.splits import SPLIT
+from nextscale.jobs.common.media.images import decode_rgba
+from nextscale.jobs.common.media.padding import Box
+from nextscale.jobs.common.media.portable import encode_png_or_jpeg
+from nextscale.jobs.common.runtime.units import Unit
+from nextscale.jobs.ingest.sources import AnyRecord, Record
+from nextscale.jobs.ingest.sources.read import read_pictures
+from nextscale.jobs.ingest.sources.settings import Source
+from nextscale.jobs.ingest.sources.shards import Shard
 
 UNIT_BYTES = 256 << 20
 """The maximum total size of a work unit's records. A worker that writes a tar holds them all in memory."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
-from nextscale.infra import storage
-from nextscale.infra.checksums import checksum
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources import AnyRecord, VideoRecord
+from nextscale.infra.files import storage
+from nextscale.infra.files.checksums import checksum
+from nextscale.jobs.ingest.sources import AnyRecord, VideoRecord
 
 
 def hash_record(record: AnyRecord, part: str) -> int | None:

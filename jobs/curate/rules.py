@@ -18,8 +18,8 @@ import numpy.typing as npt
 import pyarrow as pa
 from pydantic import create_model
 
-from nextscale.infra.catalogue import PLUGIN_FAILED, SOURCE_CHANGED
-from nextscale.infra.section import Section
+from nextscale.infra.config.section import Section
+from nextscale.infra.outputs.catalogue import PLUGIN_FAILED, SOURCE_CHANGED
 from nextscale.jobs.curate.scores.builtin_settings import BUILTINS
 from nextscale.jobs.curate.scores.settings import Bounds
 

@@ -14,14 +14,14 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra.catalogue import count_rows
-from nextscale.infra.document import Document, TextSegment
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import FunnelStage, funnel
-from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.common.charts.bars import FunnelStage, funnel
+from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.formats.curated_tars import Media, first_picture, iter_unit
 from nextscale.jobs.curate.catalogue import kept_rows
-from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit
 
 Row = dict[str, Any]
 

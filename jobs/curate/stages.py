@@ -20,14 +20,29 @@ from typing import Any, Generic, TypeVar, cast
 
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import SOURCE_CHANGED, Counts, count_rows
-from nextscale.infra.document import Document, format_id
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
+from nextscale.infra.outputs.catalogue import SOURCE_CHANGED, Counts, count_rows
+from nextscale.infra.outputs.document import Document, format_id
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
+from nextscale.infra.outputs.splits import REASONS, SPLIT, TEST
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.splits import REASONS, SPLIT, TEST
+from nextscale.jobs.common.formats.curated_tars import Media, tar_bytes
+from nextscale.jobs.common.runtime.attempts import (
+    DEATHS_OF_ONE,
+    UNEXPECTED,
+    WORKER_DIED,
+    Attempts,
+    Parts,
+    Span,
+    close_attempts,
+    die,
+    new_session,
+)
+from nextscale.jobs.common.runtime.earlier import ROW_RANGES, Earlier, earlier_row_ranges
+from nextscale.jobs.common.runtime.unit_progress import count_reused, track
+from nextscale.jobs.common.runtime.units import TRIES_IF_COUNTED, Unit, run_units
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
     EARLIER,
@@ -53,26 +68,11 @@ from nextscale.jobs.curate.originals import ShardRows, list_unread, plan_units
 from nextscale.jobs.curate.record_keys import hash_record
 from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.redaction.settings import Redaction
-from nextscale.jobs.formats.curated_tars import Media, tar_bytes
-from nextscale.jobs.runtime.attempts import (
-    DEATHS_OF_ONE,
-    UNEXPECTED,
-    WORKER_DIED,
-    Attempts,
-    Parts,
-    Span,
-    close_attempts,
-    die,
-    new_session,
-)
-from nextscale.jobs.runtime.earlier import ROW_RANGES, Earlier, earlier_row_ranges
-from nextscale.jobs.runtime.unit_progress import count_reused, track
-from nextscale.jobs.runtime.units import TRIES_IF_COUNTED, Unit, run_units
-from nextscale.jobs.sources import AnyRecord, VideoRecord
-from nextscale.jobs.sources.listings.changed_files import is_missing_file, make_changed_record
-from nextscale.jobs.sources.places import CLIP_TIMES
-from nextscale.jobs.sources.selection.rows import has_content
-from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, without_versions
+from nextscale.jobs.ingest.sources import AnyRecord, VideoRecord
+from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file, make_changed_record
+from nextscale.jobs.ingest.sources.places import CLIP_TIMES
+from nextscale.jobs.ingest.sources.selection.rows import has_content
+from nextscale.jobs.ingest.sources.shards import Shard, publish_shards, read_shards, without_versions
 
 SUFFIX = ".scores.parquet"
 

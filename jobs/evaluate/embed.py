@@ -21,18 +21,18 @@ from PIL import Image
 from torch import Tensor
 from torch.nn import functional
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import FileEntry, Output, Receipt
-from nextscale.infra.out_of_memory import OutOfMemoryError
+from nextscale.infra.files import storage
+from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.runtime.ahead import Load, ahead
+from nextscale.jobs.common.runtime.batch_runner import Runner, require_finite
 from nextscale.jobs.evaluate.image_sets import SEARCHED, Sets
 from nextscale.jobs.evaluate.judges import load_judge
 from nextscale.jobs.evaluate.metrics_table import OWN, SHUFFLED, TRAINING
 from nextscale.jobs.evaluate.settings import FID, TEXT_ENCODER, MetricsSettings
-from nextscale.jobs.runtime.ahead import Load, ahead
-from nextscale.jobs.runtime.batch_runner import Runner, require_finite
 
 PIXELS = "pixels"
 """The name of the built-in judge that embeds an image as a thumbnail, and is always available.

@@ -10,22 +10,22 @@ from functools import cache, partial
 import numpy as np
 from PIL import Image
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Output, Receipt, read_table
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.media.images import fit
+from nextscale.jobs.common.media.tensors import to_images, to_tensor
+from nextscale.jobs.common.models.load import explain_not_finite
 from nextscale.jobs.evaluate.metrics_table import HELD_OUT, OWN, REAL, RECONSTRUCTED, SHUFFLED, TRAINING
 from nextscale.jobs.evaluate.real_images import RealImage, Split
 from nextscale.jobs.evaluate.settings import LEAST_IMAGES, MetricsSettings, Sampling
-from nextscale.jobs.generation.device import job_device
-from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
-from nextscale.jobs.generation.out_of_memory import generate_within_memory
-from nextscale.jobs.generation.output_files import images, png_bytes
-from nextscale.jobs.media.images import fit
-from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.jobs.models.load import explain_not_finite
+from nextscale.jobs.generate.device import job_device
+from nextscale.jobs.generate.generator import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.generate.out_of_memory import generate_within_memory
+from nextscale.jobs.generate.output_files import images, png_bytes
 from nextscale.model.scales import ScaleSchedule, nearest
 
 SEARCHED = "searched"

@@ -23,27 +23,27 @@ import pyarrow.compute as pc
 from PIL import Image
 from scipy.stats import binomtest
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE, Counts
-from nextscale.infra.document import format_id
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt, read_table
+from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import bar_chart
-from nextscale.jobs.charts.sheets import SampleRow, sample_grid
+from nextscale.jobs.common.charts.bars import bar_chart
+from nextscale.jobs.common.charts.sheets import SampleRow, sample_grid
+from nextscale.jobs.common.formats.curated_tars import iter_unit
+from nextscale.jobs.common.media.images import fit_to
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.edit.in_context import Pair, parts_of
 from nextscale.jobs.curate.quotas import lot
 from nextscale.jobs.curate.show import show
 from nextscale.jobs.evaluate.settings import InContextSettings
-from nextscale.jobs.formats.curated_tars import iter_unit
-from nextscale.jobs.generation.device import job_device
-from nextscale.jobs.generation.generator import Generator, sample_seeds
-from nextscale.jobs.generation.output_files import images, png_bytes
-from nextscale.jobs.media.images import fit_to
+from nextscale.jobs.generate.device import job_device
+from nextscale.jobs.generate.generator import Generator, sample_seeds
+from nextscale.jobs.generate.output_files import images, png_bytes
 from nextscale.jobs.pack.inputs import _held_out_reasons
-from nextscale.jobs.scenes.truth import Truth
-from nextscale.jobs.scenes.verify import verify
+from nextscale.jobs.sample_data.scenes.truth import Truth
+from nextscale.jobs.sample_data.scenes.verify import verify
 from nextscale.model.scales import nearest
 
 OWN, OTHER, NONE, COPY = "own examples", "other examples", "no examples", "unchanged query"

@@ -15,11 +15,11 @@ import torch
 from PIL import Image
 from torch import Tensor
 
-from nextscale.infra.inference import Inference
-from nextscale.jobs.encoders.transformers_encoder import CPU_BATCH, PublishedEncoder
+from nextscale.infra.config.inference import Inference
+from nextscale.jobs.common.encoders.transformers_encoder import CPU_BATCH, PublishedEncoder
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.runtime.batch_runner import Network, Runner
 from nextscale.jobs.evaluate.settings import FID, INCEPTION, TEXT_ENCODER, is_inception
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.runtime.batch_runner import Network, Runner
 from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.hub import local_file
 
@@ -106,7 +106,7 @@ class InceptionJudge:
 
     def __init__(self, name: str, runner: Runner, setting: str) -> None:
         # Imported here because torchmetrics takes seconds to import.
-        from nextscale.jobs.tokenizer.metrics import load_inception
+        from nextscale.jobs.tokenize.tokenizer.metrics import load_inception
 
         # Use float32, because FID is compared with published results that were computed in it.
         self._runner = Runner(runner.device, runner.settings.model_copy(update={"precision": "fp32"}))

@@ -20,11 +20,13 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.freed_memory import release_freed_memory
+from nextscale.infra.hardware.freed_memory import release_freed_memory
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import UNAVAILABLE, Manifest, Output, digest
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import UNAVAILABLE, Manifest, Output, digest
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.media.tensors import computing_on
+from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.evaluate.embed import PIXELS, PROMPTS, JudgeEmbeddings, embed
 from nextscale.jobs.evaluate.image_sets import SEARCHED, Sets, make_sets, square_schedule
 from nextscale.jobs.evaluate.metrics_table import CHANCE, OWN, REAL, SHUFFLED, TRAINING, as_markdown
@@ -32,8 +34,6 @@ from nextscale.jobs.evaluate.real_images import Split, read_split
 from nextscale.jobs.evaluate.scores import find_copies, frechet_distance, precision_recall, prompt_agreement
 from nextscale.jobs.evaluate.settings import ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER, MetricsSettings
 from nextscale.jobs.evaluate.sheets import Rows, sheets
-from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.model.hub import PIN
 
 IMAGES_SCHEMA = pa.schema(

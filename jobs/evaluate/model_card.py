@@ -13,12 +13,12 @@ import pyarrow.compute as pc
 from huggingface_hub import ModelCard, ModelCardData
 
 from nextscale import __version__
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
+from nextscale.jobs.common.models.card_settings import Card
+from nextscale.jobs.common.models.exported import Exported, Training
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.metrics_table import as_markdown
-from nextscale.jobs.fingerprints.shipped_models import find_shipped
-from nextscale.jobs.models.card_settings import Card
-from nextscale.jobs.models.exported import Exported, Training
-from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.checkpoints import continued_runs
 from nextscale.jobs.train.progress import read_progress
 from nextscale.jobs.train.so_far import measurements

@@ -17,20 +17,20 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from PIL import Image
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import _read_manifests, read_manifest, read_table
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import format_id, parse_id
+from nextscale.infra.outputs.manifest import _read_manifests, read_manifest, read_table
+from nextscale.infra.outputs.splits import SPLIT, VALIDATION
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.splits import SPLIT, VALIDATION
+from nextscale.jobs.common.formats.token_readers import damage_named
+from nextscale.jobs.common.media.images import DecodeError, decode, fit_to
 from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.curate.t2i.tar_offsets import documents_in
 from nextscale.jobs.evaluate.settings import MetricsSettings
-from nextscale.jobs.formats.token_readers import damage_named
-from nextscale.jobs.media.images import DecodeError, decode, fit_to
 from nextscale.jobs.pack.inputs import _held_out_reasons
 from nextscale.jobs.pack.records import make_salt, shuffle_keys
 from nextscale.jobs.pack.scarce_families import read_held_out_origins

@@ -22,24 +22,24 @@ import pyarrow as pa
 from PIL import Image
 from scipy.stats import binomtest
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE, Counts
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_table
+from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import bar_chart
-from nextscale.jobs.charts.sheets import SampleRow, contact_sheet, sample_grid
+from nextscale.jobs.common.charts.bars import bar_chart
+from nextscale.jobs.common.charts.sheets import SampleRow, contact_sheet, sample_grid
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.corrections.settings import captioned_folders
-from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings, Prompts
-from nextscale.jobs.generation.device import job_device
-from nextscale.jobs.generation.generator import Ask, Generator, sample_seeds
-from nextscale.jobs.generation.output_files import images as images_of
-from nextscale.jobs.generation.output_files import png_bytes
-from nextscale.jobs.scenes.prompts import chance, evaluated_prompts
-from nextscale.jobs.scenes.truth import Truth
-from nextscale.jobs.scenes.verify import verify
+from nextscale.jobs.generate.device import job_device
+from nextscale.jobs.generate.generator import Ask, Generator, sample_seeds
+from nextscale.jobs.generate.output_files import images as images_of
+from nextscale.jobs.generate.output_files import png_bytes
+from nextscale.jobs.sample_data.scenes.prompts import chance, evaluated_prompts
+from nextscale.jobs.sample_data.scenes.truth import Truth
+from nextscale.jobs.sample_data.scenes.verify import verify
+from nextscale.jobs.tokenize.diffusion.settings import Refiner
 from nextscale.jobs.train.checkpoints import finished_steps, read_checkpoint
 from nextscale.jobs.train.start import overwrite
 

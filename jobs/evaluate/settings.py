@@ -9,10 +9,10 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field, create_model
 
-from nextscale.infra.section import Section, Weights, is_none
-from nextscale.jobs.diffusion.settings import Refinement
-from nextscale.jobs.models.settings import Model
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.tokenize.diffusion.settings import Refinement
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.transformer.sampling_options import DEFAULTS, OPTIONS, TYPES, SamplingOptions
 
 _ALWAYS_WRITTEN = (

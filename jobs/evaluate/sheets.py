@@ -8,7 +8,7 @@ from typing import Any
 
 from PIL import Image
 
-from nextscale.jobs.charts.sheets import contact_sheet, reconstruction_grid
+from nextscale.jobs.common.charts.sheets import contact_sheet, reconstruction_grid
 from nextscale.jobs.evaluate.image_sets import SEARCHED, Sets
 from nextscale.jobs.evaluate.metrics_table import HELD_OUT, OWN, REAL, RECONSTRUCTED, TRAINING
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.models.load import load_text, load_tokenizer
+from nextscale.jobs.common.models.small_decoder import load_small_decoder
 from nextscale.jobs.evaluate.run import build_cases
-from nextscale.jobs.generation.device import choose_runner, tokenizer_dtype
-from nextscale.jobs.generation.generator import Generator, sample_seeds
-from nextscale.jobs.generation.output_files import png_bytes
-from nextscale.jobs.models.load import load_text, load_tokenizer
-from nextscale.jobs.models.small_decoder import load_small_decoder
+from nextscale.jobs.generate.device import choose_runner, tokenizer_dtype
+from nextscale.jobs.generate.generator import Generator, sample_seeds
+from nextscale.jobs.generate.output_files import png_bytes
 from nextscale.jobs.train import run as stage
 from nextscale.jobs.train.settings import Previews, TrainSettings
 from nextscale.model.scales import nearest

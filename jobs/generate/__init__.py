@@ -2,7 +2,8 @@
 
 Read `model.py` first. It defines `nextscale.Model`, which validates the caller's inputs and builds a `Task`
 (`task.py`) for each prompt. The task runs on a `Generator` (`generator.py`), which holds the loaded networks
-and converts between text or images and tokens.
+and converts between text or images and tokens. `serve/` offers a model over HTTP, and `replay/` generates
+training data for fine-tuning.
 
 Terms of this package:
 

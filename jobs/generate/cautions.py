@@ -15,16 +15,16 @@ from torch import Tensor
 
 from nextscale.infra.families import FAMILY_SPECS
 from nextscale.infra.notices import Notice
-from nextscale.jobs.fingerprints.shipped_models import find_shipped, is_shipped_model, shipped_models
-from nextscale.jobs.generation.generator import Generator
-from nextscale.jobs.generation.input_frame import Frame
-from nextscale.jobs.generation.out_of_memory import within_memory
-from nextscale.jobs.generation.output_files import Mode
-from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.jobs.models.exported import read_exported, unknown_words, words_in
-from nextscale.jobs.models.load import explain_not_finite
-from nextscale.jobs.serve.settings import Trained
-from nextscale.jobs.tokenizer.garbling import FOR_PHOTOS, is_garbled
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped, is_shipped_model, shipped_models
+from nextscale.jobs.common.media.tensors import to_images, to_tensor
+from nextscale.jobs.common.models.exported import read_exported, unknown_words, words_in
+from nextscale.jobs.common.models.load import explain_not_finite
+from nextscale.jobs.generate.generator import Generator
+from nextscale.jobs.generate.input_frame import Frame
+from nextscale.jobs.generate.out_of_memory import within_memory
+from nextscale.jobs.generate.output_files import Mode
+from nextscale.jobs.generate.serve.settings import Trained
+from nextscale.jobs.tokenize.tokenizer.garbling import FOR_PHOTOS, is_garbled
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.tokenizer import ImageTokenizer
 

@@ -6,14 +6,14 @@ from typing import Any
 
 import torch
 
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
-from nextscale.infra.inference import Inference
+from nextscale.infra.hardware.precision import SLOW_BF16, cpu_has_bf16
 from nextscale.infra.job import JobSpec
 from nextscale.infra.notices import Notice, warn
-from nextscale.infra.precision import SLOW_BF16, cpu_has_bf16
-from nextscale.jobs.media.tensors import compute_dtype
-from nextscale.jobs.models.load import require_device
-from nextscale.jobs.runtime.batch_runner import Runner
+from nextscale.jobs.common.media.tensors import compute_dtype
+from nextscale.jobs.common.models.load import require_device
+from nextscale.jobs.common.runtime.batch_runner import Runner
 
 _DTYPES = {"bfloat16": torch.bfloat16, "float16": torch.float16, "float32": torch.float32}
 

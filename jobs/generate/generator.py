@@ -19,30 +19,12 @@ import numpy.typing as npt
 import torch
 from PIL import Image
 
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
-from nextscale.infra.inference import Inference
-from nextscale.jobs.diffusion.settings import Denoising, Refiner
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.formats.sequences import LINE_BREAK
-from nextscale.jobs.generation.device import (
-    choose_device,
-    choose_dtype,
-    choose_runner,
-    memory_advice,
-    tokenizer_dtype,
-)
-from nextscale.jobs.generation.out_of_memory import generate_within_memory, in_batches, within_memory
-from nextscale.jobs.generation.output_files import (
-    Generation,
-    Mode,
-    Written,
-    _SystemPrompt,
-    images,
-    with_pictures,
-)
-from nextscale.jobs.media.images import fit_to
-from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.jobs.models.load import (
+from nextscale.jobs.common.formats.sequences import LINE_BREAK
+from nextscale.jobs.common.media.images import fit_to
+from nextscale.jobs.common.media.tensors import to_images, to_tensor
+from nextscale.jobs.common.models.load import (
     explain_not_finite,
     load_text,
     load_tokenizer,
@@ -50,8 +32,26 @@ from nextscale.jobs.models.load import (
     model_hash,
     require_match,
 )
-from nextscale.jobs.runtime.batch_runner import ON_CPU, PIXELS_AT_ONCE, Runner
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, PIXELS_AT_ONCE, Runner
+from nextscale.jobs.evaluate.settings import Sampling
+from nextscale.jobs.generate.device import (
+    choose_device,
+    choose_dtype,
+    choose_runner,
+    memory_advice,
+    tokenizer_dtype,
+)
+from nextscale.jobs.generate.out_of_memory import generate_within_memory, in_batches, within_memory
+from nextscale.jobs.generate.output_files import (
+    Generation,
+    Mode,
+    Written,
+    _SystemPrompt,
+    images,
+    with_pictures,
+)
+from nextscale.jobs.tokenize.diffusion.settings import Denoising, Refiner
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.text import Markers, TextTokenizer
 from nextscale.model.tokenizer import ImageTokenizer
@@ -62,7 +62,7 @@ from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
 from nextscale.model.transformer.writer import Request
 
 if TYPE_CHECKING:
-    from nextscale.jobs.diffusion.decoder import DiffusionDecoder
+    from nextscale.jobs.tokenize.diffusion.decoder import DiffusionDecoder
 
 _REFINE_MEMORY_ADVICE = "Leave out `refine`, or free memory and run again"
 
@@ -172,7 +172,7 @@ class Generator:
         if refiner is None:
             return self
         # Imported here because the diffusion decoder's dependencies are optional.
-        from nextscale.jobs.diffusion.decoder import DiffusionDecoder
+        from nextscale.jobs.tokenize.diffusion.decoder import DiffusionDecoder
 
         how = refiner.refinement
         load = partial(DiffusionDecoder.load, refiner.weights, how.backbone, str(self._device))

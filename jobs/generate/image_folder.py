@@ -16,11 +16,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Self
 
-from nextscale.infra import storage
-from nextscale.infra.alive import TakenError, show_life
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generation.generator import sample_seeds
-from nextscale.jobs.generation.output_files import Written, images, png_bytes, texts
+from nextscale.infra.files import storage
+from nextscale.infra.system.alive import TakenError, show_life
+from nextscale.jobs.generate.generator import sample_seeds
+from nextscale.jobs.generate.output_files import Written, images, png_bytes, texts
 
 METADATA = "metadata.jsonl"
 _SETTINGS, _LOCK = ".settings.json", ".writing"

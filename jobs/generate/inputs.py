@@ -12,10 +12,10 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.common.media.images import DecodeError, decode_rgba, to_upright_rgba
 from nextscale.jobs.curate.captions import normalise
-from nextscale.jobs.generation.options import MAX_IMAGE_BYTES
-from nextscale.jobs.generation.output_files import is_sheet
-from nextscale.jobs.media.images import DecodeError, decode_rgba, to_upright_rgba
+from nextscale.jobs.generate.options import MAX_IMAGE_BYTES
+from nextscale.jobs.generate.output_files import is_sheet
 
 
 @runtime_checkable

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 import numpy as np
 from PIL import Image
 
-from nextscale.jobs.generation.options import PromptKind
-from nextscale.jobs.generation.output_files import Written, images, texts
+from nextscale.jobs.generate.options import PromptKind
+from nextscale.jobs.generate.output_files import Written, images, texts
 
 _INSTRUCTION = re.compile(
     r"(please |(can|could) you )*(add|blur|brighten|change|colou?r|convert|darken|delete|double|enlarge|erase"

@@ -16,16 +16,16 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
-from nextscale.jobs.generation import cautions, output_files
-from nextscale.jobs.generation.generator import Ask, Generator, _TotalProgress, refined_by, sample_seeds
-from nextscale.jobs.generation.image_folder import OutputFolder
-from nextscale.jobs.generation.inputs import ImageInput, normalise_prompts, read_images, read_mask
-from nextscale.jobs.generation.options import Options, checked
-from nextscale.jobs.generation.output_files import IMAGE_MARK, Generation, Mode, Written, with_pictures
-from nextscale.jobs.generation.task import Task
-from nextscale.jobs.models.load import model_hash
-from nextscale.jobs.serve.settings import Trained
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.common.models.load import model_hash
+from nextscale.jobs.generate import cautions, output_files
+from nextscale.jobs.generate.generator import Ask, Generator, _TotalProgress, refined_by, sample_seeds
+from nextscale.jobs.generate.image_folder import OutputFolder
+from nextscale.jobs.generate.inputs import ImageInput, normalise_prompts, read_images, read_mask
+from nextscale.jobs.generate.options import Options, checked
+from nextscale.jobs.generate.output_files import IMAGE_MARK, Generation, Mode, Written, with_pictures
+from nextscale.jobs.generate.serve.settings import Trained
+from nextscale.jobs.generate.task import Task
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.scales import nearest
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.model import NextScaleTransformer

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Literal, cast, get_args
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generation.sampling_keywords import SamplingKeywords
+from nextscale.jobs.generate.sampling_keywords import SamplingKeywords
 from nextscale.model.transformer.sampling_options import OPTIONS, TYPES
 
 MAX_IMAGE_BYTES = 50_000_000

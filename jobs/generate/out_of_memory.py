@@ -11,8 +11,8 @@ from typing import TypeVar
 
 import torch
 
+from nextscale.infra.hardware.out_of_memory import OutOfMemoryError, is_out_of_memory
 from nextscale.infra.notices import Notice, warn
-from nextscale.infra.out_of_memory import OutOfMemoryError, is_out_of_memory
 from nextscale.model.transformer.generate import Progress, generate
 from nextscale.model.transformer.layout import Part
 from nextscale.model.transformer.model import NextScaleTransformer

@@ -16,7 +16,7 @@ from PIL import Image
 from PIL.PngImagePlugin import PngInfo
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.media.encoding import encode_image
+from nextscale.jobs.common.media.encoding import encode_image
 
 Written = Sequence[str | Image.Image]
 """A generated sample or a dialogue turn: a sequence of strings and images, in order."""
@@ -88,7 +88,7 @@ def sheet_png(generation: Generation) -> bytes:
     if len(rows) == len(rows[0]) == 1:
         return png_bytes(rows[0][0], generation.made_by)
     # Imported here because it loads matplotlib.
-    from nextscale.jobs.charts.sheets import SampleRow, sample_sheet
+    from nextscale.jobs.common.charts.sheets import SampleRow, sample_sheet
 
     labelled = [
         SampleRow(prompt, row, [None] * len(row))

@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any
 
 from nextscale.infra.errors import UserError, one_line
-from nextscale.infra.text import decode_file, split_lines
-from nextscale.jobs.sources import is_text
-from nextscale.jobs.sources.files import DAMAGE
-from nextscale.jobs.sources.tabular.columns import column_key, format_columns
-from nextscale.jobs.sources.text_files.delimited import is_table, open_table
-from nextscale.jobs.sources.text_files.json_lines import is_json, iter_lines
-from nextscale.jobs.sources.text_files.lines import Opener, open_content, require_text
+from nextscale.infra.files.text import decode_file, split_lines
+from nextscale.jobs.ingest.sources import is_text
+from nextscale.jobs.ingest.sources.files import DAMAGE
+from nextscale.jobs.ingest.sources.tabular.columns import column_key, format_columns
+from nextscale.jobs.ingest.sources.text_files.delimited import is_table, open_table
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_json, iter_lines
+from nextscale.jobs.ingest.sources.text_files.lines import Opener, open_content, require_text
 
 MAX_BYTES = 1 << 30
 MAX_DEPTH = 100

@@ -13,15 +13,15 @@ import torch
 from PIL import Image
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generation.generator import Ask, Generator, of_images
-from nextscale.jobs.generation.input_frame import Frame, composite_on_white
-from nextscale.jobs.generation.inputs import normalise_prompts
-from nextscale.jobs.generation.mask_prompts import guess_kind
-from nextscale.jobs.generation.options import Options
-from nextscale.jobs.generation.out_of_memory import within_memory
-from nextscale.jobs.generation.output_files import Mode, Written, images, texts
-from nextscale.jobs.media.tensors import to_tensor
+from nextscale.jobs.generate.generator import Ask, Generator, of_images
+from nextscale.jobs.generate.input_frame import Frame, composite_on_white
+from nextscale.jobs.generate.inputs import normalise_prompts
+from nextscale.jobs.generate.mask_prompts import guess_kind
+from nextscale.jobs.generate.options import Options
+from nextscale.jobs.generate.out_of_memory import within_memory
+from nextscale.jobs.generate.output_files import Mode, Written, images, texts
 from nextscale.model.scales import nearest
 from nextscale.model.tokenizer.inpainting import Inpainting
 from nextscale.model.transformer.generate import Progress

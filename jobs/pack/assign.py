@@ -13,8 +13,9 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import Receipt, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Receipt, read_table
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack.exchange import publish_chunks, read_records, to_bytes, to_chunks, work_file
 from nextscale.jobs.pack.measure import read_window
 from nextscale.jobs.pack.mixture import Cut, copies_of
@@ -34,7 +35,6 @@ from nextscale.jobs.pack.records import (
 )
 from nextscale.jobs.pack.sorting import order_of, order_of_keys
 from nextscale.jobs.pack.steps import Context, receipt, unit_name
-from nextscale.jobs.runtime.units import Unit
 
 _STEP = "place" if len(FAMILIES) == 8 else f"place{len(FAMILIES)}"
 """The name prefix of the work units that assign documents to packs, and of their files.

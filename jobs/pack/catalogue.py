@@ -11,14 +11,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import BASE_FIELDS, Counts
-from nextscale.infra.manifest import Receipt, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts
+from nextscale.infra.outputs.manifest import Receipt, read_table
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack.assign import FILES, number_packs, read_fates
 from nextscale.jobs.pack.exchange import work_file
 from nextscale.jobs.pack.records import FAMILIES, NOT_SELECTED, REASONS, Ints, Keys, Records
 from nextscale.jobs.pack.steps import Context, receipt
-from nextscale.jobs.runtime.units import Unit
 
 SCHEMA = pa.schema(
     [

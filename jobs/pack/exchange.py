@@ -15,9 +15,9 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.pack.records import Records
 from nextscale.jobs.pack.sorting import order_of
 

@@ -11,10 +11,10 @@ from collections.abc import Iterable, Sequence
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.document import format_id
-from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import read_manifest, read_table
 
 
 def with_derived(forgotten: Sequence[int], token_folders: Iterable[str]) -> list[int]:

@@ -13,13 +13,18 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import _read_manifests
-from nextscale.infra.splits import NEAR_VALIDATION, SPLIT, VALIDATION
-from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, lacking_columns, read_provenance, read_token_columns
-from nextscale.jobs.formats.token_readers import damage_named
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.manifest import _read_manifests
+from nextscale.infra.outputs.splits import NEAR_VALIDATION, SPLIT, VALIDATION
+from nextscale.jobs.common.formats.schemas import (
+    TOKENS_SCHEMA,
+    lacking_columns,
+    read_provenance,
+    read_token_columns,
+)
+from nextscale.jobs.common.formats.token_readers import damage_named
 from nextscale.jobs.pack.plugin_scores import StoredScores, with_scores
 from nextscale.jobs.pack.portions import NONE, Mixture
 from nextscale.jobs.pack.records import (

@@ -15,13 +15,13 @@ from typing import Any
 
 import numpy as np
 
-from nextscale.infra.manifest import Receipt
+from nextscale.infra.outputs.manifest import Receipt
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack.exchange import publish_chunks, read_records, to_chunks
 from nextscale.jobs.pack.packers import Limits
 from nextscale.jobs.pack.records import DOCUMENT, NOT_SELECTED, REASONS, Ints, Records, join
 from nextscale.jobs.pack.sorting import order_of_keys
 from nextscale.jobs.pack.steps import Context, receipt, unit_name
-from nextscale.jobs.runtime.units import Unit
 
 RANGES = 1024
 """The number of equal ranges of the id hash (cut key) by which documents are subsampled.

@@ -24,7 +24,7 @@ import pyarrow as pa
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
-from nextscale.infra.manifest import Output, Receipt
+from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.pack.assign import _STEP, FILES, FORGOTTEN, assign
 from nextscale.jobs.pack.catalogue import list_documents

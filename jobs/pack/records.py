@@ -15,7 +15,7 @@ import numpy as np
 import numpy.typing as npt
 
 from nextscale.infra import families
-from nextscale.infra.manifest import digest
+from nextscale.infra.outputs.manifest import digest
 
 Ints = npt.NDArray[np.int64]
 Floats = npt.NDArray[np.float64]

@@ -16,16 +16,16 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output, Receipt, read_manifest
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.formats.schemas import PACKS_SCHEMA, SCHEDULES_KEY, read_provenance, with_metadata
+from nextscale.jobs.common.models.load import load_text, require_markers, tokenizer_config, transformer_config
 from nextscale.jobs.curate.scores.settings import score_name
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.formats.schemas import PACKS_SCHEMA, SCHEDULES_KEY, read_provenance, with_metadata
-from nextscale.jobs.models.load import load_text, require_markers, tokenizer_config, transformer_config
 from nextscale.jobs.pack.exchange import WORK
 from nextscale.jobs.pack.figures import compare_packers, comparison, pack_figures, sample_packs
 from nextscale.jobs.pack.forgotten import with_composed, with_derived

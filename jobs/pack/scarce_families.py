@@ -20,12 +20,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
-from nextscale.infra.document import format_id, parse_id
-from nextscale.infra.manifest import read_manifest, read_table
-from nextscale.infra.splits import SPLIT, VALIDATION
-from nextscale.jobs.formats.schemas import read_token_columns
-from nextscale.jobs.formats.token_readers import damage_named
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import format_id, parse_id
+from nextscale.infra.outputs.manifest import read_manifest, read_table
+from nextscale.infra.outputs.splits import SPLIT, VALIDATION
+from nextscale.jobs.common.formats.schemas import read_token_columns
+from nextscale.jobs.common.formats.token_readers import damage_named
 from nextscale.jobs.pack.inputs import Choice, TokenFile, _held_out_reasons, held_out_keys, read_splits
 from nextscale.jobs.pack.records import HELD_OUT
 from nextscale.jobs.pack.settings import LEFT_OUT, Packing

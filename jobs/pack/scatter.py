@@ -9,14 +9,14 @@ from typing import Any
 
 import numpy as np
 
-from nextscale.infra.manifest import Receipt
-from nextscale.infra.splits import SPLIT
-from nextscale.jobs.formats.schemas import SCHEDULES_KEY, read_provenance
+from nextscale.infra.outputs.manifest import Receipt
+from nextscale.infra.outputs.splits import SPLIT
+from nextscale.jobs.common.formats.schemas import SCHEDULES_KEY, read_provenance
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack.exchange import publish_chunks, to_chunks
 from nextscale.jobs.pack.inputs import Choice, TokenFile, read_documents
 from nextscale.jobs.pack.records import DOCUMENT, HELD_OUT, NOT_SELECTED, Records, join
 from nextscale.jobs.pack.steps import Context, receipt
-from nextscale.jobs.runtime.units import Unit
 
 UNIT_DOCUMENTS = 1 << 20
 """The maximum number of documents that one work unit of the first packing step reads, to bound memory."""

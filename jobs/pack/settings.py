@@ -7,11 +7,11 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from nextscale.infra.document import Family
-from nextscale.infra.section import Section, _is_empty
+from nextscale.infra.config.section import Section, _is_empty
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.curate.scores.licence_settings import Licence
 from nextscale.jobs.curate.scores.settings import Bounds
-from nextscale.jobs.models.settings import Model
 
 _COMPOSED = "in_context/composed"
 """The asset that lists the edits in each in-context document. It is an input of stages that mix these."""

@@ -9,8 +9,17 @@ import numpy.typing as npt
 from matplotlib.axes import Axes
 from matplotlib.ticker import PercentFormatter
 
-from nextscale.jobs.charts.bars import number
-from nextscale.jobs.charts.style import BLUE, GREEN, INK, LINES, ORANGE, dress, encode_figure, new_figure
+from nextscale.jobs.common.charts.bars import number
+from nextscale.jobs.common.charts.style import (
+    BLUE,
+    GREEN,
+    INK,
+    LINES,
+    ORANGE,
+    dress,
+    encode_figure,
+    new_figure,
+)
 from nextscale.jobs.pack.records import Floats
 
 _WIDTH = 7.6

@@ -13,23 +13,23 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import Receipt
-from nextscale.jobs.formats.schemas import (
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Receipt
+from nextscale.jobs.common.formats.schemas import (
     DOCUMENT_SCHEMA,
     TOKENS_SCHEMA,
     from_row,
     read_token_columns,
     to_row,
 )
-from nextscale.jobs.formats.token_readers import damage_named
+from nextscale.jobs.common.formats.token_readers import damage_named
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack.assign import number_packs, read_places
 from nextscale.jobs.pack.exchange import publish_chunks, read_records
 from nextscale.jobs.pack.inputs import TokenFile, group
 from nextscale.jobs.pack.records import PLACE, Ints, Records, join
 from nextscale.jobs.pack.sorting import order_of
 from nextscale.jobs.pack.steps import Context, receipt
-from nextscale.jobs.runtime.units import Unit
 
 UNIT_BYTES = 128 << 20
 """The maximum stored size, in bytes, of the token files that one work unit splits.
@@ -143,10 +143,10 @@ def _read(files: Sequence[TokenFile], with_dialogues: bool) -> tuple[pa.Table, I
 
 
 def _as_dialogues(table: pa.Table, text_tokenizer: str) -> pa.Table:
-    from nextscale.jobs.formats.sequences import (
+    from nextscale.jobs.common.formats.sequences import (
         as_dialogue,  # loads torch, which packing does not otherwise need
     )
-    from nextscale.jobs.models.load import load_text
+    from nextscale.jobs.common.models.load import load_text
 
     text = load_text(text_tokenizer)
     rows = []

@@ -8,12 +8,12 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import Resources
-from nextscale.infra.manifest import FileEntry, Output, Receipt
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.pack.records import Cost, Ints, Keys, make_salt, shuffle_keys
-from nextscale.jobs.runtime.units import Unit, run_units
 
 P = TypeVar("P")
 

@@ -12,13 +12,13 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra.manifest import Receipt
-from nextscale.jobs.formats.schemas import PACKS_SCHEMA
+from nextscale.infra.outputs.manifest import Receipt
+from nextscale.jobs.common.formats.schemas import PACKS_SCHEMA
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack.exchange import read_chunks
 from nextscale.jobs.pack.records import Cost, Floats, Ints
 from nextscale.jobs.pack.split import MOVED_SCHEMA, decode_rows
 from nextscale.jobs.pack.steps import Context, receipt, unit_name
-from nextscale.jobs.runtime.units import Unit
 
 FILE_PACKS = 256
 """The number of packs per Parquet file."""

@@ -21,7 +21,8 @@ from ray.exceptions import GetTimeoutError, ObjectLostError, OutOfMemoryError, R
 from safetensors.torch import load, save
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.local_ray import capacity, ensure_ray
+from nextscale.infra.launching.local_ray import capacity, ensure_ray
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.reinforce.groups import Drawn, Group, Order, Panel, draw
 from nextscale.jobs.reinforce.policy import Weights, assign, checksums, start_generator, trained
 from nextscale.jobs.reinforce.prompts import Prompt
@@ -40,7 +41,6 @@ from nextscale.jobs.reinforce.settings import (
     _reward_gpus,
     _rewards_with_networks,
 )
-from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.train.loop import Task
 
 ATTEMPTS = 4

@@ -15,18 +15,18 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_table
-from nextscale.infra.splits import SPLIT
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import format_id, parse_id
+from nextscale.infra.outputs.manifest import read_table
+from nextscale.infra.outputs.splits import SPLIT
+from nextscale.jobs.common.formats.token_readers import damage_named
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.classes import read_classes
 from nextscale.jobs.curate.t2i.tar_offsets import PictureRef, documents_in
 from nextscale.jobs.evaluate.real_images import RealImage
-from nextscale.jobs.formats.token_readers import damage_named
-from nextscale.jobs.generation.output_files import IMAGE_MARK
+from nextscale.jobs.generate.output_files import IMAGE_MARK
 from nextscale.jobs.pack.inputs import _held_out_reasons
 from nextscale.jobs.pack.records import make_salt, shuffle_keys
 from nextscale.jobs.reinforce.settings import CaptionChoice

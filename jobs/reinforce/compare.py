@@ -25,25 +25,25 @@ import pyarrow as pa
 from PIL import Image
 from scipy import stats
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.freed_memory import release_freed_memory
+from nextscale.infra.files import storage
+from nextscale.infra.hardware.freed_memory import release_freed_memory
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import UNAVAILABLE, Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import UNAVAILABLE, Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.sheets import SampleRow, sample_grid
-from nextscale.jobs.charts.style import PAPER
-from nextscale.jobs.generation.device import job_device
-from nextscale.jobs.generation.generator import Generator, sample_seeds
-from nextscale.jobs.generation.output_files import images, png_bytes
-from nextscale.jobs.media.tensors import computing_on
+from nextscale.jobs.common.charts.sheets import SampleRow, sample_grid
+from nextscale.jobs.common.charts.style import PAPER
+from nextscale.jobs.common.media.tensors import computing_on
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.generate.device import job_device
+from nextscale.jobs.generate.generator import Generator, sample_seeds
+from nextscale.jobs.generate.output_files import images, png_bytes
 from nextscale.jobs.reinforce.groups import order_of
 from nextscale.jobs.reinforce.policy import find_start
 from nextscale.jobs.reinforce.prompts import Prompt, read_prompts
 from nextscale.jobs.reinforce.reward_encoders import RewardEncoders, find_semantic_encoder
 from nextscale.jobs.reinforce.rewards import Judge, missing, open_judge, score
 from nextscale.jobs.reinforce.settings import COMPARED_AT_ONCE, TRAINING, CompareSettings
-from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.train.publish import REWARD
 from nextscale.model.transformer.writer import Request
 

@@ -21,14 +21,14 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from PIL import Image
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_format
-from nextscale.infra.manifest import Output
-from nextscale.jobs.formats.schemas import read_format
-from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
-from nextscale.jobs.generation.out_of_memory import generate_within_memory
-from nextscale.jobs.generation.output_files import images
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_format
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.formats.schemas import read_format
+from nextscale.jobs.generate.generator import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.generate.out_of_memory import generate_within_memory
+from nextscale.jobs.generate.output_files import images
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture
 from nextscale.jobs.reinforce.rewards import Score, list_training_rewards, missing
 from nextscale.jobs.reinforce.settings import Reinforcement

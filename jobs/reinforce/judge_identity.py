@@ -11,8 +11,9 @@ import json
 import re
 from contextlib import suppress
 
-from nextscale.infra import storage
-from nextscale.infra.formats import require_json_format
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.reinforce.settings import (
     AnyReward,
     ClipReward,
@@ -22,7 +23,6 @@ from nextscale.jobs.reinforce.settings import (
     ServedReward,
     VlmReward,
 )
-from nextscale.jobs.vlm.settings import VlmSettings
 from nextscale.model.hub import PIN
 
 _FILE = "judges.json"

@@ -9,10 +9,10 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generation.device import choose_runner, tokenizer_dtype
-from nextscale.jobs.generation.generator import Generator
-from nextscale.jobs.models.load import load_text, load_tokenizer, load_transformer, require_match
-from nextscale.jobs.models.small_decoder import load_small_decoder
+from nextscale.jobs.common.models.load import load_text, load_tokenizer, load_transformer, require_match
+from nextscale.jobs.common.models.small_decoder import load_small_decoder
+from nextscale.jobs.generate.device import choose_runner, tokenizer_dtype
+from nextscale.jobs.generate.generator import Generator
 from nextscale.jobs.reinforce.settings import TRAINING, Reinforcement, ReinforceSettings
 from nextscale.jobs.train.base_model import Base, find_base
 from nextscale.jobs.train.loop import Task

@@ -11,12 +11,14 @@ from PIL import Image
 from pydantic import BaseModel, Field, ValidationError
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.media.images import DecodeError, decode
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.evaluate.real_images import RealImage
-from nextscale.jobs.generation import output_files
-from nextscale.jobs.generation.prompt_files import read_prompt_file
-from nextscale.jobs.media.images import DecodeError, decode
+from nextscale.jobs.generate import output_files
+from nextscale.jobs.generate.prompt_files import read_prompt_file
+from nextscale.jobs.ingest.sources.text_files.delimited import is_table
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_json
 from nextscale.jobs.pack.scarce_families import read_held_out_origins
 from nextscale.jobs.reinforce.captions import choose_captions, choose_classes
 from nextscale.jobs.reinforce.settings import (
@@ -27,14 +29,12 @@ from nextscale.jobs.reinforce.settings import (
     ReinforceSettings,
     SceneEdits,
 )
-from nextscale.jobs.scenes.draw import png_bytes
-from nextscale.jobs.scenes.edits import sample_edit
-from nextscale.jobs.scenes.find import SIDE, Found
-from nextscale.jobs.scenes.prompts import HELD_OUT, TAGS, evaluated_prompts, random_prompts
-from nextscale.jobs.scenes.truth import Clause, Truth
-from nextscale.jobs.scenes.verify import judge
-from nextscale.jobs.sources.text_files.delimited import is_table
-from nextscale.jobs.sources.text_files.json_lines import is_json
+from nextscale.jobs.sample_data.scenes.draw import png_bytes
+from nextscale.jobs.sample_data.scenes.edits import sample_edit
+from nextscale.jobs.sample_data.scenes.find import SIDE, Found
+from nextscale.jobs.sample_data.scenes.prompts import HELD_OUT, TAGS, evaluated_prompts, random_prompts
+from nextscale.jobs.sample_data.scenes.truth import Clause, Truth
+from nextscale.jobs.sample_data.scenes.verify import judge
 from nextscale.model.scales import ScaleSchedule, nearest
 
 MAX_IMAGE_BYTES = 50_000_000

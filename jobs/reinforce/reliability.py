@@ -15,7 +15,7 @@ from dataclasses import replace
 import numpy as np
 from PIL import Image
 
-from nextscale.jobs.generation.generator import Generator
+from nextscale.jobs.generate.generator import Generator
 from nextscale.jobs.reinforce.groups import draw, order_of
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rewards import Pictures, Score, list_training_rewards

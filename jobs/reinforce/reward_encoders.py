@@ -12,15 +12,15 @@ from PIL import Image
 from torch import Tensor
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.encoders.encoder import load_encoder
+from nextscale.jobs.common.encoders.encoder_kind import FIX, SEMANTIC_SETTING, published_config
+from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder, unit_length
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.common.runtime.decoding import AnyImage
 from nextscale.jobs.curate.pictures.embedders import Embedder, OpenClip
 from nextscale.jobs.curate.pictures.settings import AnyEmbedder, OpenClipEmbedder, TransformersEmbedder
-from nextscale.jobs.encoders.encoder import load_encoder
-from nextscale.jobs.encoders.encoder_kind import FIX, SEMANTIC_SETTING, published_config
-from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder, unit_length
-from nextscale.jobs.models.errors import blame_setting
 from nextscale.jobs.reinforce.settings import SEMANTIC, ClipReward, EncoderReward, ReinforceSettings
-from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
-from nextscale.jobs.runtime.decoding import AnyImage
 
 CACHED_PROMPTS = 1024
 """The number of prompts for which a reward keeps the embeddings of the text or of the real images."""

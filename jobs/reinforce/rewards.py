@@ -25,15 +25,21 @@ from PIL import Image, ImageDraw, ImageOps
 from pydantic import BaseModel, Field, ValidationError
 from torch import Tensor
 
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
-from nextscale.infra.inference import Inference
-from nextscale.infra.out_of_memory import OutOfMemoryError
+from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
 from nextscale.infra.plugins.host import Host, PluginError
-from nextscale.jobs.charts.style import font
+from nextscale.jobs.common.charts.style import font
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.common.runtime.decoding import LazyImage
+from nextscale.jobs.common.vlm.answers import EditVerdict, PictureScore
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import Question
+from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
 from nextscale.jobs.curate.pictures.embedders import Embedder
 from nextscale.jobs.curate.understanding.read import Recogniser
-from nextscale.jobs.generation.output_files import png_bytes
+from nextscale.jobs.generate.output_files import png_bytes
 from nextscale.jobs.reinforce.colours import embed_colours
 from nextscale.jobs.reinforce.detector import Detector
 from nextscale.jobs.reinforce.judge_plugin import score_with_plugin
@@ -51,18 +57,12 @@ from nextscale.jobs.reinforce.settings import (
     ServedReward,
     TextReward,
 )
-from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
-from nextscale.jobs.runtime.decoding import LazyImage
-from nextscale.jobs.scenes.find import find_shapes
-from nextscale.jobs.scenes.sample import make_sample
-from nextscale.jobs.scenes.truth import Truth
-from nextscale.jobs.scenes.verify import Verdict
-from nextscale.jobs.scenes.verify import judge as check_claims
-from nextscale.jobs.scenes.world import COLORS, KINDS
-from nextscale.jobs.vlm.answers import EditVerdict, PictureScore
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question
-from nextscale.jobs.vlm.settings import VlmSettings
+from nextscale.jobs.sample_data.scenes.find import find_shapes
+from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.jobs.sample_data.scenes.truth import Truth
+from nextscale.jobs.sample_data.scenes.verify import Verdict
+from nextscale.jobs.sample_data.scenes.verify import judge as check_claims
+from nextscale.jobs.sample_data.scenes.world import COLORS, KINDS
 from nextscale.model.grpo import Box
 
 MAX_REPLY = 1 << 20

@@ -18,11 +18,12 @@ import numpy as np
 import pyarrow as pa
 from torch import Tensor
 
-from nextscale.infra.document import parse_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output
-from nextscale.jobs.generation.generator import Ask, Generator
-from nextscale.jobs.generation.output_files import IMAGE_MARK
+from nextscale.infra.outputs.document import parse_id
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.generate.generator import Ask, Generator
+from nextscale.jobs.generate.output_files import IMAGE_MARK
 from nextscale.jobs.reinforce.actors import Actors, publish
 from nextscale.jobs.reinforce.groups import Group, Order, Panel, draw, order_of, record, recorded
 from nextscale.jobs.reinforce.judge_identity import addresses, identity, record_judge_urls
@@ -32,7 +33,6 @@ from nextscale.jobs.reinforce.reliability import report_reliability
 from nextscale.jobs.reinforce.reward_encoders import RewardEncoders, find_semantic_encoder
 from nextscale.jobs.reinforce.rewards import Judge, Pictures, Score, open_judge, score, try_judge
 from nextscale.jobs.reinforce.settings import USED_IMAGES, PluginReward, ReinforceSettings
-from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.train.loader import PackOrder
 from nextscale.jobs.train.loop import Task
 from nextscale.jobs.train.world import World

@@ -22,17 +22,18 @@ import torch
 from PIL import Image
 from torch import Tensor
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import INPUTS, Manifest, Output, input_hashes
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import INPUTS, Manifest, Output, input_hashes
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.sheets import SampleRow, sample_grid
-from nextscale.jobs.charts.style import PAPER
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.generation.generator import of_images
-from nextscale.jobs.media.tensors import computing_on
+from nextscale.jobs.common.charts.sheets import SampleRow, sample_grid
+from nextscale.jobs.common.charts.style import PAPER
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.media.tensors import computing_on
+from nextscale.jobs.common.vlm.settings import SPEED_ONLY
+from nextscale.jobs.generate.generator import of_images
 from nextscale.jobs.reinforce.groups import Group, Order, draw, order_of
 from nextscale.jobs.reinforce.policy import start_generator, start_policy, trained, with_weights
 from nextscale.jobs.reinforce.prompts import Prompt
@@ -51,7 +52,6 @@ from nextscale.jobs.train.out_of_memory import for_batches
 from nextscale.jobs.train.publish import REWARD, Row, commit_training, finish_training, is_trained, to_rows
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.jobs.train.world import Ending, SharedError, World
-from nextscale.jobs.vlm.settings import SPEED_ONLY
 from nextscale.model.grpo import Objective, PolicyLoss, combined_advantages, policy_loss
 from nextscale.model.hub import PIN
 from nextscale.model.transformer.adapter import adapted

@@ -8,14 +8,14 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import BeforeValidator, ConfigDict, Field, model_validator
 
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
+from nextscale.infra.config.section import Section, Weights, is_none
 from nextscale.infra.plugins.settings import Plugin
-from nextscale.infra.section import Section, Weights, is_none
+from nextscale.jobs.common.models.settings import Model, SmallDecoderName
+from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
 from nextscale.jobs.curate.pictures.settings import AnyEmbedder, LaionAesthetic, OpenClipEmbedder
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.models.settings import Model, SmallDecoderName
-from nextscale.jobs.tokenizer.settings import Level
-from nextscale.jobs.vlm.settings import SourceText, VlmSettings
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.transformer.sampling_options import SamplingOptions
 
 NAME = "rl"

@@ -19,15 +19,15 @@ from typing import TypeVar
 import torch
 from torch import Tensor
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import INPUTS, Manifest, find_manifest
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.models.exported import LORA_WEIGHTS
-from nextscale.jobs.models.load import load_text, model_folder, require_match, require_model_format
-from nextscale.jobs.models.resolve import Export, find_export, resolve
-from nextscale.jobs.models.settings import Model
-from nextscale.jobs.models.stored import StoredTensors
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import INPUTS, Manifest, find_manifest
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.models.exported import LORA_WEIGHTS
+from nextscale.jobs.common.models.load import load_text, model_folder, require_match, require_model_format
+from nextscale.jobs.common.models.resolve import Export, find_export, resolve
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.stored import StoredTensors
 from nextscale.model.hub import PIN, local_folder
 from nextscale.model.text import TextTokenizer, same_ids
 from nextscale.model.tokenizer import TokenizerConfig

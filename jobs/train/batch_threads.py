@@ -13,7 +13,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from nextscale.jobs.media.tensors import computing_on
+from nextscale.jobs.common.media.tensors import computing_on
 
 
 class BatchThreads:

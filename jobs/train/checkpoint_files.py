@@ -10,8 +10,8 @@ from collections.abc import Collection
 
 from pydantic import BaseModel, ValidationError
 
-from nextscale.infra import storage
-from nextscale.infra.formats import require_json_format
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_json_format
 
 FORMAT = 2
 """The version of the checkpoint format. Release 0.1.0 wrote format 1, with `.pt` files and no receipts."""

@@ -31,12 +31,12 @@ import torch
 from safetensors.torch import save
 from torch import Tensor
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import NewerFormatError
+from nextscale.infra.files import storage
 from nextscale.infra.lazy import LazyMapping
-from nextscale.infra.manifest import read_table, table_bytes
-from nextscale.jobs.models.stored import StoredTensors, read_many
+from nextscale.infra.outputs.formats import NewerFormatError
+from nextscale.infra.outputs.manifest import read_table, table_bytes
+from nextscale.jobs.common.models.stored import StoredTensors, read_many
 from nextscale.jobs.train.checkpoint_files import (
     PT_MARKER,
     Receipt,

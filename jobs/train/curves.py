@@ -19,7 +19,7 @@ from tensorboardX.event_file_writer import EventsWriter
 from tensorboardX.proto.event_pb2 import Event, SessionLog
 from tensorboardX.proto.summary_pb2 import Summary
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 
 FOLDER = "tensorboard"
 """The subfolder of a training's output that holds its TensorBoard event files.

@@ -11,8 +11,8 @@ from torch.utils.data import Dataset
 from torch.utils.data._utils.collate import default_collate_fn_map
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.formats.schemas import DocumentTokens
-from nextscale.jobs.formats.token_readers import PackReader
+from nextscale.jobs.common.formats.schemas import DocumentTokens
+from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.train.loader import PackLoader, Slot
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import PackedBatch

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import digest, read_table, table_bytes
-from nextscale.jobs.formats.schemas import DocumentTokens
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import digest, read_table, table_bytes
+from nextscale.jobs.common.formats.schemas import DocumentTokens
 
 MOST_HELD_OUT = 256
 """The maximum number of held-out packs on which the validation loss is measured."""

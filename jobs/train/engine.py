@@ -18,7 +18,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from nextscale.jobs.media.tensors import mixed_precision
+from nextscale.jobs.common.media.tensors import mixed_precision
 from nextscale.jobs.train.batch_threads import BatchThreads
 from nextscale.jobs.train.deepspeed_setup import (
     MOST_IN_BUCKET,

@@ -23,11 +23,11 @@ import fsspec
 import torch
 from pyarrow.fs import FSSpecHandler, PyFileSystem
 
-from nextscale.infra import storage
 from nextscale.infra.errors import StoppedError, UserError
+from nextscale.infra.files import storage
+from nextscale.infra.hardware.out_of_memory import OutOfMemoryError, is_out_of_memory, oom_kills
 from nextscale.infra.job import Resources
-from nextscale.infra.local_ray import ensure_ray, has_lost_own_ray
-from nextscale.infra.out_of_memory import OutOfMemoryError, is_out_of_memory, oom_kills
+from nextscale.infra.launching.local_ray import ensure_ray, has_lost_own_ray
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.train.display import open_display

@@ -16,10 +16,10 @@ from typing import cast
 
 import torch
 
-from nextscale.infra.document import Family
-from nextscale.jobs.formats.schemas import DocumentTokens
-from nextscale.jobs.formats.sequences import to_parts
-from nextscale.jobs.formats.token_readers import PackReader
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.common.formats.schemas import DocumentTokens
+from nextscale.jobs.common.formats.sequences import to_parts
+from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.train.pack_shuffle import count_begun_epochs, shuffle_packs
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.cost import document_flops

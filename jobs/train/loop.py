@@ -20,10 +20,10 @@ import torch
 from pydantic import BaseModel
 from torch import Tensor
 
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import StoppedError, UserError
-from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import digest, input_hashes
+from nextscale.infra.outputs.manifest import digest, input_hashes
 from nextscale.jobs.train.allocator import keep_freed_memory
 from nextscale.jobs.train.ceiling import LossCeiling
 from nextscale.jobs.train.checkpoints import Checkpoints

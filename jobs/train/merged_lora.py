@@ -7,11 +7,11 @@ from collections.abc import Mapping
 import torch
 from torch import Tensor
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.lazy import LazyMapping
-from nextscale.infra.manifest import Output
-from nextscale.jobs.models.stored import StoredTensors
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.models.stored import StoredTensors
 from nextscale.jobs.train.publish import UNIT
 from nextscale.model.transformer.lora import SCALE, adapted_weights, add_to_weight, is_lora, read_lora_update
 

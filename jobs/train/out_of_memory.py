@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Literal
 
-from nextscale.infra.out_of_memory import OutOfMemoryError
+from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
 from nextscale.jobs.train.settings import Stage
 
 _GPU_ERROR = re.compile(r"CUDA|HIP|CUBLAS|CUDNN|NCCL")

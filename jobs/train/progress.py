@@ -22,9 +22,9 @@ from pathlib import Path
 
 from pydantic import BaseModel, ValidationError
 
-from nextscale.infra import storage
-from nextscale.infra.alive import SILENCE_SECONDS, machine_id
-from nextscale.infra.formats import require_json_format
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.infra.system.alive import SILENCE_SECONDS, machine_id
 from nextscale.jobs.train.checkpoint_files import files_by_step, is_finished
 
 FILE = "progress.json"

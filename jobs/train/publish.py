@@ -12,12 +12,12 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_table
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import loss_curves
+from nextscale.jobs.common.charts.bars import loss_curves
 from nextscale.jobs.train.so_far import METRICS as METRICS
 
 Row = dict[str, float]

@@ -15,21 +15,29 @@ import torch
 from safetensors.torch import save
 from torch import Tensor
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.freed_memory import release_freed_memory
-from nextscale.infra.gpu_setup import cpu_compiler_problem
+from nextscale.infra.files import storage
+from nextscale.infra.hardware.freed_memory import release_freed_memory
+from nextscale.infra.hardware.gpu_setup import cpu_compiler_problem
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import INPUTS, Manifest, Output, digest, input_hashes, read_manifest, read_table
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import (
+    INPUTS,
+    Manifest,
+    Output,
+    digest,
+    input_hashes,
+    read_manifest,
+    read_table,
+)
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.common.media.tensors import compute_dtype, computing_on
+from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
+from nextscale.jobs.common.runtime.units import release_idle_workers
 from nextscale.jobs.compat.legacy_trainings import continues_first_release
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.formats.token_readers import PackReader
-from nextscale.jobs.media.tensors import compute_dtype, computing_on
 from nextscale.jobs.pack.records import FAMILIES
-from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
-from nextscale.jobs.runtime.units import release_idle_workers
 from nextscale.jobs.train.ceiling import LossCeiling
 from nextscale.jobs.train.checkpoints import KEPT, read_resumed
 from nextscale.jobs.train.document_losses import MOST_HELD_OUT as MOST_HELD_OUT

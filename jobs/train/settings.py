@@ -9,13 +9,13 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import ConfigDict, Field, model_validator
 
-from nextscale.infra.document import Family
+from nextscale.infra.config.section import Section, Weights, is_none
 from nextscale.infra.families import FAMILIES
-from nextscale.infra.section import Section, Weights, is_none
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.common.models.settings import Model, SmallDecoderName
 from nextscale.jobs.evaluate.settings import Evaluation
-from nextscale.jobs.models.settings import Model, SmallDecoderName
 from nextscale.jobs.pack.settings import Packing, Portion
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 
 Probability = Annotated[float, Field(ge=0, le=1)]
 

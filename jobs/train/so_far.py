@@ -14,9 +14,9 @@ from fnmatch import fnmatchcase
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.train.checkpoint_files import files_by_step, folder_of, is_finished
 
 METRICS = "data/metrics.parquet"

@@ -14,14 +14,13 @@ import torch
 from safetensors import SafetensorError
 from torch import nn
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import FileEntry, Manifest, Output, find_manifest, read_manifest
-from nextscale.jobs.compat.legacy_trainings import keep_earlier_vocabulary
-from nextscale.jobs.models.configuration import reconfigure_transformer
-from nextscale.jobs.models.load import (
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, find_manifest, read_manifest
+from nextscale.jobs.common.models.configuration import reconfigure_transformer
+from nextscale.jobs.common.models.load import (
     REBUILD,
     load_text,
     load_tokenizer,
@@ -30,8 +29,9 @@ from nextscale.jobs.models.load import (
     new_transformer,
     tokenizer_config,
 )
-from nextscale.jobs.models.settings import Model
-from nextscale.jobs.models.stored import StoredTensors
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.stored import StoredTensors
+from nextscale.jobs.compat.legacy_trainings import keep_earlier_vocabulary
 from nextscale.jobs.train.base_model import Base, base_of
 from nextscale.jobs.train.checkpoints import Saved, read_checkpoints
 from nextscale.jobs.train.loop import Task, task_of

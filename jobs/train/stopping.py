@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
-from nextscale.infra import storage
 from nextscale.infra.errors import one_line
+from nextscale.infra.files import storage
 
 _FILE = "stop"
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)

@@ -15,8 +15,8 @@ from nextscale.assets.planner.plan import materialize_stale
 from nextscale.assets.planner.status import FILES_CHANGED
 from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import Reporter, SilentReporter
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.workspace.drafting import adopt_recipe
 from nextscale.pipelines.workspace.experiments import mark_experiment
 from nextscale.pipelines.workspace.home import Workspace, resume, was_begun

@@ -24,9 +24,9 @@ from nextscale.assets.partitions import Drops
 from nextscale.assets.planner.plan import StageResult, materialize_stale
 from nextscale.assets.selection import select as selected
 from nextscale.infra.errors import StoppedError, UserError
-from nextscale.infra.terminal_text import printable
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.variants_section import BASELINE
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.variants_section import BASELINE
 from nextscale.pipelines.api.adoption import mark_trainings, record_finished_outputs, require_experiment_base
 from nextscale.pipelines.api.announcements import (
     describe_unused_sources,
@@ -305,8 +305,8 @@ def _start_lone_worker(project: Project, left: Sequence[JobAsset], drops: Drops)
 
     The worker then imports its modules while Dagster sets up the run.
     """
-    from nextscale.jobs.sources.discover import raw_asset
-    from nextscale.jobs.sources.shards import read_shards
+    from nextscale.jobs.ingest.sources.discover import raw_asset
+    from nextscale.jobs.ingest.sources.shards import read_shards
 
     if not left or project.recipe.launcher != "in_process":
         return
@@ -314,6 +314,6 @@ def _start_lone_worker(project: Project, left: Sequence[JobAsset], drops: Drops)
     if raw_asset(first.family) not in first.inputs or len(own) != 1:
         return
     if len(read_shards(project.find_listings(first.family)[own[0]])) == 1:
-        from nextscale.jobs.runtime.units import _start_ahead
+        from nextscale.jobs.common.runtime.units import _start_ahead
 
         _start_ahead(first.job.partition(":")[0])

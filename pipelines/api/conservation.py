@@ -15,8 +15,8 @@ def broken_links(places: Iterable[Place]) -> list[str]:
     This checks the links between stages. Within a stage, `Counts` checks that in = kept + rejected + errored
     when a manifest is read.
     """
-    from nextscale.infra.catalogue import RESTORED
-    from nextscale.infra.manifest import read_manifest
+    from nextscale.infra.outputs.catalogue import RESTORED
+    from nextscale.infra.outputs.manifest import read_manifest
     from nextscale.pipelines.api.console import title
 
     lines = []

@@ -18,7 +18,7 @@ from rich.table import Table
 
 if TYPE_CHECKING:
     from nextscale.assets.stage_result import StageResult
-    from nextscale.infra.catalogue import Counts
+    from nextscale.infra.outputs.catalogue import Counts
 
 PLAIN_WIDTH = 10_000
 """The console width for a file or a pipe: so wide that no table row wraps. `$COLUMNS` overrides it."""

@@ -15,10 +15,10 @@ from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home.locate import Locator, Place, find_drops
 from nextscale.assets.home.pinned_listings import share_listings
 from nextscale.assets.selection import select
-from nextscale.assets.tokens import TOKENIZER
+from nextscale.assets.tokenize.tokens import TOKENIZER
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.train.checkpoint_files import folder_of, read_receipt
 from nextscale.pipelines.api.build import RunResult, SharedData, build, build_experiment
 from nextscale.pipelines.workspace.data_differences import compare_data, describe_differences

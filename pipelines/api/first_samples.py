@@ -11,8 +11,8 @@ from collections.abc import Collection, Sequence
 from nextscale.assets.graph import select
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.plan import StageResult
-from nextscale.infra.manifest import Output
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
 from nextscale.pipelines.workspace.fit_choice import count_images
 from nextscale.pipelines.workspace.home import Workspace

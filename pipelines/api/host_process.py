@@ -10,9 +10,9 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from nextscale.infra.environment import clean_environment
 from nextscale.infra.errors import is_interrupt
-from nextscale.infra.local_ray import own_ray
+from nextscale.infra.launching.local_ray import own_ray
+from nextscale.infra.system.environment import clean_environment
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops
 from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import Reporter, SilentReporter
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.workspace.labels import Label, change_label, check_label, read_labels, run_of
 

@@ -10,7 +10,7 @@ from nextscale.pipelines.workspace.resolve import find_model
 if TYPE_CHECKING:
     import torch
 
-    from nextscale.jobs.generation.model import Model
+    from nextscale.jobs.generate.model import Model
 
 
 def load(
@@ -42,7 +42,7 @@ def load(
     """
     if device is not None or dtype is not None:
         # Finding a model may download it, so a wrong device or dtype is reported first.
-        from nextscale.jobs.generation.device import choose_device, choose_dtype
+        from nextscale.jobs.generate.device import choose_device, choose_dtype
 
         device = choose_device(device)
         dtype = None if dtype is None else choose_dtype(dtype, device)
@@ -50,6 +50,6 @@ def load(
     trained = find_model(name, place, stage, None if step is None else str(step)).trained
 
     # This import loads torch. It comes last, so that a wrong name is reported without that delay.
-    from nextscale.jobs.generation.model import Model
+    from nextscale.jobs.generate.model import Model
 
     return Model(trained, device, dtype)

@@ -14,9 +14,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from nextscale.infra import storage
+from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
-from nextscale.infra.settings import resolve_home
+from nextscale.infra.files import storage
 from nextscale.pipelines.workspace.drafting import shipped_recipes, start_draft
 from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace, was_begun
@@ -257,7 +257,7 @@ class Project:
         """Read an asset's catalogue: a table of each input record's `status`, `reason` and measures."""
         import pyarrow as pa
 
-        from nextscale.infra.manifest import read_manifest, read_table
+        from nextscale.infra.outputs.manifest import read_manifest, read_table
 
         files = [
             storage.join(folder, path)
@@ -290,8 +290,8 @@ class Project:
             caption_dropout: the probability of dropping a caption, for classifier-free guidance.
             config: the configuration of the transformer that reads the packs. Default: the recipe's `model`.
         """
-        from nextscale.jobs.fingerprints.pins import apply_pins
-        from nextscale.jobs.models.load import load_text, tokenizer_config, transformer_config
+        from nextscale.jobs.common.fingerprints.pins import apply_pins
+        from nextscale.jobs.common.models.load import load_text, tokenizer_config, transformer_config
         from nextscale.jobs.train.dataset import PackDataset
 
         workspace, name = self._workspace(), stage.removeprefix("packs/")
@@ -434,6 +434,6 @@ def _find_finished_folders(workspace: Workspace, key: str) -> list[str]:
 
 def _catalogues_among(paths: Sequence[str]) -> list[str]:
     """Select the catalogue files among an output's paths: a single catalogue, or one per work unit."""
-    from nextscale.infra.catalogue import CATALOGUE
+    from nextscale.infra.outputs.catalogue import CATALOGUE
 
     return [CATALOGUE] if CATALOGUE in paths else [path for path in paths if "catalogue" in path]

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import find_manifest
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.pipelines.api.console import format_reasons, title
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from nextscale.infra.settings import DEFAULT_HOME, HOME_VARIABLE
+from nextscale.infra.config.settings import DEFAULT_HOME, HOME_VARIABLE
 
 _PROGRAM = "nextscale"
 

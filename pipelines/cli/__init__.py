@@ -8,7 +8,7 @@ directory.
 Importing this package checks the platform and cleans the environment, before any library is imported.
 """
 
-from nextscale.infra.environment import clean_environment
+from nextscale.infra.system.environment import clean_environment
 from nextscale.pipelines.cli.platform_check import require_supported_platform
 
 require_supported_platform()

@@ -55,7 +55,7 @@ def _print_comparison(found: Comparison) -> None:
     """Print a table of the variants, then a table for each asset with a row per metric and variant."""
     from rich.markup import escape
 
-    from nextscale.infra.terminal_text import printable
+    from nextscale.infra.system.terminal_text import printable
     from nextscale.pipelines.api.console import make_console, start_table
 
     seeds, console = len(found.seeds), make_console()

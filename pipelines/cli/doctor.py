@@ -92,9 +92,9 @@ def _software() -> Iterator[Finding]:
 
 def _gpus() -> Iterator[Finding]:
     from nextscale.infra.errors import UserError
-    from nextscale.infra.gpu_setup import SetupProblem, triton_problems
-    from nextscale.infra.machines import gpu_problem, local_gpus, old_gpu_problem
-    from nextscale.infra.precision import choose_precision
+    from nextscale.infra.hardware.gpu_setup import SetupProblem, triton_problems
+    from nextscale.infra.hardware.machines import gpu_problem, local_gpus, old_gpu_problem
+    from nextscale.infra.hardware.precision import choose_precision
 
     try:
         gpus = local_gpus()
@@ -133,9 +133,9 @@ def _at_least(name: str, value: float, least: float, required: bool, why: str) -
 
 
 def _home(home: str | None) -> Iterator[Finding]:
-    from nextscale.infra import storage
+    from nextscale.infra.config.settings import resolve_home
     from nextscale.infra.errors import UserError
-    from nextscale.infra.settings import resolve_home
+    from nextscale.infra.files import storage
 
     place = resolve_home(home)
     try:

@@ -35,7 +35,7 @@ def evaluate(
     - `nextscale evaluate --step best`: evaluate the checkpoint with the lowest held-out loss
     - `nextscale evaluate --model finetune/4f0c2a19@500 --benchmarks`
     """
-    from nextscale.infra.manifest import read_manifest
+    from nextscale.infra.outputs.manifest import read_manifest
     from nextscale.pipelines.api.views import make_view
     from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
     from nextscale.pipelines.workspace.evaluate_model import evaluate_model

@@ -16,8 +16,8 @@ from nextscale.pipelines.cli.options import HomeOption, JsonOption
 from nextscale.pipelines.cli.output_file import require_writable
 
 if TYPE_CHECKING:
-    from nextscale.jobs.tokenizer.folder import FolderQuality
-    from nextscale.jobs.tokenizer.settings import Level
+    from nextscale.jobs.tokenize.tokenizer.folder import FolderQuality
+    from nextscale.jobs.tokenize.tokenizer.settings import Level
     from nextscale.model.scales import ScaleSchedule
     from nextscale.model.tokenizer import ImageTokenizer
 
@@ -98,11 +98,11 @@ def evaluate_tokenizer(
 
     import torch  # This import takes seconds, like most of those below.
 
-    from nextscale.infra.storage import publish_bytes
-    from nextscale.jobs.charts.style import encode_png
-    from nextscale.jobs.tokenizer.folder import find_files, measure_folder, sheet
-    from nextscale.jobs.tokenizer.metrics import ReconstructionMetrics, load_inception
-    from nextscale.jobs.tokenizer.perceptual import Lpips
+    from nextscale.infra.files.storage import publish_bytes
+    from nextscale.jobs.common.charts.style import encode_png
+    from nextscale.jobs.tokenize.tokenizer.folder import find_files, measure_folder, sheet
+    from nextscale.jobs.tokenize.tokenizer.metrics import ReconstructionMetrics, load_inception
+    from nextscale.jobs.tokenize.tokenizer.perceptual import Lpips
     from nextscale.pipelines.api.views import make_view
 
     files = find_files(pictures)
@@ -147,8 +147,8 @@ def _load(
 
     `found` is a `Path` for a folder that the user gave, and a string for an output of the home.
     """
-    from nextscale.jobs.models.load import load_tokenizer
-    from nextscale.jobs.tokenizer.folder import load_folder, schedules_of_size, size_of
+    from nextscale.jobs.common.models.load import load_tokenizer
+    from nextscale.jobs.tokenize.tokenizer.folder import load_folder, schedules_of_size, size_of
     from nextscale.model.scales import nearest
 
     model = load_folder(found) if isinstance(found, Path) else load_tokenizer(found)

@@ -12,7 +12,7 @@ import typer
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.system.terminal_text import printable
 
 _NOUNS = {"photos": "photo", "edits": "edit", "subjects": "photo", "videos": "video"}
 
@@ -47,9 +47,9 @@ def example_data(
     - `nextscale example-data`: write to `./data`
     - `nextscale example-data ./mine --photos ./holiday`: use your photos, and compute the edits from them
     """
-    from nextscale.jobs.example_data.credits import CREDITS
-    from nextscale.jobs.example_data.write import write_example_data
-    from nextscale.jobs.sources.survey.file_types import format_count
+    from nextscale.jobs.ingest.sources.survey.file_types import format_count
+    from nextscale.jobs.sample_data.example_data.credits import CREDITS
+    from nextscale.jobs.sample_data.example_data.write import write_example_data
     from nextscale.pipelines.api.views import make_view
 
     supplied = {"photos": photos, "subjects": subjects, "videos": videos}
@@ -81,9 +81,13 @@ def example_data(
 
 def _format_commands(folder: Path, names: Iterable[str]) -> str:
     """Format the command that trains on some subfolders, with its short form if that reads just these."""
-    from nextscale.jobs.example_data.write import FAMILIES
-    from nextscale.jobs.sources.survey.reading import format_commands, format_short_command, read_folder
-    from nextscale.jobs.sources.survey.setting import set_uri_option
+    from nextscale.jobs.ingest.sources.survey.reading import (
+        format_commands,
+        format_short_command,
+        read_folder,
+    )
+    from nextscale.jobs.ingest.sources.survey.setting import set_uri_option
+    from nextscale.jobs.sample_data.example_data.write import FAMILIES
 
     written, short = {name: FAMILIES[name] for name in names}, ""
     with suppress(UserError):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints.shipped_models import SETTINGS, is_shipped_model, shipped_models
+from nextscale.jobs.common.fingerprints.shipped_models import SETTINGS, is_shipped_model, shipped_models
 from nextscale.pipelines.cli.generate_options import Step
 from nextscale.pipelines.cli.options import HomeOption
 from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
@@ -86,13 +86,13 @@ def export(
 
 
 def _write(out: Path, stored: StoredModel, lora: bool, base: str | None) -> None:
-    from nextscale.jobs.data_cards.markdown import as_markdown
-    from nextscale.jobs.evaluate.model_card import model_card
-    from nextscale.jobs.models.exporting import write_exported
-    from nextscale.jobs.models.load import tokenizer_config
+    from nextscale.jobs.common.models.exporting import write_exported
+    from nextscale.jobs.common.models.load import tokenizer_config
 
     # This import loads torch, which takes seconds.
-    from nextscale.jobs.models.lora_export import reduce_to_lora
+    from nextscale.jobs.common.models.lora_export import reduce_to_lora
+    from nextscale.jobs.evaluate.model_card import model_card
+    from nextscale.jobs.pack.data_cards.markdown import as_markdown
     from nextscale.pipelines.cli.export_contents import base_of, build_card_recipe, factors_of
     from nextscale.pipelines.workspace.data_cards import cards_of
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import find_manifest
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import find_manifest
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.workspace.stored_model import StoredModel
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ def build_card_recipe(stored: StoredModel) -> Recipe:
     Hub models get their pinned commits, and the base model is named as the starting point. `input_features`
     is read from the weights' config, because a fine-tuned model keeps the value of its base.
     """
-    from nextscale.jobs.models.load import model_folder
+    from nextscale.jobs.common.models.load import model_folder
     from nextscale.model.transformer.config import TransformerConfig
 
     recipe = stored.with_commits(stored.recipe)
@@ -42,7 +42,7 @@ def factors_of(stored: StoredModel) -> list[Mapping[str, Tensor]]:
     Raises:
         UserError: no stage used LoRA.
     """
-    from nextscale.jobs.models.stored import StoredTensors
+    from nextscale.jobs.common.models.stored import StoredTensors
     from nextscale.jobs.train.checkpoints import factors_at
     from nextscale.jobs.train.merged_lora import FACTORS
 
@@ -66,8 +66,8 @@ def base_of(stored: StoredModel, given: str | None) -> str:
     Raises:
         UserError: the base exists only inside a home.
     """
-    from nextscale.jobs.models.errors import blame_setting
-    from nextscale.jobs.models.resolve import Export, resolve
+    from nextscale.jobs.common.models.errors import blame_setting
+    from nextscale.jobs.common.models.resolve import Export, resolve
 
     name = given or stored.base
     if name is None or find_manifest(name):

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, cast
 import nextscale
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
-from nextscale.jobs.generation.options import Options, checked
+from nextscale.jobs.generate.options import Options, checked
 from nextscale.pipelines.cli import generate_options as flags
 from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
 from nextscale.pipelines.cli.output_file import NothingWritten, require_writable
@@ -24,7 +24,7 @@ from nextscale.pipelines.cli.output_file import NothingWritten, require_writable
 if TYPE_CHECKING:
     from PIL import Image
 
-    from nextscale.jobs.generation.output_files import Generation
+    from nextscale.jobs.generate.output_files import Generation
     from nextscale.model.transformer.generate import Progress
     from nextscale.pipelines.api.views import View
 
@@ -97,7 +97,7 @@ def generate(
     - `nextscale generate --interleaved "a story about a red circle on a white background" -o story.md`
     - `nextscale generate --interleaved "<image> It rises. <image>" -i 1.png -i 2.png`: what happens next
     """
-    from nextscale.jobs.generation.inputs import read_images
+    from nextscale.jobs.generate.inputs import read_images
 
     mode = _mode(text, think, interleaved)
     options = Options(n=samples, seed=seed, aspect=aspect, level=level, negative_prompt=negative_prompt)
@@ -229,7 +229,7 @@ def read_prompts(prompts: list[str], file: Path | None, *, needed: bool) -> list
     Raises:
         UserError: a prompt is needed but there is none, or the file cannot be read.
     """
-    from nextscale.jobs.generation.inputs import normalise_prompts
+    from nextscale.jobs.generate.inputs import normalise_prompts
 
     texts = [text for text in normalise_prompts([*prompts, *(_read_file(file) if file else ())]) if text]
     if not texts and needed:
@@ -238,7 +238,7 @@ def read_prompts(prompts: list[str], file: Path | None, *, needed: bool) -> list
 
 
 def _read_file(file: Path) -> Iterator[str]:
-    from nextscale.jobs.generation.prompt_files import read_prompt_file
+    from nextscale.jobs.generate.prompt_files import read_prompt_file
 
     for place, entry in read_prompt_file(file):
         if not isinstance(prompt := entry if isinstance(entry, str) else entry.get("prompt"), str):
@@ -262,8 +262,8 @@ def watch_writing(view: View, name: str, mode: Mode, refine: bool = False) -> Pr
 
 def _write(generation: Generation, mode: Mode, out: Path) -> None:
     """Print the generated text, write the image or Markdown files, and print the main file's path."""
-    from nextscale.infra.storage import publish_bytes
-    from nextscale.jobs.generation.output_files import markdown_files, sheet_png, texts
+    from nextscale.infra.files.storage import publish_bytes
+    from nextscale.jobs.generate.output_files import markdown_files, sheet_png, texts
 
     if mode in (Mode.text, Mode.think):
         for samples in generation.written:

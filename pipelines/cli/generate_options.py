@@ -9,7 +9,7 @@ from typing import Annotated, Any, TypeVar
 
 from typer import Argument, BadParameter, Option
 
-from nextscale.jobs.generation.options import PromptKind
+from nextscale.jobs.generate.options import PromptKind
 from nextscale.model.transformer.sampling_options import OPTIONS, TYPES
 
 RECIPES = "Default: as in the recipe."

@@ -109,7 +109,7 @@ def import_tokenizer(
 
 def _local(file: Path) -> Path:
     """Resolve `file` to a local weights file: download a Hub file, or look inside a folder."""
-    from nextscale.jobs.models.errors import blame_setting
+    from nextscale.jobs.common.models.errors import blame_setting
     from nextscale.model.hub import is_hub_name, local_file, split_name
     from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
 

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Annotated, Any, get_args
 
 import typer
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.infra.splits import TRAIN, VALIDATION
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.splits import TRAIN, VALIDATION
+from nextscale.infra.system.terminal_text import printable
 from nextscale.pipelines.cli.inspect_collection import (
     describe_collection,
     describe_records,
@@ -24,12 +24,12 @@ from nextscale.pipelines.cli.inspect_collection import (
 from nextscale.pipelines.cli.options import JsonOption, require_family
 
 if TYPE_CHECKING:
-    from nextscale.jobs.sources.survey.collection import Collection
-    from nextscale.jobs.sources.survey.inventory import Summary
-    from nextscale.jobs.sources.survey.preview import Preview
-    from nextscale.jobs.sources.survey.proposal import Proposal
-    from nextscale.jobs.sources.survey.recognise import Find
-    from nextscale.jobs.sources.survey.setting import Setting
+    from nextscale.jobs.ingest.sources.survey.collection import Collection
+    from nextscale.jobs.ingest.sources.survey.inventory import Summary
+    from nextscale.jobs.ingest.sources.survey.preview import Preview
+    from nextscale.jobs.ingest.sources.survey.proposal import Proposal
+    from nextscale.jobs.ingest.sources.survey.recognise import Find
+    from nextscale.jobs.ingest.sources.survey.setting import Setting
 
 _RECIPE = Path(__file__).parents[1] / "recipes" / "folder.yaml"
 
@@ -89,8 +89,8 @@ def inspect(
     - `nextscale inspect s3://data/tables --kind parquet --set image_column=jpg --set caption_column=alt`
     - `nextscale inspect ./edits --family edit --set 'columns={before: a, after: b, instruction: c}'`
     """
-    from nextscale.jobs.sources.survey.proposal import propose
-    from nextscale.jobs.sources.survey.reading import recognise_folder, require_columns
+    from nextscale.jobs.ingest.sources.survey.proposal import propose
+    from nextscale.jobs.ingest.sources.survey.reading import recognise_folder, require_columns
 
     require_family(family)
     overrides = settings or []
@@ -117,7 +117,7 @@ def inspect(
 
 def _format_short_command(uri: str, folder: str, family: str | None = None) -> str:
     """Format `nextscale run FOLDER` for an inspected URI. A remote folder is named in full, and pinned."""
-    from nextscale.jobs.sources.survey.reading import format_short_command
+    from nextscale.jobs.ingest.sources.survey.reading import format_short_command
 
     short = format_short_command(folder if storage.is_remote(folder) else uri)
     return f"{short} --family {family}" if short and family else short
@@ -129,7 +129,7 @@ def _print_collection(uri: str, collection: Collection, whole: Proposal | None, 
     The JSON also has the fields of a single dataset. They describe the proposal for the `whole` folder, or
     the first dataset if the folder cannot be read as one.
     """
-    from nextscale.jobs.sources.survey.reading import format_commands, format_long_command
+    from nextscale.jobs.ingest.sources.survey.reading import format_commands, format_long_command
 
     command = format_long_command(collection)
     if not as_json:
@@ -151,9 +151,9 @@ def _report_dataset(
 
     `short_command` is the `nextscale run FOLDER` that reads the dataset in the same way, if there is one.
     """
-    from nextscale.jobs.sources.survey.doubts import list_guesses, list_unused_columns
-    from nextscale.jobs.sources.survey.preview import preview
-    from nextscale.jobs.sources.survey.scan import scan, tree_of
+    from nextscale.jobs.ingest.sources.survey.doubts import list_guesses, list_unused_columns
+    from nextscale.jobs.ingest.sources.survey.preview import preview
+    from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
 
     setting = _setting(proposal, overrides)
     alternatives = [_describe_alternative(find) for find in proposal.alternatives]
@@ -200,7 +200,11 @@ def _report_dataset(
 
 def _suggest_new_model(proposal: Proposal, seen: Preview, short_command: str) -> list[str]:
     """Return the lines with the commands that train a new model on a dataset, if a shipped recipe does."""
-    from nextscale.jobs.sources.survey.reading import format_commands, format_long_command, read_dataset
+    from nextscale.jobs.ingest.sources.survey.reading import (
+        format_commands,
+        format_long_command,
+        read_dataset,
+    )
 
     try:
         command = format_long_command(read_dataset(proposal, seen))
@@ -228,9 +232,9 @@ def _format_doubts(guesses: list[str], unused: list[str]) -> Iterator[str]:
 
 def _suggest_usage(setting: Setting, source: dict[str, Any], seen: Preview) -> tuple[str, str, str | None]:
     """Return a recipe snippet for a source, a command that curates it, and one that trains on it, if any."""
-    from nextscale.jobs.recipe.fit_section import JoiningFamily
-    from nextscale.jobs.sources.survey.setting import flow_yaml, set_option
-    from nextscale.jobs.vlm.settings import SUGGESTED_MODEL
+    from nextscale.jobs.common.recipe.fit_section import JoiningFamily
+    from nextscale.jobs.common.vlm.settings import SUGGESTED_MODEL
+    from nextscale.jobs.ingest.sources.survey.setting import flow_yaml, set_option
 
     sections = {"sources": source} | _NEEDED.get(setting.family, {})
     recipe = "\n".join(f"{name}:\n  {setting.family}: {flow_yaml(own)}" for name, own in sections.items())
@@ -251,7 +255,7 @@ def _describe_alternative(find: Find) -> dict[str, Any]:
 
 
 def _as_line(alternative: dict[str, Any]) -> str:
-    from nextscale.jobs.sources.survey.setting import set_option
+    from nextscale.jobs.ingest.sources.survey.setting import set_option
 
     option = set_option(f"sources.{alternative['family']}", alternative["source"])
     return f"as {printable(alternative['holds'])}: {option}"
@@ -259,9 +263,9 @@ def _as_line(alternative: dict[str, Any]) -> str:
 
 def _setting(proposal: Proposal, overrides: list[str]) -> Setting:
     """Apply the user's overrides to the proposed source, and validate it as `nextscale run` would."""
-    from nextscale.jobs.recipe import read_recipe
-    from nextscale.jobs.sources.settings import Listed
-    from nextscale.jobs.sources.survey.setting import Setting, flow_yaml
+    from nextscale.jobs.common.recipe import read_recipe
+    from nextscale.jobs.ingest.sources.settings import Listed
+    from nextscale.jobs.ingest.sources.survey.setting import Setting, flow_yaml
 
     key = f"sources.{proposal.family}"
     own = [f"{key}.{override.removeprefix(f'{key}.')}" for override in overrides]

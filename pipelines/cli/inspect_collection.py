@@ -7,12 +7,12 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.system.terminal_text import printable
 
 if TYPE_CHECKING:
-    from nextscale.jobs.sources.survey.collection import Collection
-    from nextscale.jobs.sources.survey.members import Member
-    from nextscale.jobs.sources.survey.preview import Preview
+    from nextscale.jobs.ingest.sources.survey.collection import Collection
+    from nextscale.jobs.ingest.sources.survey.members import Member
+    from nextscale.jobs.ingest.sources.survey.preview import Preview
 
 _TO_OVERRIDE = """
 Photos (t2i) and subjects look alike. If a guess is wrong, exchange `sources.t2i` and `sources.subject` in the
@@ -21,7 +21,7 @@ long command, or put the word `photos` or `subjects` into the folder's name."""
 
 def format_collection(collection: Collection) -> Iterator[str]:
     """Yield the lines that list a collection's datasets, and what is left out."""
-    from nextscale.jobs.sources.survey.reading_report import format_left_out
+    from nextscale.jobs.ingest.sources.survey.reading_report import format_left_out
 
     families = {member.family for member, _ in collection.members}
     yield printable(f"{collection.folder}: {len(families)} families")

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.system.terminal_text import printable
 from nextscale.pipelines.cli.options import HomeOption
 
 

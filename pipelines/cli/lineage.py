@@ -24,7 +24,7 @@ from nextscale.assets.lineage.trace import (
     RecordTrace,
     Trace,
 )
-from nextscale.infra.catalogue import BASE_FIELDS
+from nextscale.infra.outputs.catalogue import BASE_FIELDS
 from nextscale.pipelines.api.console import title
 from nextscale.pipelines.workspace.labels import Label, get_title
 

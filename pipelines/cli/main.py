@@ -29,7 +29,7 @@ from typer.exceptions import TyperException
 from nextscale import __version__
 from nextscale.infra.errors import StoppedError, UserError, is_interrupt
 from nextscale.infra.notices import Notice
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.system.terminal_text import printable
 from nextscale.pipelines.cli import (
     adopt,
     clean,
@@ -230,7 +230,7 @@ class _Stderr(logging.Handler):
 @cache
 def _show_discovery() -> None:
     """Print the log messages of source discovery, which say which files were read and which ignored."""
-    logger = logging.getLogger("nextscale.jobs.sources.discover")
+    logger = logging.getLogger("nextscale.jobs.ingest.sources.discover")
     logger.setLevel(logging.INFO)
     logger.addHandler(_Stderr())
 
@@ -308,7 +308,7 @@ def _exit_immediately(line: str) -> NoReturn:
     """
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
-    from nextscale.infra.processes import kill_descendants
+    from nextscale.infra.system.processes import kill_descendants
 
     with suppress(OSError):  # The terminal may have been closed.
         print(line, file=sys.stderr, flush=True)

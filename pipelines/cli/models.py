@@ -6,8 +6,8 @@ import json
 import shlex
 from typing import TYPE_CHECKING, Any
 
-from nextscale.infra.terminal_text import printable
-from nextscale.jobs.fingerprints.shipped_models import shipped_models
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:

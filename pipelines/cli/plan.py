@@ -22,11 +22,11 @@ from nextscale.pipelines.workspace.work_estimate import recipe_work as recipe_wo
 
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset
-    from nextscale.jobs.estimate.gpu_cards import Hardware
-    from nextscale.jobs.estimate.hours import Cluster, Estimate
-    from nextscale.jobs.estimate.rates import Rates
-    from nextscale.jobs.estimate.work import Work
-    from nextscale.jobs.recipe import Recipe
+    from nextscale.jobs.common.recipe import Recipe
+    from nextscale.jobs.plan.estimate.gpu_cards import Hardware
+    from nextscale.jobs.plan.estimate.hours import Cluster, Estimate
+    from nextscale.jobs.plan.estimate.rates import Rates
+    from nextscale.jobs.plan.estimate.work import Work
     from nextscale.pipelines.workspace.home import Workspace
 
 PAPER_TOKENS = {
@@ -113,7 +113,7 @@ def plan(
     """
     from rich.console import Console
 
-    from nextscale.jobs.estimate.gpu_cards import parse_card
+    from nextscale.jobs.plan.estimate.gpu_cards import parse_card
 
     named = None if card is None else parse_card(card, "--card")
     if named and gpus == 0:
@@ -122,9 +122,9 @@ def plan(
     workspace, guesses = _draft_workspace(home, recipe, settings or [], fit, has_gpu, gpus)
     gpus = _count_fitted_gpus(workspace) if gpus is None else gpus
     with Console(stderr=True).status("listing the sources and timing the networks"):
-        from nextscale.jobs.estimate.hours import Cluster, assume_tflops, estimate
-        from nextscale.jobs.estimate.rates import RATES, Rates
-        from nextscale.jobs.fingerprints.pins import apply_pins
+        from nextscale.jobs.common.fingerprints.pins import apply_pins
+        from nextscale.jobs.plan.estimate.hours import Cluster, assume_tflops, estimate
+        from nextscale.jobs.plan.estimate.rates import RATES, Rates
 
         unchecked = _check_models(workspace)
         rates = Rates.model_validate_json(RATES.read_text())
@@ -216,8 +216,8 @@ def _missing_example_folder(name: str | None, recipe: Recipe) -> str | None:
 
     Otherwise return None. Any other missing folder may be a typo, so it must remain an error.
     """
-    from nextscale.infra import safe_yaml
-    from nextscale.jobs.recipe.merge import get_value
+    from nextscale.infra.config import safe_yaml
+    from nextscale.jobs.common.recipe.merge import get_value
     from nextscale.pipelines.workspace.drafting import SHIPPED
 
     folder = getattr(recipe.sources.t2i, "uri", None)
@@ -237,8 +237,8 @@ def _estimate_runs(
     """
     if not workspace.recipe.has_several_runs:
         return []
-    from nextscale.jobs.estimate.hours import estimate
-    from nextscale.jobs.fingerprints.pins import apply_pins
+    from nextscale.jobs.common.fingerprints.pins import apply_pins
+    from nextscale.jobs.plan.estimate.hours import estimate
     from nextscale.pipelines.workspace.variants import own_assets, runs_of
 
     runs = runs_of(workspace.recipe, workspace.home)
@@ -329,7 +329,7 @@ def _warnings(workspace: Workspace) -> list[str]:
 
 def _describe_unused_families(assets: Sequence[JobAsset]) -> list[str]:
     """Return a warning for each curated family that no training reads, directly or indirectly."""
-    from nextscale.assets.corrections import select_final
+    from nextscale.assets.curate.corrections import select_final
 
     read = {asset.key for asset in assets if asset.is_training}
     for asset in reversed(assets):  # Assets are sorted upstream first, so one backward pass suffices.
@@ -394,7 +394,7 @@ def _print_tables(
 
 
 def _print_basis(rows: Sequence[Estimate], cluster: Cluster, rates: Rates, assumed: bool) -> None:
-    from nextscale.jobs.estimate.hours import ASSUMED_ANSWERS, OTHER_NETWORKS
+    from nextscale.jobs.plan.estimate.hours import ASSUMED_ANSWERS, OTHER_NETWORKS
 
     print(f"\nCPUs: networks as timed on this machine; other speeds and keep rates as on {rates.machine}")
     if any(row.gpu_hours for row in rows):

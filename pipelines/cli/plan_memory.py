@@ -7,10 +7,10 @@ from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from nextscale.jobs.estimate.gpu_cards import Card, Hardware
-    from nextscale.jobs.estimate.memory_fit import Fit
-    from nextscale.jobs.estimate.work import Work
-    from nextscale.jobs.recipe import Recipe
+    from nextscale.jobs.common.recipe import Recipe
+    from nextscale.jobs.plan.estimate.gpu_cards import Card, Hardware
+    from nextscale.jobs.plan.estimate.memory_fit import Fit
+    from nextscale.jobs.plan.estimate.work import Work
 
 
 @dataclass(frozen=True)
@@ -62,9 +62,9 @@ class Memory:
 
 def hardware_for(recipe: Recipe, card: Card | None, gpus: int) -> Hardware:
     """Return the hardware to plan for: `gpus` GPUs of type `card`, else this machine's type, else H100."""
-    from nextscale.infra.machines import local_gpus, this_machine
-    from nextscale.jobs.estimate.gpu_cards import H100, Hardware
-    from nextscale.jobs.preflight.memory import hardware_of
+    from nextscale.infra.hardware.machines import local_gpus, this_machine
+    from nextscale.jobs.plan.estimate.gpu_cards import H100, Hardware
+    from nextscale.jobs.plan.preflight.memory import hardware_of
 
     if card:
         return Hardware(card, gpus)
@@ -78,7 +78,7 @@ def plan_memory(recipe: Recipe, works: Sequence[Work], hardware: Hardware) -> tu
 
     Also return `works`, with the extra compute of gradient checkpointing added wherever that was chosen.
     """
-    from nextscale.jobs.estimate.memory_fit import Fitter
+    from nextscale.jobs.plan.estimate.memory_fit import Fitter
 
     fitter, memory, changed = Fitter(recipe, hardware), Memory(hardware, [], []), []
     for work in works:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from nextscale.assets.job_asset import JobAsset
     from nextscale.assets.planner.plan import StageResult
-    from nextscale.jobs.recipe import Recipe
+    from nextscale.jobs.common.recipe import Recipe
     from nextscale.pipelines.api.build import RunResult
     from nextscale.pipelines.workspace.comparison import Comparison
 
@@ -248,7 +248,7 @@ LOSSES = {"loss": "loss", "text": "loss/text", "layout": "loss/scale_1", "held o
 
 def _losses(results: Sequence[StageResult]) -> dict[str, dict[str, dict[str, float]]]:
     """Read each training stage's mean losses over its first and its last steps, by asset key."""
-    from nextscale.infra.manifest import read_manifest
+    from nextscale.infra.outputs.manifest import read_manifest
 
     trained = [result for result in results if result.asset.startswith(TRAINING)]
     found = {result.asset: read_manifest(result.folder).metadata for result in trained}
@@ -274,7 +274,7 @@ def _print_benchmarks(recipe: Recipe, results: Sequence[StageResult]) -> None:
     """Print each benchmark's report for the last training stage that it evaluated."""
     from rich.markdown import Markdown
 
-    from nextscale.infra import storage
+    from nextscale.infra.files import storage
     from nextscale.pipelines.api.console import make_console
 
     last = {
@@ -294,14 +294,14 @@ def _evaluations(results: Sequence[StageResult]) -> list[StageResult]:
 
 def _pictures(results: Sequence[StageResult]) -> dict[str, list[str]]:
     """Return the URIs of the preview images of each asset that has any, by asset key."""
-    from nextscale.infra.manifest import Output
+    from nextscale.infra.outputs.manifest import Output
 
     found = {result.asset: sorted(Output(result.folder).pictures().values()) for result in results}
     return {asset: uris for asset, uris in found.items() if uris}
 
 
 def _to_json(made: RunResult) -> dict[str, Any]:
-    from nextscale.infra.manifest import read_manifest
+    from nextscale.infra.outputs.manifest import read_manifest
 
     results = made.outputs
     return {

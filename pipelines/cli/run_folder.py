@@ -3,7 +3,8 @@
 A home that does not read the folder yet gets what `nextscale inspect` proposes. A home that reads it already
 keeps its recipe and its sources, because new files can change a guess, and another reading would train
 another model. The home's stored recipe is the only record of this, so a home that began with `--set` also
-continues. A *reading* says which family each dataset of a folder has (`jobs/sources/survey/reading.py`).
+continues. A *reading* says which family each dataset of a folder has
+(`jobs/ingest/sources/survey/reading.py`).
 """
 
 from __future__ import annotations
@@ -20,15 +21,15 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from nextscale.assets.home.history.recipes import recipe_id
-from nextscale.infra import storage
+from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.infra.settings import resolve_home
-from nextscale.infra.terminal_text import printable
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.merge import Setting
-from nextscale.jobs.sources.places import roots
-from nextscale.jobs.sources.settings import Mix, Source
+from nextscale.infra.files import storage
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.merge import Setting
+from nextscale.jobs.ingest.sources.places import roots
+from nextscale.jobs.ingest.sources.settings import Mix, Source
 from nextscale.pipelines.api.console import PLAIN_WIDTH
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
 from nextscale.pipelines.workspace.drafting import open_layers, shipped_recipes, start_draft
@@ -36,7 +37,7 @@ from nextscale.pipelines.workspace.fit_finetune import has_placeholder
 from nextscale.pipelines.workspace.home import Workspace, _find_stored
 
 if TYPE_CHECKING:
-    from nextscale.jobs.sources.survey.collection import Collection
+    from nextscale.jobs.ingest.sources.survey.collection import Collection
 
 Folders = dict[str, set[str]]
 """The folders that the source of each family reads."""
@@ -53,8 +54,8 @@ def plan_folder_run(
     Raises:
         UserError: the URI is not a folder, or the folder holds no usable data.
     """
-    from nextscale.jobs.sources.survey.reading import choose_recipe, read_folder
-    from nextscale.jobs.sources.survey.reading_report import describe_reading, describe_recipe
+    from nextscale.jobs.ingest.sources.survey.reading import choose_recipe, read_folder
+    from nextscale.jobs.ingest.sources.survey.reading_report import describe_reading, describe_recipe
 
     _require_folder(uri)
     place, own = resolve_home(home), _find_own_sources(overrides)
@@ -156,7 +157,7 @@ def _find_own_sources(overrides: Sequence[str]) -> dict[str, bool]:
 
 def _format_sources(reading: Collection, skipped: Container[str], home: str, recipe: str | None) -> list[str]:
     """Return the settings that give a reading's sources to a recipe, except for the `skipped` families."""
-    from nextscale.jobs.sources.survey.reading import format_source, group_members
+    from nextscale.jobs.ingest.sources.survey.reading import format_source, group_members
 
     written = None
     if recipe is not None and not (draft := start_draft(home, recipe)).fit_section.mixture:
@@ -166,7 +167,7 @@ def _format_sources(reading: Collection, skipped: Container[str], home: str, rec
 
 
 def _format_kept(kept: Mapping[str, Source]) -> list[str]:
-    from nextscale.jobs.sources.survey.setting import flow_yaml
+    from nextscale.jobs.ingest.sources.survey.setting import flow_yaml
 
     return [
         f"sources.{name}={flow_yaml({'kind': one.kind} | one.model_dump(mode='json', exclude_defaults=True))}"
@@ -193,7 +194,7 @@ def _find_folders(sources: Mapping[str, Source]) -> Folders:
 
 
 def _find_read_folders(reading: Collection, skipped: Container[str]) -> Folders:
-    from nextscale.jobs.sources.survey.reading import group_members
+    from nextscale.jobs.ingest.sources.survey.reading import group_members
 
     groups = group_members(reading)
     return {
@@ -262,7 +263,7 @@ def _is_home_of(uri: str, stored: Folders, found: Folders) -> bool:
 
 
 def _describe_kept(uri: str, kept: Mapping[str, Source]) -> Iterator[str]:
-    from nextscale.jobs.sources.survey.reading_report import describe_family
+    from nextscale.jobs.ingest.sources.survey.reading_report import describe_family
 
     yield f"the home keeps its earlier reading of {uri}:"
     for name, source in kept.items():
@@ -271,8 +272,8 @@ def _describe_kept(uri: str, kept: Mapping[str, Source]) -> Iterator[str]:
 
 def _describe_new_reading(reading: Collection, home: str) -> Iterator[str]:
     """Yield the lines that say how a new home would read a folder, and how to change to that reading."""
-    from nextscale.jobs.sources.survey.reading import choose_recipe, list_source_settings
-    from nextscale.jobs.sources.survey.reading_report import describe_family
+    from nextscale.jobs.ingest.sources.survey.reading import choose_recipe, list_source_settings
+    from nextscale.jobs.ingest.sources.survey.reading_report import describe_family
 
     yield "a new home would read it differently:"
     for member, _ in reading.members:

@@ -58,7 +58,7 @@ def serve(
     The model is chosen as for `nextscale generate`. The server runs on Ray Serve, on this machine or on the
     cluster at `$RAY_ADDRESS`. Stop it with Ctrl-C.
     """
-    from nextscale.jobs.serve.settings import Serving
+    from nextscale.jobs.generate.serve.settings import Serving
     from nextscale.pipelines.workspace.resolve import find_model, other_shipped
 
     require_free(port)
@@ -68,7 +68,7 @@ def serve(
     others = () if model else other_shipped(trained)
     print("starting", flush=True)
 
-    from nextscale.jobs.serve.deployment import deploy, withdraw  # This import loads torch and Ray.
+    from nextscale.jobs.generate.serve.deployment import deploy, withdraw  # This import loads torch and Ray.
 
     logging.getLogger("ray.serve").disabled = True
     on_term = signal.getsignal(signal.SIGTERM)
@@ -90,7 +90,7 @@ def _print_log() -> NoReturn:
 
     Clients such as Open WebUI show neither message.
     """
-    from nextscale.jobs.serve.shared_actor import SharedStore
+    from nextscale.jobs.generate.serve.shared_actor import SharedStore
 
     def show(line: str) -> None:
         # Lines quote text from clients, so control characters must not reach the terminal.

@@ -45,7 +45,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     every run. The command changes nothing.
     """
     from nextscale.assets.home.running_jobs import find_running_jobs
-    from nextscale.jobs.sources.discover import inventories
+    from nextscale.jobs.ingest.sources.discover import inventories
     from nextscale.pipelines.api.announcements import describe_training_caveats, explain_stale_outputs
     from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
     from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
@@ -93,8 +93,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 def _print_unfinished(rows: list[tuple[StageStatus, dict[str, Any]]], jobs: list[RunningJob]) -> None:
     """Print a line for each interrupted training and each running job, including other recipes' jobs."""
-    from nextscale.infra.job_progress import format_duration
-    from nextscale.infra.terminal_text import printable
+    from nextscale.infra.launching.job_progress import format_duration
+    from nextscale.infra.system.terminal_text import printable
     from nextscale.pipelines.api.console import title
     from nextscale.pipelines.workspace.running import find_job
 
@@ -169,7 +169,7 @@ def _title(run: dict[str, Any]) -> str:
 
 def _read_output_details(project: Project, output: StageStatus) -> dict[str, Any]:
     """Return an output's file count, size in bytes, preview images and, if unfinished, training progress."""
-    from nextscale.infra.manifest import Output
+    from nextscale.infra.outputs.manifest import Output
     from nextscale.pipelines.workspace.running import find_standing
 
     folder = output.folder

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from rich.markup import escape
 
 from nextscale.assets.graph import job_assets
-from nextscale.infra.manifest import read_manifest
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.infra.system.terminal_text import printable
 from nextscale.pipelines.api.console import (
     make_console,
     start_table,

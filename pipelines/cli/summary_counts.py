@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, get_args
 
 from rich.markup import escape
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.tally import Tally
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.tally import Tally
+from nextscale.infra.system.terminal_text import printable
 from nextscale.pipelines.api.console import COUNTS, make_console, start_table
 from nextscale.pipelines.workspace.fit_finetune import has_placeholder
 from nextscale.pipelines.workspace.flows import Flow, Origin, describe_forgotten, find_flows

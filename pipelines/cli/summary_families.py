@@ -6,9 +6,9 @@ import posixpath
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from nextscale.infra import storage
 from nextscale.infra.families import FAMILIES
-from nextscale.infra.manifest import Output, read_manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Output, read_manifest, read_table
 from nextscale.pipelines.api.suggested_commands import shorten_path
 
 _TASKS = {

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import Output, read_manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Output, read_manifest, read_table
 from nextscale.jobs.evaluate.overview.settings import OVERVIEW
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.api.first_samples import sample_grid_of
@@ -17,7 +17,7 @@ from nextscale.pipelines.cli.summary_families import describe_families, list_tas
 
 if TYPE_CHECKING:
     from nextscale.assets.planner.plan import StageResult
-    from nextscale.jobs.recipe import Recipe
+    from nextscale.jobs.common.recipe import Recipe
     from nextscale.pipelines.api.build import RunResult
 
 FEW_HELD_OUT = 30

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from nextscale.assets.reward_changes import describe_variety, read_changes
-from nextscale.infra.manifest import Output, read_manifest
+from nextscale.assets.train.reward_changes import describe_variety, read_changes
+from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.jobs.reinforce.settings import COMPARISON
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.api.suggested_commands import command, shorten_path

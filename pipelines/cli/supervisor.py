@@ -16,7 +16,7 @@ import signal
 import subprocess
 import sys
 
-from nextscale.infra.processes import adopt_orphans, end_descendants, reap
+from nextscale.infra.system.processes import adopt_orphans, end_descendants, reap
 
 _POLL_SECONDS = 0.2
 

@@ -65,7 +65,7 @@ def up(
     Dagster's UI is at /dagster. The server listens on 127.0.0.1 only, because anyone who can reach it can run
     code on this machine. Stop it with Ctrl-C.
     """
-    from nextscale.infra.settings import prepare_dagster_home, resolve_home
+    from nextscale.infra.config.settings import prepare_dagster_home, resolve_home
 
     end = _ShutdownFlag()
     place = resolve_home(home)
@@ -164,7 +164,7 @@ def _lock_home(home: str, folder: Path, address: str) -> Iterator[int]:
     Raises:
         UserError: another process holds the lock. The message has that server's address.
     """
-    from nextscale.infra.alive import TakenError, show_life
+    from nextscale.infra.system.alive import TakenError, show_life
 
     try:
         with show_life(folder / "up.lock", address) as lock:
@@ -178,8 +178,8 @@ def _lock_home(home: str, folder: Path, address: str) -> Iterator[int]:
 
 def _environment(home: str, folder: Path, recipe: str | None, settings: list[str] | None) -> dict[str, str]:
     """Store the recipe in the home, and return the environment variables that make Dagster load it."""
-    from nextscale.infra import storage
-    from nextscale.infra.settings import DAGSTER_VARIABLE, HOME_VARIABLE, RECIPE_VARIABLE
+    from nextscale.infra.config.settings import DAGSTER_VARIABLE, HOME_VARIABLE, RECIPE_VARIABLE
+    from nextscale.infra.files import storage
     from nextscale.pipelines.workspace.fit import draft_with_fit
     from nextscale.pipelines.workspace.home import CURRENT
 
@@ -196,7 +196,7 @@ def _server(
     environment: dict[str, str], folder: Path, log: Path, port: int, end: _ShutdownFlag, lock: int
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Run the web server under a supervisor that ends it after the block, or when this process dies."""
-    from nextscale.infra.processes import adopt_orphans, end_descendants
+    from nextscale.infra.system.processes import adopt_orphans, end_descendants
 
     command = [sys.executable, "-P", "-c", _SERVER, str(port)]
     supervisor = [sys.executable, "-P", "-m", "nextscale.pipelines.cli.supervisor", str(end.pipe)]

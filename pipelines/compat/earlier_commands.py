@@ -9,8 +9,8 @@ import math
 
 from nextscale.assets.home.history.recipes import is_archived
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.merge import flatten, is_within
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.merge import flatten, is_within
 from nextscale.pipelines.compat.earlier_defaults import keep_earlier_defaults
 from nextscale.pipelines.workspace.recipe_changes import list_changes
 from nextscale.pipelines.workspace.recipe_draft import Draft

@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import Any
 
 from nextscale.assets.compat.text_tokenizers import was_trained
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.merge import get_value, make_settings
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.merge import get_value, make_settings
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.recipe_draft import Draft
 

@@ -17,11 +17,11 @@ from nextscale.assets.compat.legacy_recipe import LEGACY_RECIPE
 from nextscale.assets.home.history.fit import Fit
 from nextscale.assets.home.history.layers import HomeLayers, Layers, RecipeFile
 from nextscale.assets.home.history.recipes import CURRENT, HISTORY, recipe_id
-from nextscale.infra import storage
+from nextscale.infra.config.safe_yaml import load_stored
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_json_format
-from nextscale.infra.safe_yaml import load_stored
-from nextscale.jobs.recipe.merge import make_settings
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.jobs.common.recipe.merge import make_settings
 from nextscale.pipelines.compat.earlier_defaults import KEPT
 from nextscale.pipelines.compat.shipped_recipes import EARLIER_RECIPES, read_earlier_recipe
 from nextscale.pipelines.workspace.home import Workspace

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nextscale.infra.job_progress import format_duration
+from nextscale.infra.launching.job_progress import format_duration
 
 LONG_SECONDS = 60.0
 """The minimum remaining time in seconds for which `format_pace` shows an estimate."""

@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Any
 
 from nextscale.assets.home.history.layers import RecipeFile
-from nextscale.infra import safe_yaml
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.merge import make_settings
-from nextscale.jobs.sources.settings import _has_messages
+from nextscale.infra.config import safe_yaml
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.merge import make_settings
+from nextscale.jobs.ingest.sources.settings import _has_messages
 from nextscale.pipelines.compat.earlier_defaults import KEPT
 
 EARLIER_RECIPES = (

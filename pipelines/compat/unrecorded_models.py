@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.extract.settings import FrameLevel
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.tokenize.extract.settings import FrameLevel
 
 if TYPE_CHECKING:
     from nextscale.assets.home.locate import Place
@@ -45,7 +45,7 @@ def _packed_level(workspace: Workspace, training: Place) -> FrameLevel | None:
 
     Return None if the packs were removed, or if the candidate pack folders disagree.
     """
-    from nextscale.jobs.formats.token_readers import PackReader
+    from nextscale.jobs.common.formats.token_readers import PackReader
 
     key = training.asset.key.replace("training/", "packs/", 1)
     stored = workspace.stored(["checkpoints", key])
@@ -73,7 +73,7 @@ def nearest_tokenizer(training: Place, tokenizers: Sequence[str]) -> str:
     Raises:
         UserError: the training has not finished, so there is nothing to compare.
     """
-    from nextscale.jobs.models.load import load_tokenizer, load_transformer
+    from nextscale.jobs.common.models.load import load_tokenizer, load_transformer
 
     if training.manifest is None:
         fix = "Run the recipe that started it, to resume it"
@@ -95,6 +95,6 @@ def nearest_tokenizer(training: Place, tokenizers: Sequence[str]) -> str:
 
 def have_same_codes(one: str, other: str) -> bool:
     """Return whether the finished tokenizers in two folders have the same codebook."""
-    from nextscale.jobs.models.load import load_tokenizer
+    from nextscale.jobs.common.models.load import load_tokenizer
 
     return load_tokenizer(one).codebook().equal(load_tokenizer(other).codebook())

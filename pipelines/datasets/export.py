@@ -8,18 +8,18 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection
 from pathlib import Path
 
-from nextscale.assets.data_cards import dataset_settings
 from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home.corrections import read_corrections
+from nextscale.assets.pack.data_cards import dataset_settings
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILY_SPECS, Family
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.terminal_text import printable
-from nextscale.jobs.data_cards.card import make_card
-from nextscale.jobs.data_cards.contents import Licensed
-from nextscale.jobs.data_cards.licences import publishable_licence
-from nextscale.jobs.data_cards.markdown import render_dataset_readme
-from nextscale.jobs.sources.listings.changes import changes_of
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.ingest.sources.listings.changes import changes_of
+from nextscale.jobs.pack.data_cards.card import make_card
+from nextscale.jobs.pack.data_cards.contents import Licensed
+from nextscale.jobs.pack.data_cards.licences import publishable_licence
+from nextscale.jobs.pack.data_cards.markdown import render_dataset_readme
 from nextscale.pipelines.datasets.records import ASSETS, NOUNS, Records
 from nextscale.pipelines.datasets.writers import DATA, IMAGES, METADATA, WRITERS
 from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings

@@ -10,8 +10,8 @@ from typing import Any
 import webdataset
 from webdataset.tariterators import group_by_keys, tar_file_expander
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import read_manifest
 
 Sample = dict[str, Any]
 

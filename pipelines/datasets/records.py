@@ -10,20 +10,20 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id
+from nextscale.infra.outputs.manifest import read_manifest, read_table
+from nextscale.infra.outputs.splits import NEAR_VALIDATION, SPLIT, TRAIN, VALIDATION
 from nextscale.infra.reporter import Reporter, SilentReporter
-from nextscale.infra.splits import NEAR_VALIDATION, SPLIT, TRAIN, VALIDATION
+from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.common.media.portable import make_portable
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import Unlicensed, join_licences, values_of
-from nextscale.jobs.formats.curated_tars import Media, iter_unit
-from nextscale.jobs.media.portable import make_portable
-from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.datasets.rows import ROW_BUILDERS, Row
 
 _IMAGES = "t2i/captioned"

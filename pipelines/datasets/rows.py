@@ -8,7 +8,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.document import Document, TextSegment
+from nextscale.infra.outputs.document import Document, TextSegment
 
 Row = dict[str, Any]
 

@@ -19,7 +19,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from nextscale.assets.execution.killed import find_killed_runs
 from nextscale.infra.errors import UserError
-from nextscale.jobs.serve.api import create_api
+from nextscale.jobs.generate.serve.api import create_api
 from nextscale.pipelines.pages import (
     benchmarks,
     charts,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from fastapi import APIRouter, Response
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import Output, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Output, read_table
 from nextscale.pipelines.pages.pictures import address
 from nextscale.pipelines.pages.site import Here
 

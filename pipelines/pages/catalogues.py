@@ -21,11 +21,11 @@ import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import MANIFEST, Output, digest, table_bytes
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import MANIFEST, Output, digest, table_bytes
 from nextscale.jobs.curate.catalogue import EARLIER
 from nextscale.pipelines.pages.home import Made
 from nextscale.pipelines.workspace.document_texts import read_document_texts

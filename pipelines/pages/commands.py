@@ -14,9 +14,9 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.processes import Child
+from nextscale.infra.files import storage
+from nextscale.infra.system.processes import Child
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 from nextscale.pipelines.pages.launch_queue import LaunchQueue
 from nextscale.pipelines.pages.running_command import LINES as LINES

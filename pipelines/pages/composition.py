@@ -14,9 +14,9 @@ from typing import Any
 
 from fastapi import APIRouter, HTTPException, Response
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.manifest import read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.edit.settings import TASKS
 from nextscale.pipelines.pages.chart_lock import CHART_LOCK
@@ -118,7 +118,10 @@ def composition(site: Here) -> Response:
 @routes.get("/composition/{key:path}")
 def chart(site: Here, key: str) -> Response:
     """Render a stage's composition as an image: a ring chart for topics with subtopics, else a bar chart."""
-    from nextscale.jobs.charts.fractions_chart import grouped_bars, ring_chart  # matplotlib is slow to import
+    from nextscale.jobs.common.charts.fractions_chart import (
+        grouped_bars,
+        ring_chart,
+    )  # matplotlib is slow to import
 
     if key not in _PARTS or not (groups := _groups(site.home.last_look(), key)):
         raise HTTPException(404, f"There is no chart for {key}.")

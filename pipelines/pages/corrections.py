@@ -10,9 +10,9 @@ from fastapi import APIRouter, Form, Request, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.home.corrections import MAX_RECORDS, read_corrections, undo_action
-from nextscale.infra.document import parse_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import Family
+from nextscale.infra.outputs.document import parse_id
 from nextscale.jobs.curate.corrections.log import Correction, Kind, Target
 from nextscale.pipelines.pages.catalogues import Record, Search, hash_text
 from nextscale.pipelines.pages.data_filters import read_filters

@@ -11,8 +11,8 @@ from fastapi.responses import RedirectResponse
 
 from nextscale.assets.columns import describe_column
 from nextscale.assets.lineage.trace import RecordTrace, restrict_to_pair
-from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.families import SOURCE_SPECS, families_with_records
+from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.pipelines.pages.catalogues import TEXTS, Record, Search, hash_text
 from nextscale.pipelines.pages.content_search import IMAGES_PER_CORE_SECOND, find_text_encoder
 from nextscale.pipelines.pages.corrections import read_current_texts

@@ -34,7 +34,7 @@ def _as_html(home: Snapshot, stage: str) -> str | None:
 
     Return None if no job has written the card and the stage is too large to compute it during a request.
     """
-    from nextscale.jobs.data_cards.markdown import as_markdown
+    from nextscale.jobs.pack.data_cards.markdown import as_markdown
 
     written = home.stages.get(f"cards/{stage}")
     if not (written and written.is_usable) and home.stages[f"packs/{stage}"].counts.total > MOST_RECORDS:

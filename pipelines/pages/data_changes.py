@@ -8,7 +8,7 @@ from typing import Annotated
 
 from fastapi import APIRouter, HTTPException, Path, Query, Response
 
-from nextscale.infra.document import Document, ImageSegment, format_id
+from nextscale.infra.outputs.document import Document, ImageSegment, format_id
 from nextscale.pipelines.pages.home import Made, Snapshot
 from nextscale.pipelines.pages.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.model_snapshot import view_as_model

@@ -8,8 +8,8 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Form, Response
 from fastapi.responses import RedirectResponse
 
-from nextscale.infra import storage
-from nextscale.infra.settings import dagster_home
+from nextscale.infra.config.settings import dagster_home
+from nextscale.infra.files import storage
 from nextscale.pipelines.pages.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, link
 

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 from fastapi import APIRouter, Response
 
-from nextscale.jobs.fingerprints.shipped_models import shipped_models
-from nextscale.jobs.serve.order import Order
+from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
+from nextscale.jobs.generate.serve.order import Order
 from nextscale.pipelines.pages.home import Home
 from nextscale.pipelines.pages.home_models import open_for_request
 from nextscale.pipelines.pages.site import Here
@@ -23,7 +23,7 @@ from nextscale.pipelines.workspace.resolve import find_current_model, find_model
 from nextscale.pipelines.workspace.stored_model import StoredModel
 
 if TYPE_CHECKING:
-    from nextscale.jobs.serve.engine import Engine
+    from nextscale.jobs.generate.serve.engine import Engine
 
 BATCH = 4
 
@@ -74,7 +74,7 @@ class HomeModels:
         await asyncio.wrap_future(self._thread.submit(self._write, order))
 
     def _write(self, order: Order) -> None:
-        from nextscale.jobs.serve.engine import Engine  # This import loads torch.
+        from nextscale.jobs.generate.serve.engine import Engine  # This import loads torch.
 
         models = _name_models(self._home)
         name = order.model or next(iter(models))

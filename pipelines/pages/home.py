@@ -23,15 +23,15 @@ from nextscale.assets.home.reviews import REVIEWS
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops
 from nextscale.assets.planner.plan import StageStatus, State, statuses
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE, Counts
-from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Manifest, digest
-from nextscale.jobs.estimate.settings import Records
-from nextscale.jobs.fingerprints.pins import apply_pins
-from nextscale.jobs.sources.discover import inventories
-from nextscale.jobs.sources.survey.inventory import Summary
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
+from nextscale.infra.outputs.document import Family
+from nextscale.infra.outputs.manifest import Manifest, digest
+from nextscale.jobs.common.fingerprints.pins import apply_pins
+from nextscale.jobs.ingest.sources.discover import inventories
+from nextscale.jobs.ingest.sources.survey.inventory import Summary
+from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.pipelines.workspace.comparison import Comparison, compare
 from nextscale.pipelines.workspace.home import CURRENT, Workspace, resume
 
@@ -224,7 +224,7 @@ class Snapshot:
     @cached_property
     def source_sizes(self) -> dict[Family, Records]:
         """The estimated size of each source that can be surveyed, in the form of the recipe's `expected`."""
-        from nextscale.jobs.estimate.sources import survey
+        from nextscale.jobs.plan.estimate.sources import survey
 
         recipe = apply_pins(self.project.home, self.project.recipe)
         sizes = dict(recipe.expected)

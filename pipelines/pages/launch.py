@@ -14,9 +14,9 @@ from fastapi.responses import RedirectResponse
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.selection import select
-from nextscale.infra import storage
+from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError
-from nextscale.infra.settings import dagster_home
+from nextscale.infra.files import storage
 from nextscale.jobs.train.progress import running_trainings
 from nextscale.jobs.train.stopping import ask_to_stop
 from nextscale.pipelines.cli.output_file import require_new_folder

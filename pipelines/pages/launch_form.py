@@ -12,9 +12,9 @@ from typing import Any
 
 from fastapi import HTTPException
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.files import storage
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.train.so_far import weights_name
 from nextscale.pipelines.pages.home import Snapshot
 from nextscale.pipelines.pages.home_models import find_home_model, open_for_request

@@ -19,10 +19,10 @@ from contextlib import contextmanager, suppress
 from pydantic import BaseModel, ValidationError
 
 from nextscale.assets.home.running_jobs import find_running_jobs
-from nextscale.infra import storage
+from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError, one_line
-from nextscale.infra.formats import require_json_format
-from nextscale.infra.settings import dagster_home
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_json_format
 from nextscale.jobs.train.progress import running_trainings
 from nextscale.pipelines.pages.launch_request import LaunchRequest, prepare_command
 from nextscale.pipelines.pages.running_command import RunningCommand

@@ -12,9 +12,9 @@ from typing import Annotated, Any, Literal
 from pydantic import BaseModel, Field
 
 from nextscale.assets.home.history.recipes import read_archived, recipe_id
-from nextscale.infra import storage
-from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.jobs.train.so_far import training_of, weights_name
 from nextscale.pipelines.pages.home_models import find_home_model
 from nextscale.pipelines.workspace.comparison import format_yaml

@@ -13,9 +13,9 @@ from nextscale.assets.lineage.ancestry import Fate
 from nextscale.assets.lineage.checkpoints import Checkpoint
 from nextscale.assets.lineage.home import input_folders, is_first
 from nextscale.assets.lineage.trace import Packed, RecordTrace
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import find_manifest
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.pages.home import Snapshot
 from nextscale.pipelines.pages.model_snapshot import view_as_model

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from fastapi import APIRouter, Response
 
-from nextscale.infra.manifest import digest
+from nextscale.infra.outputs.manifest import digest
 from nextscale.pipelines.pages.charts import describe_training
 from nextscale.pipelines.pages.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.lineage_graph import build_model_graph

@@ -11,8 +11,8 @@ from fastapi.responses import RedirectResponse
 
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.home.locate import raw_family
-from nextscale.infra import storage
-from nextscale.infra.manifest import Output, digest
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Output, digest
 from nextscale.jobs.train.progress import read_standing
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.pages.charts import describe_training

@@ -18,15 +18,15 @@ from fastapi import APIRouter, HTTPException, Response
 
 from nextscale.assets.home.forgotten_images import SCORED
 from nextscale.assets.lineage.purge import find_stored_tar
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.checked_tars import open_checked_tar
-from nextscale.infra.document import Document, TextSegment, format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import TEXT_ONLY, families_with_records
-from nextscale.infra.manifest import read_table
-from nextscale.jobs.media.images import DecodeError, decode_reduced
-from nextscale.jobs.sources.shards import Shard, read_shards
+from nextscale.infra.files import storage
+from nextscale.infra.files.checked_tars import open_checked_tar
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import Document, TextSegment, format_id
+from nextscale.infra.outputs.manifest import read_table
+from nextscale.jobs.common.media.images import DecodeError, decode_reduced
+from nextscale.jobs.ingest.sources.shards import Shard, read_shards
 from nextscale.pipelines.pages.catalogues import TEXTS, Catalogues, Record
 from nextscale.pipelines.pages.home import Made, Snapshot
 from nextscale.pipelines.pages.model_snapshot import view_as_model

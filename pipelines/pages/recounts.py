@@ -22,13 +22,13 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Locator
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.selection import select
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import MANIFEST, digest, read_manifest
-from nextscale.infra.processes import Child
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import MANIFEST, digest, read_manifest
+from nextscale.infra.system.processes import Child
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.pages.home import Made, Snapshot
 
 PATIENCE_SECONDS = 5
@@ -115,7 +115,7 @@ class Recounts:
         """Run the jobs of a threshold preview in a subprocess. Return False if it was abandoned."""
         plan = folder / "plan.json"
         plan.write_text(json.dumps([(job, spec.model_dump(mode="json")) for job, spec in jobs]))
-        command = [sys.executable, "-P", "-m", "nextscale.jobs.what_if.recount", str(plan)]
+        command = [sys.executable, "-P", "-m", "nextscale.jobs.plan.what_if.recount", str(plan)]
         with closing(Child(command, grace=0)) as child:
             while child.is_running():
                 if not self._is_wanted(recount):

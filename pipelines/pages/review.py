@@ -11,7 +11,7 @@ from fastapi import APIRouter, Form, HTTPException, Query, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.home.reviews import read_decisions, store_decision
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.jobs.benchmarks.editcanvas.samples import Sample, read_samples
 from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES
 from nextscale.pipelines.pages.home import Made, Snapshot

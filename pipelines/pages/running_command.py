@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryFile
 
-from nextscale.infra.processes import Child
+from nextscale.infra.system.processes import Child
 
 LINES = 12
 """The number of lines from the end of a command's output that the web UI shows."""

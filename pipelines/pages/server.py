@@ -29,9 +29,9 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from nextscale.assets.execution.dagster_internals import code_server, daemon_command, switch_instigator
 from nextscale.assets.execution.history_files import share_history_files
 from nextscale.assets.execution.runs import LOCATION
-from nextscale.infra.processes import Child
-from nextscale.infra.settings import resolve_home
-from nextscale.infra.web import Guard
+from nextscale.infra.config.settings import resolve_home
+from nextscale.infra.system.processes import Child
+from nextscale.infra.system.web import Guard
 from nextscale.pipelines.cli.up import LOOPBACK, TOKEN_VARIABLE
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.dagster_link import add_link_back

@@ -10,18 +10,18 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, cast, get_args
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.jobs.media.images import DecodeError, decode_reduced
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.fit_section import JoiningFamily
-from nextscale.jobs.sources.settings import Listed, Mix, Sources
-from nextscale.jobs.sources.survey.doubts import list_guesses
-from nextscale.jobs.sources.survey.preview import Example, preview_with_images
-from nextscale.jobs.sources.survey.proposal import Proposal
-from nextscale.jobs.sources.survey.reading import UNIFIED_FAMILIES, name_part, recognise_folder
-from nextscale.jobs.sources.survey.scan import scan, tree_of
-from nextscale.jobs.sources.survey.setting import Setting, flow_yaml
+from nextscale.infra.files import storage
+from nextscale.jobs.common.media.images import DecodeError, decode_reduced
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.fit_section import JoiningFamily
+from nextscale.jobs.ingest.sources.settings import Listed, Mix, Sources
+from nextscale.jobs.ingest.sources.survey.doubts import list_guesses
+from nextscale.jobs.ingest.sources.survey.preview import Example, preview_with_images
+from nextscale.jobs.ingest.sources.survey.proposal import Proposal
+from nextscale.jobs.ingest.sources.survey.reading import UNIFIED_FAMILIES, name_part, recognise_folder
+from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
+from nextscale.jobs.ingest.sources.survey.setting import Setting, flow_yaml
 from nextscale.pipelines.cli.inspect_collection import describe_records
 from nextscale.pipelines.pages.pictures import SMALL
 

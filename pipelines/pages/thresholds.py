@@ -25,13 +25,13 @@ from fastapi.responses import RedirectResponse
 from pydantic import ValidationError
 
 from nextscale.assets.checks import ThresholdCheck
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.config.section import Section
 from nextscale.infra.errors import UserError
-from nextscale.infra.section import Section
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
 from nextscale.jobs.curate.scores.settings import Bounds, score_key, score_name
-from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.pages.catalogues import Catalogues, Record
 from nextscale.pipelines.pages.home import Made, Snapshot, Stage
 from nextscale.pipelines.pages.pictures import cards

@@ -9,9 +9,9 @@ from fastapi import APIRouter, Query, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.home.history.recipes import recipe_id
-from nextscale.assets.reward_changes import describe_variety, read_changes
-from nextscale.infra import storage
-from nextscale.infra.manifest import Output, digest, read_table
+from nextscale.assets.train.reward_changes import describe_variety, read_changes
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Output, digest, read_table
 from nextscale.jobs.evaluate.metrics_table import tabulate
 from nextscale.jobs.reinforce.settings import COMPARISON
 from nextscale.jobs.train.progress import running_trainings

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from fastapi import APIRouter, HTTPException, Query, Response
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.pipelines.pages.chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.charts import describe_comparison
 from nextscale.pipelines.pages.home_models import find_home_model, open_for_request
@@ -51,7 +51,7 @@ def variants(site: Here, models: Models = ()) -> Response:
 def curve(site: Here, asset: str, name: str, models: Models = ()) -> Response:
     """Render a PNG chart of one curve, such as the loss, for all variants, for embedding in other pages."""
     # This import loads matplotlib, which would slow down the server's start.
-    from nextscale.jobs.charts.bands import band_chart
+    from nextscale.jobs.common.charts.bands import band_chart
 
     found = _comparison(site, models)
     curves: dict[str, list[Curve]] = {variant: [] for variant in found.variants} if found else {}

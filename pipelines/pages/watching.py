@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, HTTPException, Query, Response
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.jobs.train.progress import CURVES, Standing, read_standing
 from nextscale.jobs.train.so_far import METRICS, sampled_steps, samples_at
 from nextscale.pipelines.pages.chart_lock import CHART_LOCK
@@ -59,7 +59,7 @@ def folder_of(site: Here, run: str) -> str:
 def curve(site: Here, run: Run) -> Response:
     """Render a training's loss and held-out loss as a PNG chart, for embedding in other pages."""
     # This import loads matplotlib, which would slow down the server's start.
-    from nextscale.jobs.charts.bands import band_chart
+    from nextscale.jobs.common.charts.bands import band_chart
 
     titles, found = {LOSS: "training", HELD_OUT_LOSS: "held out"}, read_series(folder_of(site, run), CURVES)
     if not found:

@@ -14,12 +14,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
 
-from nextscale.infra import storage
+from nextscale.infra.config.yaml_model import _set
+from nextscale.infra.files import storage
 from nextscale.infra.plugins.settings import plugins_in
-from nextscale.infra.yaml_model import _set
-from nextscale.jobs.fingerprints.places import is_own_path, map_places
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.merge import Values, get_value
+from nextscale.jobs.common.fingerprints.places import is_own_path, map_places
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.merge import Values, get_value
 from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.workspace.home import Workspace

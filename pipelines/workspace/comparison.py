@@ -13,12 +13,12 @@ from dataclasses import dataclass, field, replace
 from statistics import fmean, stdev
 from typing import Any
 
+from nextscale.assets.evaluate.metrics import held_out_fraction
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
-from nextscale.assets.metrics import held_out_fraction
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.variants_section import BASELINE
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.variants_section import BASELINE
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.train.so_far import name_of, weights_name
 from nextscale.pipelines.workspace.held_out_losses import compare_held_out

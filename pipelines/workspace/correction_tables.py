@@ -11,15 +11,15 @@ from typing import Any, cast
 
 from nextscale.assets.lineage.home import files
 from nextscale.assets.lineage.match import Among, Condition, matching
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILIES, SOURCE_SPECS, Family
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import format_id, parse_id
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.log import Kind, Target
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import Listed, Mix
+from nextscale.jobs.ingest.sources.settings import Listed, Mix
 from nextscale.pipelines.workspace.correction_warnings import list_unmatched
 from nextscale.pipelines.workspace.corrections import ONE_TEXT, Row, explain_refusal, make_target, may_be_copy
 from nextscale.pipelines.workspace.home import Workspace
@@ -41,7 +41,7 @@ def read_correction_table(path: str) -> list[Row]:
     Raises:
         UserError: the file is missing, is no table, or has a malformed row.
     """
-    from nextscale.jobs.sources.mapped.rows import is_any_table, iter_table
+    from nextscale.jobs.ingest.sources.mapped.rows import is_any_table, iter_table
 
     file = storage.file_info(storage.absolute(path))
     if not is_any_table(file):

@@ -11,13 +11,13 @@ from collections.abc import Collection, Iterator, Mapping
 from nextscale.assets.checks.image_sizes import is_too_small
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.corrections import read_corrections
-from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILIES, Family
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.log import is_current_edition
 from nextscale.jobs.curate.corrections.texts import finish_texts
-from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.corrections import Row
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.matched_corrections import MatchedCorrections

@@ -7,14 +7,14 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from nextscale.assets.corrections import list_block_lists
+from nextscale.assets.curate.corrections import list_block_lists
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.corrections import mark_applied, read_corrections, with_corrections
-from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS
+from nextscale.infra.outputs.document import format_id
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.log import MAX_TEXT, Target
-from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.home import Workspace
 
 Row = Mapping[str, Any]

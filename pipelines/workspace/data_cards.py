@@ -10,19 +10,19 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from nextscale.assets.compat.legacy_outputs import is_stand_in
-from nextscale.assets.data_cards import card_asset
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.forgotten import read_forgotten
 from nextscale.assets.home.history.origins import find_origin
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
-from nextscale.infra import storage
-from nextscale.jobs.data_cards.settings import CardSettings
-from nextscale.jobs.recipe import Recipe
+from nextscale.assets.pack.data_cards import card_asset
+from nextscale.infra.files import storage
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.pack.data_cards.settings import CardSettings
 from nextscale.pipelines.workspace.stored_model import StoredModel
 
 if TYPE_CHECKING:
-    from nextscale.jobs.data_cards.card import DataCard
+    from nextscale.jobs.pack.data_cards.card import DataCard
 
 
 def cards_of(model: StoredModel) -> list[DataCard]:
@@ -50,7 +50,7 @@ def card_of(project: Project, places: Sequence[Place], recipe: Recipe, stage: st
         recipe: the recipe that the packs were built with.
         packs: the output folder of the packs.
     """
-    from nextscale.jobs.data_cards.card import make_card, read_card
+    from nextscale.jobs.pack.data_cards.card import make_card, read_card
 
     asset = card_asset(recipe, stage, job_assets(recipe))
     for place in places:

@@ -16,9 +16,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.assets.home.locate import Place
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.manifest import read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.manifest import read_table
 from nextscale.pipelines.workspace.document_texts import SCHEMA, read_document_texts
 from nextscale.pipelines.workspace.model_data import PackedData
 

@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from nextscale.assets.home.history.stored import AREAS
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import MANIFEST
-from nextscale.infra.permissions import explain_denied_writes
-from nextscale.jobs.fingerprints.places import map_places
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.tokenizer.settings import GPU_LATENTS
+from nextscale.infra.files import storage
+from nextscale.infra.files.permissions import explain_denied_writes
+from nextscale.infra.outputs.manifest import MANIFEST
+from nextscale.jobs.common.fingerprints.places import map_places
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.tokenize.tokenizer.settings import GPU_LATENTS
 from nextscale.jobs.train.checkpoint_files import folder_of
 from nextscale.jobs.train.progress import running_trainings
 from nextscale.jobs.train.so_far import name_of

@@ -9,10 +9,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.assets.lineage.purge import find_stored_tar
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.document import TextSegment
-from nextscale.infra.manifest import Manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import TextSegment
+from nextscale.infra.outputs.manifest import Manifest, read_table
 
 SCHEMA = pa.schema(
     [
@@ -26,7 +26,7 @@ SCHEMA = pa.schema(
 
 def read_document_texts(folder: str, manifest: Manifest) -> pa.Table:
     """Return a row in `SCHEMA` for each document of an output. For `t2i`, no tar is read."""
-    from nextscale.jobs.formats.curated_tars import iter_documents
+    from nextscale.jobs.common.formats.curated_tars import iter_documents
 
     if manifest.asset.startswith("t2i/") and manifest.paths(CATALOGUE):
         rows = read_table(storage.join(folder, CATALOGUE), ["sample_id", "source", "status", "unit", "text"])

@@ -17,13 +17,14 @@ from pathlib import Path
 from nextscale.assets.home.history.fit import Fit
 from nextscale.assets.home.history.layers import HomeLayers, Layers, RecipeFile, read_layers
 from nextscale.assets.home.history.recipes import read_archived, recipe_id
-from nextscale.infra import storage, yaml_model
+from nextscale.infra.config import yaml_model
+from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.notices import Notice, warn
-from nextscale.infra.settings import resolve_home
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.formats import DEFAULT_FORMAT
-from nextscale.jobs.recipe.merge import Setting, is_within, overlaps
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.formats import DEFAULT_FORMAT
+from nextscale.jobs.common.recipe.merge import Setting, is_within, overlaps
 from nextscale.pipelines.compat.earlier_defaults import keep_earlier_defaults
 from nextscale.pipelines.compat.earlier_layers import infer_layers
 from nextscale.pipelines.workspace.anchoring import find_anchors

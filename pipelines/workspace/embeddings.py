@@ -19,15 +19,15 @@ import pyarrow as pa
 
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS, families_with_records
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import digest, read_table
+from nextscale.infra.outputs.manifest import digest, read_table
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.fingerprints.pins import apply_pins, pin
 from nextscale.jobs.curate.pictures.settings import Embedding, EmbedSettings, TransformersEmbedder
 from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN
-from nextscale.jobs.fingerprints.pins import apply_pins, pin
 
 if TYPE_CHECKING:
     from nextscale.jobs.curate.pictures.embedders import Embedder

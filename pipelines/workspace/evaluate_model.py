@@ -15,10 +15,10 @@ from nextscale.assets.planner.captionless import drop_captionless
 from nextscale.assets.planner.grouping import stage_of
 from nextscale.assets.planner.plan import StageResult
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import input_hashes
+from nextscale.infra.outputs.manifest import input_hashes
 from nextscale.infra.plugins.archive import archive_plugins
-from nextscale.jobs.fingerprints.pins import pin, revisions
-from nextscale.jobs.sources.discover import is_left_out
+from nextscale.jobs.common.fingerprints.pins import pin, revisions
+from nextscale.jobs.ingest.sources.discover import is_left_out
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.stored_model import StoredModel
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.pipelines.workspace.labels import run_of
 from nextscale.pipelines.workspace.ranking import find_best
 from nextscale.pipelines.workspace.stored_model import StoredModel

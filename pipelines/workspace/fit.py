@@ -13,8 +13,8 @@ from dataclasses import replace
 from nextscale.assets.home.history.fit import Fit
 from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.precision import advise_fp32, cpu_has_bf16
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.hardware.precision import advise_fp32, cpu_has_bf16
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.compat.earlier_commands import keep_earlier_reading
 from nextscale.pipelines.workspace.anchoring import anchor_recipe
 from nextscale.pipelines.workspace.drafting import finish_draft, open_layers, start_draft

@@ -10,10 +10,10 @@ from typing import Any
 from nextscale.assets.home.history.fit import Fit
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import TEXT_ONLY
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.batch_split import split_batch
-from nextscale.jobs.recipe.fit_section import GPUS, THREADS, FitConditions, FitRule, FitSection
-from nextscale.jobs.recipe.merge import flatten
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.batch_split import split_batch
+from nextscale.jobs.common.recipe.fit_section import GPUS, THREADS, FitConditions, FitRule, FitSection
+from nextscale.jobs.common.recipe.merge import flatten
 from nextscale.pipelines.workspace.fit_machines import Machines, find_machines, find_raft_url, lacks_raft
 from nextscale.pipelines.workspace.recipe_draft import Draft
 
@@ -200,7 +200,7 @@ def _describe_gpus(machines: Machines) -> str:
 
 
 def _sides(recipe: Recipe) -> Sequence[int]:
-    from nextscale.jobs.estimate.sources import shorter_sides
+    from nextscale.jobs.plan.estimate.sources import shorter_sides
 
     if "t2i" in recipe.expected or recipe.sources.t2i is None:
         return []
@@ -212,7 +212,7 @@ def _sides(recipe: Recipe) -> Sequence[int]:
 
 def count_images(recipe: Recipe) -> float:
     """Estimate the number of images in a recipe's `t2i` source. Return 0 if it is unknown."""
-    from nextscale.jobs.estimate.sources import survey
+    from nextscale.jobs.plan.estimate.sources import survey
 
     try:
         return survey(recipe, "t2i").count if recipe.sources.t2i else 0
@@ -221,7 +221,7 @@ def count_images(recipe: Recipe) -> float:
 
 
 def _least_side(pixels: int) -> int:
-    from nextscale.jobs.media.images import MAX_ENLARGEMENT
+    from nextscale.jobs.common.media.images import MAX_ENLARGEMENT
 
     return round(pixels / MAX_ENLARGEMENT)
 

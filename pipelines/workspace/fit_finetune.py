@@ -10,12 +10,12 @@ from dataclasses import replace
 from typing import Any
 
 from nextscale.assets.home.history.layers import Layers, Recommendations
-from nextscale.infra import storage
-from nextscale.jobs.fingerprints.shipped_models import find_shipped
-from nextscale.jobs.models.finetune_defaults import read_finetune_settings
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.merge import flatten, get_value, is_same_value, is_within
-from nextscale.jobs.sources.settings import Sources
+from nextscale.infra.files import storage
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
+from nextscale.jobs.common.models.finetune_defaults import read_finetune_settings
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.merge import flatten, get_value, is_same_value, is_within
+from nextscale.jobs.ingest.sources.settings import Sources
 from nextscale.pipelines.workspace.fit_mixture import mix_sources
 from nextscale.pipelines.workspace.recipe_changes import to_json
 from nextscale.pipelines.workspace.recipe_draft import Draft

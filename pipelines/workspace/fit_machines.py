@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from typing import Literal
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.gpu_presence import may_have_gpu
-from nextscale.infra.machines import count_cores
-from nextscale.infra.precision import cpu_has_bf16
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.hardware.gpu_presence import may_have_gpu
+from nextscale.infra.hardware.machines import count_cores
+from nextscale.infra.hardware.precision import cpu_has_bf16
+from nextscale.jobs.common.recipe import Recipe
 
 
 @dataclass(frozen=True)
@@ -64,7 +64,7 @@ def lacks_raft(recipe: Recipe, machines: Machines) -> bool:
     """
     if recipe.launcher != "in_process":
         return machines.lacks_raft
-    from nextscale.infra.torch_weights import can_get_weights
+    from nextscale.infra.files.torch_weights import can_get_weights
 
     return bool(url := find_raft_url(recipe)) and not can_get_weights(url)
 
@@ -80,7 +80,7 @@ def find_raft_url(recipe: Recipe) -> str:
 
 
 def _survey_cluster(recipe: Recipe) -> Machines:
-    from nextscale.infra.cluster_survey import survey_job_server, survey_ray_address
+    from nextscale.infra.launching.cluster_survey import survey_job_server, survey_ray_address
 
     submits_jobs = recipe.launcher == "ray_jobs"
     cluster = (

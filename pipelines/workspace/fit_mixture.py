@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Any
 
 from nextscale.infra.families import FAMILIES, SOURCE_SPECS, TEXT_ONLY, Family
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.merge import Values, get_value
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.merge import Values, get_value
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.pipelines.workspace.anchoring import apply_anchors
 from nextscale.pipelines.workspace.recipe_draft import Draft
@@ -86,7 +86,7 @@ def _complete_source(family: str, source: Any, defaults: dict[str, Any]) -> dict
         return defaults if source.get("kind", usual) == usual else {}
     if "kind" in source:
         return {}
-    from nextscale.jobs.sources.survey.proposal import propose
+    from nextscale.jobs.ingest.sources.survey.proposal import propose
 
     return {key: value for key, value in propose(source["uri"], family).settings.items() if key != "uri"}
 

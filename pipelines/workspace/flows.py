@@ -14,9 +14,9 @@ from typing import Literal
 
 from nextscale.assets.home.forgotten import read_forgotten
 from nextscale.assets.job_asset import JobAsset
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.infra.tally import Tally, tally_stages
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.tally import Tally, tally_stages
 
 Origin = Literal["source", "generated", "combined"]
 

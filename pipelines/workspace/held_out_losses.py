@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from nextscale.assets.home.history.removed_packs import is_removed
-from nextscale.infra.manifest import find_manifest
+from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.pipelines.workspace.series import HELD_OUT_LOSS, read_series
 from nextscale.pipelines.workspace.stored_model import StoredModel
 
@@ -107,7 +107,7 @@ def _have_same_documents(
 
 def _hash_packed(model: StoredModel) -> list[str]:
     """Hash the documents in a model's held-out packs, if those exist and all of them were measured."""
-    from nextscale.jobs.formats.token_readers import PackReader
+    from nextscale.jobs.common.formats.token_readers import PackReader
     from nextscale.jobs.train.document_losses import MOST_HELD_OUT, hash_document
 
     if not model.packs or is_removed(model.packs) or not find_manifest(model.packs):

@@ -25,15 +25,20 @@ from nextscale.assets.home.history.recipes import (
     require_not_newer,
     update_paths,
 )
-from nextscale.infra import storage
-from nextscale.infra.alive import in_turn
+from nextscale.infra.config.settings import (
+    dagster_home,
+    has_custom_history,
+    prepare_dagster_home,
+    resolve_home,
+)
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import NewerFormatError
-from nextscale.infra.permissions import explain_unwritable, nearest_existing
+from nextscale.infra.files import storage
+from nextscale.infra.files.permissions import explain_unwritable, nearest_existing
+from nextscale.infra.outputs.formats import NewerFormatError
 from nextscale.infra.plugins.settings import Plugin, map_plugins, plugins_in
 from nextscale.infra.plugins.trust import is_trusted, trust
-from nextscale.infra.settings import dagster_home, has_custom_history, prepare_dagster_home, resolve_home
-from nextscale.jobs.recipe import Recipe, read_recipe
+from nextscale.infra.system.alive import in_turn
+from nextscale.jobs.common.recipe import Recipe, read_recipe
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence

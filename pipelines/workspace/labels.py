@@ -13,13 +13,13 @@ from pathlib import Path
 
 from pydantic import BaseModel, ValidationError
 
-from nextscale.infra import storage
-from nextscale.infra.alive import in_turn
+from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_json_format
-from nextscale.infra.manifest import MANIFEST
-from nextscale.infra.settings import dagster_home
-from nextscale.jobs.fingerprints.shipped_models import shipped_models
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.infra.outputs.manifest import MANIFEST
+from nextscale.infra.system.alive import in_turn
+from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
 from nextscale.jobs.train.so_far import name_of
 
 FILE = "recipes/labels.json"

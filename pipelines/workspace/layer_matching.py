@@ -9,10 +9,10 @@ from typing import Any
 
 from nextscale.assets.home.history.layers import Layers, RecipeFile
 from nextscale.assets.home.history.recipes import CURRENT, recipe_bytes
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.merge import is_within, make_settings
+from nextscale.infra.files import storage
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.merge import is_within, make_settings
 from nextscale.pipelines.workspace.anchoring import find_anchors
 from nextscale.pipelines.workspace.fit_finetune import adapt_to_sources_and_model, has_placeholder
 from nextscale.pipelines.workspace.recipe_changes import list_changes

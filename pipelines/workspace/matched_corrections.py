@@ -11,10 +11,10 @@ from nextscale.assets.home.corrections import add_actions, read_corrections
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.lineage.match import Among, Condition, matching
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.families import SOURCE_SPECS, Family
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.jobs.curate.corrections.follow import Listing, follow_records, list_listings, read_contents
 from nextscale.jobs.curate.corrections.log import Corrections, Kind, Log, Target, is_current_edition
 from nextscale.jobs.curate.corrections.texts import clean_text, finish_texts

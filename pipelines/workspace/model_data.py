@@ -13,8 +13,8 @@ from nextscale.assets.home.history import removed_packs
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import CATALOGUE, files, input_folders
 from nextscale.assets.lineage.reads import Reading, find_reading
-from nextscale.infra import storage
-from nextscale.infra.manifest import read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import read_table
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.stored_model import StoredModel
 

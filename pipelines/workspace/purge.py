@@ -12,8 +12,8 @@ import dagster as dg
 from nextscale.assets.home.forgotten import read_forgotten
 from nextscale.assets.home.frozen_outputs import unfreeze
 from nextscale.assets.lineage.purge import purge
-from nextscale.infra import storage
-from nextscale.infra.document import parse_id
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import parse_id
 from nextscale.pipelines.workspace.disk_usage import remove
 from nextscale.pipelines.workspace.embeddings import CACHE as SEARCH_CACHE
 from nextscale.pipelines.workspace.home import Workspace

@@ -1,7 +1,7 @@
 """Define `Draft`, which turns the layers of a recipe and a command's settings into a validated recipe.
 
-`jobs/recipe/merge.py` merges the values. This module puts the layers in order, leaves out the rules of the
-fit whose assumptions the user has changed, and validates the result.
+`jobs/common/recipe/merge.py` merges the values. This module puts the layers in order, leaves out the rules of
+the fit whose assumptions the user has changed, and validates the result.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from pydantic import BaseModel
 
 from nextscale.assets.home.history.fit import Fit
 from nextscale.assets.home.history.layers import HomeLayers, Layers
-from nextscale.infra import yaml_model
+from nextscale.infra.config import yaml_model
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import digest
-from nextscale.jobs.models.finetune_defaults import FILE as FINETUNE_FILE
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.defaults import find_default
-from nextscale.jobs.recipe.fit_section import FitSection
-from nextscale.jobs.recipe.merge import (
+from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.common.models.finetune_defaults import FILE as FINETUNE_FILE
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.defaults import find_default
+from nextscale.jobs.common.recipe.fit_section import FitSection
+from nextscale.jobs.common.recipe.merge import (
     SET,
     Layer,
     Merged,

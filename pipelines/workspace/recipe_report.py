@@ -8,10 +8,10 @@ from pathlib import Path
 
 from nextscale.assets.home.forgotten import merge_forgotten
 from nextscale.assets.home.history.layers import Layers, RecipeFile
-from nextscale.infra import storage
+from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
-from nextscale.infra.settings import resolve_home
-from nextscale.jobs.recipe.merge import Setting
+from nextscale.infra.files import storage
+from nextscale.jobs.common.recipe.merge import Setting
 from nextscale.pipelines.workspace.drafting import SHIPPED, finish_draft, start_draft
 from nextscale.pipelines.workspace.fit import apply_fit, describe_fit
 from nextscale.pipelines.workspace.home import Workspace, was_begun

@@ -12,13 +12,13 @@ from pydantic import BaseModel
 
 from nextscale.assets.home.history.layers import Layers, RecipeFile
 from nextscale.assets.home.history.recipes import CURRENT, _as_yaml
-from nextscale.infra import yaml_model
+from nextscale.infra.config import yaml_model
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.defaults import TAGS, get_default
-from nextscale.jobs.recipe.formats import upgrade
-from nextscale.jobs.recipe.inherited import inherit
-from nextscale.jobs.recipe.merge import (
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.defaults import TAGS, get_default
+from nextscale.jobs.common.recipe.formats import upgrade
+from nextscale.jobs.common.recipe.inherited import inherit
+from nextscale.jobs.common.recipe.merge import (
     LayerName,
     Origin,
     Values,

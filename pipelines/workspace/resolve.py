@@ -1,7 +1,7 @@
 """Resolve a model's name to the model, for the commands, the web UI and the inference server.
 
-This module accepts the names that `jobs/models/resolve.py` knows, and also the models stored in a home, from
-any recipe and release.
+This module accepts the names that `jobs/common/models/resolve.py` knows, and also the models stored in a
+home, from any recipe and release.
 
 A stored model is named by its folder, or as `<stage>/<fingerprint>`, where the first six digits are enough,
 or by the name that a user gave it (`labels.py`).
@@ -17,13 +17,13 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from nextscale.infra import storage
+from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import MANIFEST
-from nextscale.infra.settings import resolve_home
-from nextscale.jobs.fingerprints.shipped_models import DEFAULT_MODEL, find_shipped, shipped_models
-from nextscale.jobs.models.resolve import Description, Export, require_export
-from nextscale.jobs.serve.settings import Trained
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import MANIFEST
+from nextscale.jobs.common.fingerprints.shipped_models import DEFAULT_MODEL, find_shipped, shipped_models
+from nextscale.jobs.common.models.resolve import Description, Export, require_export
+from nextscale.jobs.generate.serve.settings import Trained
 from nextscale.pipelines.workspace.labels import find_named_run
 
 if TYPE_CHECKING:

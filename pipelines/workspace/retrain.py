@@ -10,8 +10,8 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history.recipes import archive, is_archived, recipe_id
 from nextscale.assets.planner.grouping import stage_of
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.stored_model import StoredModel

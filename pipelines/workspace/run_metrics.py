@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 from typing import Any
 
 from nextscale.assets.home.locate import Place
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.pipelines.workspace.series import Series, read_series
 
 Curve = dict[int, float]

@@ -13,7 +13,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.jobs.train.progress import CURVES, read_progress, read_standing
 from nextscale.jobs.train.so_far import METRICS, measurements
 

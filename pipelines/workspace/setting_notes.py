@@ -8,8 +8,8 @@ from dataclasses import replace
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILY_SPECS
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.merge import Setting, flatten, is_within, overlaps
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.merge import Setting, flatten, is_within, overlaps
 from nextscale.pipelines.workspace.fit_finetune import adapt_to_sources_and_model
 from nextscale.pipelines.workspace.recipe_changes import list_changes, to_json
 from nextscale.pipelines.workspace.recipe_draft import Draft

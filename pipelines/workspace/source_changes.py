@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 from nextscale.assets.planner.status import StageStatus
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.terminal_text import printable
-from nextscale.jobs.sources.discover import inventory_of, raw_asset
-from nextscale.jobs.sources.listings.changes import changes_of
-from nextscale.jobs.sources.places import roots
+from nextscale.infra.files import storage
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.ingest.sources.discover import inventory_of, raw_asset
+from nextscale.jobs.ingest.sources.listings.changes import changes_of
+from nextscale.jobs.ingest.sources.places import roots
 from nextscale.pipelines.workspace.home import Workspace
 
 

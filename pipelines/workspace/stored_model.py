@@ -14,20 +14,20 @@ from typing import TYPE_CHECKING, TypeVar
 
 from pydantic import BaseModel
 
-from nextscale.infra import storage
-from nextscale.infra.document import TextSegment
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import MANIFEST, read_table
-from nextscale.jobs.diffusion.settings import Refiner
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import TextSegment
+from nextscale.infra.outputs.manifest import MANIFEST, read_table
+from nextscale.jobs.common.fingerprints.pins import apply_pins, revisions
+from nextscale.jobs.common.fingerprints.places import map_places
+from nextscale.jobs.common.models.exported import Exported, words_in
+from nextscale.jobs.common.models.resolve import exported_with
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.settings import Evaluation
-from nextscale.jobs.fingerprints.pins import apply_pins, revisions
-from nextscale.jobs.fingerprints.places import map_places
-from nextscale.jobs.models.exported import Exported, words_in
-from nextscale.jobs.models.resolve import exported_with
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.generate.serve.settings import Trained
+from nextscale.jobs.ingest.sources.settings import Drawn, SceneTextsSource
 from nextscale.jobs.reinforce.settings import NAME as RL
-from nextscale.jobs.serve.settings import Trained
-from nextscale.jobs.sources.settings import Drawn, SceneTextsSource
+from nextscale.jobs.tokenize.diffusion.settings import Refiner
 from nextscale.jobs.train.checkpoint_files import files_by_step, is_finished
 from nextscale.jobs.train.progress import read_progress
 from nextscale.jobs.train.settings import BEST, steps_in
@@ -357,7 +357,7 @@ class StoredModel:
         from nextscale.assets.execution.build import spec_of
         from nextscale.assets.home.history.resumed import find_inherited_inputs
         from nextscale.assets.home.project import Project
-        from nextscale.jobs.models.load import load_transformer
+        from nextscale.jobs.common.models.load import load_transformer
         from nextscale.jobs.reinforce.policy import start_policy
         from nextscale.jobs.train.loop import task_of
         from nextscale.jobs.train.start import export, start_stage
@@ -404,7 +404,7 @@ def _words(recipe: Recipe, folders: Sequence[str], earlier: Exported | None) -> 
 
     The words are listed only if all data is synthetic, or if the recipe sets `card.list_words`.
     """
-    from nextscale.jobs.formats.curated_tars import captioned_units, iter_unit
+    from nextscale.jobs.common.formats.curated_tars import captioned_units, iter_unit
 
     generated = all(isinstance(one, Drawn | SceneTextsSource) for one in recipe.sources.given().values())
     before = earlier.words if earlier else None if recipe.model.pretrained else []

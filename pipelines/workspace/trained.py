@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from nextscale.jobs.diffusion.settings import Refiner
-from nextscale.jobs.serve.settings import Trained
+from nextscale.jobs.generate.serve.settings import Trained
+from nextscale.jobs.tokenize.diffusion.settings import Refiner
 from nextscale.pipelines.workspace.resolve import choose_model, find_model
 
 if TYPE_CHECKING:

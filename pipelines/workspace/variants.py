@@ -18,11 +18,12 @@ from pydantic import BaseModel, TypeAdapter
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history.recipes import CURRENT, _unset_gpu_keys
 from nextscale.assets.partitions import SEPARATOR
-from nextscale.infra import storage, yaml_model
+from nextscale.infra.config import yaml_model
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.plugins.settings import plugins_in
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.variants_section import BASELINE
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.variants_section import BASELINE
 from nextscale.pipelines.workspace.resolve import expand_start_names
 
 

@@ -1,4 +1,4 @@
-"""Estimate the work and the run time of a recipe's assets, by describing them to `jobs/estimate`."""
+"""Estimate the work and the run time of a recipe's assets, by describing them to `jobs/plan/estimate`."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from nextscale.infra.errors import UserError
 
 if TYPE_CHECKING:
-    from nextscale.jobs.estimate.rates import Rates
-    from nextscale.jobs.estimate.work import Work
-    from nextscale.jobs.recipe import Recipe
+    from nextscale.jobs.common.recipe import Recipe
+    from nextscale.jobs.plan.estimate.rates import Rates
+    from nextscale.jobs.plan.estimate.work import Work
     from nextscale.pipelines.workspace.home import Workspace
 
 
@@ -22,8 +22,8 @@ def recipe_work(recipe: Recipe, rates: Rates, home: str = "") -> list[Work]:
     """
     from nextscale.assets.graph import job_assets
     from nextscale.assets.partitions import SEPARATOR
-    from nextscale.jobs.estimate.sources import survey
-    from nextscale.jobs.estimate.work import Step, work_of
+    from nextscale.jobs.plan.estimate.sources import survey
+    from nextscale.jobs.plan.estimate.work import Step, work_of
 
     steps = (
         Step(
@@ -50,11 +50,11 @@ def estimate_seconds(workspace: Workspace, keys: Collection[str]) -> dict[str, f
     """
     import torch
 
-    from nextscale.infra.machines import count_cores, local_gpus
-    from nextscale.jobs.estimate.gpu_cards import weakest_card
-    from nextscale.jobs.estimate.hours import Cluster, assume_tflops, estimate
-    from nextscale.jobs.estimate.rates import RATES, Rates
-    from nextscale.jobs.fingerprints.pins import apply_pins
+    from nextscale.infra.hardware.machines import count_cores, local_gpus
+    from nextscale.jobs.common.fingerprints.pins import apply_pins
+    from nextscale.jobs.plan.estimate.gpu_cards import weakest_card
+    from nextscale.jobs.plan.estimate.hours import Cluster, assume_tflops, estimate
+    from nextscale.jobs.plan.estimate.rates import RATES, Rates
 
     if workspace.recipe.runs_on_cluster:  # The cluster's size is not known here.
         return None

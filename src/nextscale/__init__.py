@@ -30,8 +30,8 @@ if "OMP_WAIT_POLICY" not in os.environ:
 
 # The public names are imported on first use, because importing torch and Dagster takes seconds.
 _MODULES = {
-    "Model": "jobs.generation.model",
-    "Options": "jobs.generation.options",
+    "Model": "jobs.generate.model",
+    "Options": "jobs.generate.options",
     "Pack": "jobs.train.dataset",
     "PackDataset": "jobs.train.dataset",
     "Project": "pipelines.api.project",
@@ -43,8 +43,8 @@ __all__ = ["Model", "Options", "Pack", "PackDataset", "Project", "RunResult", "U
 
 if TYPE_CHECKING:
     from nextscale.infra.errors import UserError
-    from nextscale.jobs.generation.model import Model
-    from nextscale.jobs.generation.options import Options
+    from nextscale.jobs.generate.model import Model
+    from nextscale.jobs.generate.options import Options
     from nextscale.jobs.train.dataset import Pack, PackDataset
     from nextscale.pipelines.api.build import RunResult
     from nextscale.pipelines.api.load import load

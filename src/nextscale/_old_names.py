@@ -1,9 +1,9 @@
 """Keep the import names of earlier releases working, with a deprecation warning.
 
 An old name gives the same module object as the current name. For example, `jobs.readers` (0.1.0) and
-`nextscale.jobs.readers` (0.1.1) are both `nextscale.jobs.formats.token_readers`. `moved.json` lists what has
-moved, as `{old module: {new module: [names]}}`. The value `"*"` means that the whole module has moved, or
-the package with everything in it. A module that an entry names may have moved again since.
+`nextscale.jobs.readers` (0.1.1) are both `nextscale.jobs.common.formats.token_readers`. `moved.json` lists
+what has moved, as `{old module: {new module: [names]}}`. The value `"*"` means that the whole module has
+moved, or the package with everything in it. A module that an entry names may have moved again since.
 """
 
 from __future__ import annotations
@@ -171,7 +171,8 @@ class _Finder(Loader):
             if (spec := PathFinder.find_spec(name, path)) and isinstance(spec.loader, SourceFileLoader):
                 spec.loader = _WithForwards(name, spec.loader.path)
             return spec
-        if not has_moved and getattr(sys.modules.get(parent), "__name__", None) != f"nextscale.{parent}":
+        parent_name = str(getattr(sys.modules.get(parent), "__name__", ""))
+        if not has_moved and (parent_name == parent or not parent_name.startswith("nextscale.")):
             return None
         new = find_spec(resolve_current_name(name))
         return new and ModuleSpec(name, self, origin=new.origin)

@@ -11,7 +11,7 @@ from small_project import small_recipe
 
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import StageResult, materialize_stale
-from nextscale.infra.settings import prepare_dagster_home
+from nextscale.infra.config.settings import prepare_dagster_home
 
 
 @pytest.fixture(scope="package")

@@ -10,8 +10,8 @@ from small_project import small_recipe
 from nextscale.assets.home.locate import Locator, Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import Drops
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest, Output, find_manifest
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output, find_manifest
 
 LAST = "t2i/deduplicated"
 STAGES = ("t2i/scored", "t2i/filtered", "t2i/topics", "t2i/balanced", LAST)

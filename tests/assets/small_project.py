@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 SIZES = [

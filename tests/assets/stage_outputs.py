@@ -4,9 +4,9 @@ import pyarrow as pa
 
 from nextscale.assets.checks import Context, Published
 from nextscale.assets.graph import job_assets
-from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, count_rows
-from nextscale.infra.manifest import Manifest, Output
-from nextscale.jobs.recipe import read_recipe
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, count_rows
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
 

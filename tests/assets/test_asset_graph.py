@@ -8,13 +8,13 @@ from pathlib import Path
 import dagster as dg
 import pytest
 
-from nextscale.assets import tokenizer
 from nextscale.assets.execution.build import build_assets
 from nextscale.assets.graph import job_assets, select
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import drop_level, partition_keys, upstream_partitions
+from nextscale.assets.tokenize import tokenizer
 from nextscale.infra.errors import UserError
-from nextscale.jobs.semantic.settings import SemanticEncoder
+from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder
 from nextscale.jobs.train.settings import TrainSettings
 from nextscale.pipelines.definitions import build_definitions
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe

@@ -17,12 +17,12 @@ from nextscale.jobs.curate.thinking.write import Writer
 from nextscale.jobs.curate.understanding import check, read
 from nextscale.jobs.curate.video import interleave, motion
 from nextscale.jobs.curate.video import score as video_score
-from nextscale.jobs.diffusion.assess import QUALITY_SCHEMA
 from nextscale.jobs.evaluate.metrics_job import IMAGES_SCHEMA
 from nextscale.jobs.evaluate.run import SCORES_SCHEMA
-from nextscale.jobs.fetch.outcome import LEDGER_SCHEMA
+from nextscale.jobs.ingest.fetch.outcome import LEDGER_SCHEMA
 from nextscale.jobs.reinforce import compare
-from nextscale.jobs.tokenizer import assess, faces
+from nextscale.jobs.tokenize.diffusion.assess import QUALITY_SCHEMA
+from nextscale.jobs.tokenize.tokenizer import assess, faces
 from nextscale.model.tokenizer.losses import LossWeights
 
 DECLARED = {

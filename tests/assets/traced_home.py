@@ -24,16 +24,16 @@ from nextscale.assets.home.locate import Locator, all_places, current_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.lineage.home import Home, finished
 from nextscale.assets.planner.plan import materialize_stale
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import FileEntry, Manifest, Output
-from nextscale.infra.settings import prepare_dagster_home
-from nextscale.infra.storage import publish_bytes, sha256
-from nextscale.jobs.encoders.encoder import TrainedOn
-from nextscale.jobs.models.load import load_text
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_pictures
-from nextscale.jobs.sources.settings import FolderSource, SceneAlbumsSource
+from nextscale.infra.config.settings import prepare_dagster_home
+from nextscale.infra.files.storage import publish_bytes, sha256
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
+from nextscale.jobs.common.encoders.encoder import TrainedOn
+from nextscale.jobs.common.models.load import load_text
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_pictures
+from nextscale.jobs.ingest.sources.settings import FolderSource, SceneAlbumsSource
 from nextscale.model.semantic import CONTEXT, new_semantic_encoder, save_semantic_encoder
 from nextscale.model.tokenizer import TokenizerConfig
 

@@ -5,7 +5,7 @@ import random
 import numpy as np
 import pytest
 from PIL import Image, ImageDraw
-from tests.jobs.example_data.test_example_data import read_files
+from tests.jobs.sample_data.example_data.test_example_data import read_files
 
 from bench.base.edits import KINDS_FOR_ANY_IMAGE, compute_edits
 from bench.base.photos import Photo, correct_articles, read_photos

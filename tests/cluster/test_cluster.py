@@ -19,7 +19,7 @@ from tests.cluster.hosts import ADDRESS, BUCKET, PORT, Hosts, missing, started
 from tests.pipelines.test_scheduling import COMMAND, LAUNCH, REPOSITORY, TINY
 from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, wait_for_line, wait_for_process, wait_until
 
-from nextscale.infra.manifest import Output, read_manifest
+from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.pipelines.cli.up import next_free
 
 pytestmark = pytest.mark.cluster
@@ -206,7 +206,7 @@ def test_what_is_wrong_with_a_cluster_is_said_before_anything_runs(hosts: Hosts,
     other = shutil.copytree(root / "src/nextscale", tmp_path / "nextscale")
     for layer in ("assets", "infra", "jobs", "model", "pipelines"):
         shutil.copytree(root / layer, other / layer, ignore=weights)
-    (other / "jobs/media/words.py").write_text("")
+    (other / "jobs/common/media/words.py").write_text("")
     for fault, words in [
         ({"disk": "100m"}, "MiB are free"),
         ({"AWS_SECRET_ACCESS_KEY": "wrong"}, "access denied"),

@@ -8,7 +8,7 @@ from tests.deploy.image import DEPLOY
 from tests.deploy.manifests import VALUES, load, ray_groups
 
 from nextscale.assets.execution.runs import LOCATION
-from nextscale.infra.settings import prepare_dagster_home
+from nextscale.infra.config.settings import prepare_dagster_home
 
 
 def test_versions_are_the_pinned_ones() -> None:

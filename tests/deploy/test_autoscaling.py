@@ -14,10 +14,10 @@ CONFIG = "/opt/venv/lib/python3.11/site-packages/ray/autoscaler/_private/fake_mu
 WORK = """
 import os, time, ray
 from nextscale.infra.job import Resources
-from nextscale.infra.manifest import Counts, Output, Receipt
+from nextscale.infra.outputs.manifest import Counts, Output, Receipt
 from nextscale.infra.preflight import describe_cluster
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.runtime.units import Unit, run_units
+from nextscale.jobs.common.runtime.units import Unit, run_units
 
 def work(unit):
     deadline = time.monotonic() + 900  # the image does not contain tests/waiting.py

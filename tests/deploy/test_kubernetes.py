@@ -143,8 +143,8 @@ def test_the_policy_allows_what_storage_does_and_no_more(
     import fsspec
     from pyarrow.fs import FSSpecHandler
 
-    from nextscale.infra import storage
     from nextscale.infra.errors import UserError
+    from nextscale.infra.files import storage
 
     def works(keys: dict[str, str], size: int = 1) -> bool:
         for name, value in (keys | {"AWS_ENDPOINT_URL": bucket.address}).items():

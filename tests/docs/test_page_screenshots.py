@@ -13,7 +13,7 @@ from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import click, sees
 
 import nextscale
-from nextscale.infra.manifest import Output, read_manifest
+from nextscale.infra.outputs.manifest import Output, read_manifest
 
 pytestmark = [
     pytest.mark.chaos,

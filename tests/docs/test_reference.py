@@ -9,10 +9,10 @@ import nextscale
 from docs.tools.markdown import anchor
 from docs.tools.recipe import COMMON, recipe_page, undescribed
 from docs.tools.reference import ROOT, generated
-from nextscale.infra.section import Section
-from nextscale.infra.yaml_model import _models_in
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.schema import TAGS, recipe_schema
+from nextscale.infra.config.section import Section
+from nextscale.infra.config.yaml_model import _models_in
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.schema import TAGS, recipe_schema
 
 SCHEMA = json.loads((ROOT / "pipelines/recipes/recipe.schema.json").read_text())
 PAGE = (ROOT / "docs/reference/recipe.md").read_text(encoding="utf-8")

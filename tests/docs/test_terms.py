@@ -19,8 +19,8 @@ MODEL_INPUTS = (
     "jobs/curate/edit/operations/",
     "jobs/curate/subject/documents.py",
     "jobs/curate/understanding/tasks.py",
-    "jobs/scenes/",
-    "jobs/vlm/prompts/",
+    "jobs/sample_data/scenes/",
+    "jobs/common/vlm/prompts/",
     "model/make_text_tokenizer.py",
 )
 """Prompts and training texts: other words would change what models learn and answer."""
@@ -31,9 +31,9 @@ STORED = {
     "jobs/curate/edit/measured.py": "A picture cannot be read: ",
     "jobs/curate/scores/settings.py": "pictures turns ",
     "jobs/curate/subject/candidates.py": "a picture stands in ",
-    "jobs/sources/published/uniworld.py": "picture ",
-    "jobs/vlm/invalid_answers.py": "Is there readable text in the picture?",
-    "jobs/vlm/request.py": "Picture ",
+    "jobs/ingest/sources/published/uniworld.py": "picture ",
+    "jobs/common/vlm/invalid_answers.py": "Is there readable text in the picture?",
+    "jobs/common/vlm/request.py": "Picture ",
     "pipelines/compare_packers.py": "picture: ",
 }
 """How single strings start that are keys, column names, parts of prompts, or hashed with a catalogue."""

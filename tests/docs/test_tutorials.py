@@ -12,7 +12,7 @@ from tests.published import SMOLVLM
 from typer.exceptions import TyperException
 
 import nextscale
-from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.drafting import SHIPPED
 

@@ -9,12 +9,12 @@ from pathlib import Path
 import numpy as np
 from PIL import Image, ImageDraw
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id, sample_id
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id, sample_id
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.jobs.common.formats.curated_tars import Media, tar_bytes
 from nextscale.jobs.curate.edit.settings import TASKS, SyntheticEdits, SyntheticSettings
-from nextscale.jobs.formats.curated_tars import Media, tar_bytes
-from nextscale.jobs.scenes.sample import make_sample
+from nextscale.jobs.sample_data.scenes.sample import make_sample
 
 Pair = tuple[Document, Media]
 

@@ -9,15 +9,15 @@ import sys
 
 from support import LEVEL
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import find_manifest
+from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.extract.run import run as extract
-from nextscale.jobs.extract.settings import SelfCorrection, Tokens, TokensSettings
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.pack.run import run as pack
 from nextscale.jobs.pack.settings import Packing, PackSettings
+from nextscale.jobs.tokenize.extract.run import run as extract
+from nextscale.jobs.tokenize.extract.settings import SelfCorrection, Tokens, TokensSettings
 
 
 def main(captioned: str, tokenizer: str, home: str) -> None:

@@ -7,15 +7,15 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id, sample_id
-from nextscale.infra.manifest import INPUTS, FileEntry, Manifest, Output, input_hashes, read_manifest
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id, sample_id
+from nextscale.infra.outputs.manifest import INPUTS, FileEntry, Manifest, Output, input_hashes, read_manifest
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.formats.curated_tars import Media, iter_unit, tar_bytes
-from nextscale.jobs.models.load import load_text, transformer_config
-from nextscale.jobs.models.settings import Model, ModelSizes
-from nextscale.jobs.scenes.sample import make_sample
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.common.formats.curated_tars import Media, iter_unit, tar_bytes
+from nextscale.jobs.common.models.load import load_text, transformer_config
+from nextscale.jobs.common.models.settings import Model, ModelSizes
+from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 

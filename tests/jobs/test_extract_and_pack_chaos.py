@@ -20,10 +20,10 @@ from tests.forked_workers import descendants, warm_python
 from tests.jobs.support import publish_captioned, publish_tokenizer
 from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process, wait_until
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import Output, read_manifest
-from nextscale.jobs.formats.token_readers import PackReader, read_on
-from nextscale.jobs.runtime.attempts import units_tried_again
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Output, read_manifest
+from nextscale.jobs.common.formats.token_readers import PackReader, read_on
+from nextscale.jobs.common.runtime.attempts import units_tried_again
 
 DRIVER = Path(__file__).with_name("extract_and_pack.py")
 KILLS = 30

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.text import filter as filter_job
 from nextscale.jobs.curate.text import mix, score
@@ -17,9 +17,9 @@ from nextscale.jobs.curate.text.settings import (
     TextMixSettings,
     TextScoreSettings,
 )
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import Source
-from nextscale.jobs.sources.shards import publish_shards
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import Source
+from nextscale.jobs.ingest.sources.shards import publish_shards
 
 FILTERS = TextFilters(min_words=30)
 

@@ -21,7 +21,7 @@ from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.home.forgotten import Forgotten, add_forgotten
 from nextscale.assets.home.locate import Locator, current_drops
 from nextscale.assets.home.project import Project
-from nextscale.infra.settings import HOME_VARIABLE, RECIPE_VARIABLE, prepare_dagster_home
+from nextscale.infra.config.settings import HOME_VARIABLE, RECIPE_VARIABLE, prepare_dagster_home
 from nextscale.pipelines.bring_up_to_date import ALONE
 from nextscale.pipelines.definitions import build_definitions
 from nextscale.pipelines.project import project_from_environment

@@ -27,12 +27,12 @@ from nextscale.assets.home.locate import Locator, current_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.backlog import find_backlog
 from nextscale.assets.planner.plan import StageResult, materialize_stale
-from nextscale.infra.alive import show_life
-from nextscale.infra.launch import submission_id
-from nextscale.infra.manifest import MANIFEST
+from nextscale.infra.config.settings import prepare_dagster_home
+from nextscale.infra.launching.launch import submission_id
+from nextscale.infra.outputs.manifest import MANIFEST
 from nextscale.infra.reporter import SilentReporter
-from nextscale.infra.settings import prepare_dagster_home
-from nextscale.jobs.media.videos import Frame, encode
+from nextscale.infra.system.alive import show_life
+from nextscale.jobs.common.media.videos import Frame, encode
 from nextscale.pipelines.bring_up_to_date import run_config
 from nextscale.pipelines.build_definitions import build_definitions
 
@@ -82,7 +82,7 @@ def test_a_command_finishes_although_files_and_drops_arrive(inbox: Path, tmp_pat
     home = tmp_path / "home"
     (tmp_path / "arrive.py").write_text(
         "import shutil, nextscale\n"
-        "from nextscale.jobs.sources.discover import discover\n"
+        "from nextscale.jobs.ingest.sources.discover import discover\n"
         "from nextscale.pipelines.workspace.home import resume\n"
         "def score(texts):\n"
         f"    shutil.copytree({str(tmp_path / 'more')!r}, {str(inbox)!r}, dirs_exist_ok=True)\n"

@@ -22,12 +22,12 @@ from tests.waiting import child_process, wait_for_line, wait_until
 import nextscale
 from nextscale.assets.home.corrections import add_actions, read_corrections, undo_action
 from nextscale.assets.home.forgotten import Forgotten, add_forgotten
+from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError
-from nextscale.infra.settings import dagster_home
 from nextscale.jobs.curate.corrections.log import Target
 from nextscale.jobs.curate.corrections.run import replace_phrase
-from nextscale.jobs.extract.codes import PictureEncoder
-from nextscale.jobs.scenes.sample import make_sample
+from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.jobs.tokenize.extract.codes import PictureEncoder
 from nextscale.pipelines.cli.forget import forget
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.home import resume
@@ -249,7 +249,7 @@ def test_corrections_reach_the_model_and_only_a_restored_image_is_encoded(projec
     monkeypatch.setattr(
         PictureEncoder, "encode", lambda own, batch, seeds: encoded.extend(batch) or encode(own, batch, seeds)
     )
-    monkeypatch.setattr("nextscale.jobs.extract.run.run_units", run_units_here)
+    monkeypatch.setattr("nextscale.jobs.tokenize.extract.run.run_units", run_units_here)
     shutil.rmtree(folder)
     project.run("tokens/t2i")
     assert len(encoded) == 1

@@ -18,7 +18,7 @@ from nextscale.assets.home.forgotten import Forgotten, add_forgotten
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.corrections.log import Correction
 from nextscale.jobs.curate.corrections.texts import finish_texts
-from nextscale.jobs.scenes.sample import make_sample
+from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.pipelines.cli.forget import forget
 from nextscale.pipelines.cli.main import app
 

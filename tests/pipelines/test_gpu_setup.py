@@ -14,10 +14,10 @@ from typer.testing import CliRunner
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
-from nextscale.infra import gpu_setup, machines
 from nextscale.infra.errors import UserError
-from nextscale.infra.launch import RayJobsLauncher
-from nextscale.infra.machines import Gpu, Machine
+from nextscale.infra.hardware import gpu_setup, machines
+from nextscale.infra.hardware.machines import Gpu, Machine
+from nextscale.infra.launching.launch import RayJobsLauncher
 from nextscale.pipelines.api.build import build
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.drafting import draft

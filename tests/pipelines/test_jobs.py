@@ -7,7 +7,7 @@ import pytest
 from nextscale.assets.graph import job_assets
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.grouping import grouped
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 RECIPES = {

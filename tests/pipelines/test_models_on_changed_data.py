@@ -16,8 +16,8 @@ from tests.pipelines.pages.test_pages import addresses, visit
 
 import nextscale
 from nextscale.infra.errors import UserError
-from nextscale.jobs.formats.token_readers import PackReader
-from nextscale.jobs.scenes.sample import make_sample
+from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.jobs.train.document_losses import read_document_losses
 from nextscale.jobs.train.loader import PackOrder
 from nextscale.jobs.train.so_far import measurements

@@ -12,7 +12,7 @@ from tiny_encoders import publish_encoder
 import nextscale
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_table
+from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.reinforce.settings import COMPARISON, TRAINING, USED_IMAGES
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.cli.summary import print_summary

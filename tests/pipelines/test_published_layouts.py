@@ -12,9 +12,9 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 import numpy as np
 import pyarrow as pa
 import pytest
+from ingest.sources.listed_files import lines, put
 from PIL import Image
 from published_layouts import LAYOUTS, QUESTION, Material, instruction
-from sources.listed_files import lines, put
 from support import iter_documents
 from tests.pipelines.inbox import add_images
 

@@ -17,8 +17,8 @@ from tests.pipelines.test_unified import call
 from tests.unified_inputs import as_options
 
 import nextscale
-from nextscale.jobs.formats.curated_tars import captioned_units, iter_unit
-from nextscale.jobs.scenes.sample import make_sample
+from nextscale.jobs.common.formats.curated_tars import captioned_units, iter_unit
+from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.jobs.train.so_far import measurements
 from nextscale.pipelines.workspace.resolve import find_stored
 

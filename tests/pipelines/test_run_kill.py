@@ -48,7 +48,7 @@ KILLED = {
 
 NEVER_FINISHING = """
 import sys, threading
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.pipelines.api.views import lines
 from nextscale.pipelines.cli.main import main
 

@@ -11,7 +11,7 @@ from tests.pretend_gpu_machine import write_photos_inputs
 
 import nextscale
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.infra.outputs.manifest import read_manifest, read_table
 from nextscale.jobs.reinforce.settings import COMPARISON, TRAINING
 from nextscale.pipelines.cli.summary_rewards import reward_lines
 

@@ -9,7 +9,7 @@ from tests.pipelines.test_unified import ONE_WORKER, call
 from tests.unified_inputs import FOLDERS, STAGES, as_options, name_sources, write_unified_inputs, write_video
 
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.jobs.tokenizer.dataset import find_pictures, hold_out_images
+from nextscale.jobs.tokenize.tokenizer.dataset import find_pictures, hold_out_images
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

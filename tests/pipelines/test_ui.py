@@ -27,8 +27,8 @@ from nextscale.assets.execution.build import asset_key
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import materialize_stale
-from nextscale.jobs.encoders.int8 import probe_images
-from nextscale.jobs.scenes.sample import make_sample
+from nextscale.jobs.common.encoders.int8 import probe_images
+from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import resume
 

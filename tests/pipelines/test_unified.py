@@ -15,7 +15,7 @@ import pyarrow.parquet as pq
 import pytest
 from fastapi.testclient import TestClient
 from PIL import Image
-from tests.jobs.vlm.server import VlmServer
+from tests.jobs.common.vlm.server import VlmServer
 from tests.unified_inputs import (
     FOLDERS,
     STAGES,
@@ -26,8 +26,8 @@ from tests.unified_inputs import (
 )
 
 from nextscale import load
-from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.media.tensors import to_tensor
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.drafting import begin

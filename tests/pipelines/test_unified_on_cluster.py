@@ -6,7 +6,7 @@ from tests.ray_clusters import loopback_cluster
 from tests.unified_inputs import as_options, name_sources, shrink_captioned_steps, write_unified_inputs
 
 import nextscale
-from nextscale.infra.job_server import connect
+from nextscale.infra.launching.job_server import connect
 
 pytestmark = pytest.mark.chaos
 

@@ -15,7 +15,7 @@ from tests.unified_inputs import FOLDERS, STAGES, as_options, name_sources, writ
 
 import nextscale
 from nextscale.assets.execution.sources import report_drops
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.pipelines.workspace.home import resume
 
 pytestmark = pytest.mark.usefixtures("ray_session")

@@ -13,9 +13,9 @@ from tests.shipped_recipes import list_required_settings
 from nextscale import __version__
 from nextscale.assets.graph import job_assets
 from nextscale.assets.partitions import partition_keys
-from nextscale.infra.manifest import digest
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.recipe import read_recipe
+from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
 

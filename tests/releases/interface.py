@@ -30,8 +30,8 @@ from tests.shipped_recipes import list_required_settings
 
 from nextscale._old_names import find_moved_names, resolve_current_name
 from nextscale.assets.home.project import Project
-from nextscale.jobs.recipe import Recipe, read_recipe
-from nextscale.jobs.serve.deployment import Replica
+from nextscale.jobs.common.recipe import Recipe, read_recipe
+from nextscale.jobs.generate.serve.deployment import Replica
 from nextscale.pipelines.cli.main import app as command_line
 from nextscale.pipelines.definitions import build_definitions
 from nextscale.pipelines.pages.app import create_app, open_site

@@ -19,7 +19,7 @@ from PIL import Image
 
 from nextscale import __version__
 from nextscale.assets.home.history.recipes import archive, recipe_bytes
-from nextscale.infra import cluster_survey
+from nextscale.infra.launching import cluster_survey
 from nextscale.infra.preflight import Cluster, Node
 from nextscale.model import hub
 from nextscale.pipelines.workspace.drafting import SHIPPED, begin

@@ -7,7 +7,7 @@ from tests.releases.old_homes import OldProject
 
 import nextscale
 from nextscale.infra.errors import UserError
-from nextscale.jobs.scenes.sample import make_sample
+from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.pipelines.workspace.home import resume
 
 pytestmark = [pytest.mark.chaos, pytest.mark.usefixtures("ray_session")]

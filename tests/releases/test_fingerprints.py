@@ -18,12 +18,12 @@ from nextscale.assets.compat.first_release.settings import settings_of, version_
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history.recipes import replace_current
 from nextscale.assets.partitions import partition_keys
-from nextscale.infra.manifest import fingerprint
-from nextscale.infra.section import Section
-from nextscale.jobs.fingerprints.new_settings import FINGERPRINTED
-from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.infra.config.section import Section
+from nextscale.infra.outputs.manifest import fingerprint
+from nextscale.jobs.common.fingerprints.new_settings import FINGERPRINTED
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.pack.settings import Packing
-from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.compat.shipped_recipes import _WATERMARKED
 from nextscale.pipelines.workspace.drafting import SHIPPED, draft
@@ -102,9 +102,9 @@ def test_so_does_one_that_changed_a_key_which_the_recipe_has_changed_too(tmp_pat
 
 def test_a_new_setting_changes_no_fingerprint_until_it_is_set(monkeypatch):
     later = create_model("Stage", __base__=Stage, z_loss=(float, 0.0))
-    settings = import_module("nextscale.assets.training").TrainSettings
+    settings = import_module("nextscale.assets.train.training").TrainSettings
     with_later = create_model("TrainSettings", __base__=settings, stage=(later, ...))
-    monkeypatch.setattr("nextscale.assets.training.TrainSettings", with_later)
+    monkeypatch.setattr("nextscale.assets.train.training.TrainSettings", with_later)
     recipe = read_recipe(str(SHIPPED / "format-2" / "folder.yaml"))
 
     def with_z_loss(value):

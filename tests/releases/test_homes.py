@@ -31,13 +31,15 @@ from tests.releases.old_homes import (
 )
 
 import nextscale
-from nextscale.assets import packing, t2i, training, understanding
+from nextscale.assets.curate import t2i, understanding
 from nextscale.assets.execution.build import build_assets
-from nextscale.infra import storage
+from nextscale.assets.pack import packing
+from nextscale.assets.train import training
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.formats.token_readers import DocumentReader, PackReader
 from nextscale.jobs.curate.t2i import score as score_job
-from nextscale.jobs.formats.token_readers import DocumentReader, PackReader
 from nextscale.jobs.pack import run as pack_job
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.launch_queue import LaunchQueue

@@ -12,7 +12,7 @@ from tests.releases import interface
 from tests.releases.interface import breaks
 
 from nextscale.infra.job import JobSpec, load_job, spec_type
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.cli.main import app
 
 RELEASE = interface.read_record()

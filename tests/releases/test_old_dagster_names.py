@@ -12,9 +12,9 @@ from nextscale.assets.checks import Published, Verdict
 from nextscale.assets.compat.old_checks import old_check_results, old_check_specs
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
-from nextscale.infra.catalogue import CATALOGUE, Counts
-from nextscale.infra.manifest import Manifest
-from nextscale.jobs.recipe import read_recipe
+from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
+from nextscale.infra.outputs.manifest import Manifest
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.pipelines.definitions import build_definitions
 
 OLD = Path(__file__).with_name("recipes-0.1.0")

@@ -5,19 +5,19 @@ import os
 from functools import partial
 
 import pytest
+from ingest.sources.listed_files import put
 from small_project import small_recipe
-from sources.listed_files import put
 from tests.pipelines.inbox import add_images, encode_image
 
 import nextscale
-from nextscale.assets import edit
+from nextscale.assets.curate import edit
 from nextscale.assets.home.history.repeats import refuse_repeat
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
 from nextscale.jobs.compat.earlier_listings import EarlierSetting, LimitedSetting
-from nextscale.jobs.sources import discover as discovery
-from nextscale.jobs.sources.discover import discover, raw_outputs
-from nextscale.jobs.sources.listings.changes import changes_of
+from nextscale.jobs.ingest.sources import discover as discovery
+from nextscale.jobs.ingest.sources.discover import discover, raw_outputs
+from nextscale.jobs.ingest.sources.listings.changes import changes_of
 from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import Workspace
 

@@ -22,9 +22,17 @@ from tests.jobs.support import commit
 from tokenflow_weights import SMALL_CLIPB, random_weights
 
 from nextscale._old_names import resolve_current_name
-from nextscale.infra.manifest import Output
-from nextscale.jobs.formats.schemas import PACKS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
-from nextscale.jobs.vlm.settings import SourceText
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.fingerprints.places import content_of, find_weights
+from nextscale.jobs.common.formats.schemas import (
+    PACKS_SCHEMA,
+    DocumentTokens,
+    SegmentTokens,
+    to_row,
+    with_metadata,
+)
+from nextscale.jobs.common.models.resolve import find_export
+from nextscale.jobs.common.vlm.settings import SourceText
 from nextscale.model.tokenizer.tokenflow import convert
 
 pytestmark = pytest.mark.filterwarnings("ignore:.* use nextscale:DeprecationWarning")
@@ -183,10 +191,11 @@ def test_no_module_has_a_name_that_is_forwarded():
 )
 def test_a_module_that_moved_warns_once_at_the_line_of_the_import(line):
     done = python(
-        f"{line}\nimport nextscale.jobs.media.words as new; assert words is new", "/", setup=LIBRARIES
+        f"{line}\nimport nextscale.jobs.common.media.words as new; assert words is new", "/", setup=LIBRARIES
     )
     assert done.stderr.splitlines() == [
-        "<string>:2: DeprecationWarning: nextscale.jobs.words is deprecated: use nextscale.jobs.media.words"
+        "<string>:2: DeprecationWarning: nextscale.jobs.words is deprecated: "
+        "use nextscale.jobs.common.media.words"
     ]
 
 
@@ -194,11 +203,13 @@ def test_a_module_that_moved_is_run_and_unpickled_by_its_old_name():
     code = """import pickle, runpy
 assert "letters" in runpy.run_module("nextscale.jobs.words", run_name="__main__")
 print(pickle.loads(b"cnextscale.jobs.words\\nletters\\n.").__module__)"""
-    assert python(code, "/", setup=LIBRARIES).stdout == "nextscale.jobs.media.words\n"
+    assert python(code, "/", setup=LIBRARIES).stdout == "nextscale.jobs.common.media.words\n"
 
 
 def test_a_name_that_moved_warns_with_its_new_place(installed):
-    with pytest.warns(DeprecationWarning, match="use nextscale.jobs.vlm.settings.SourceText") as warned:
+    with pytest.warns(
+        DeprecationWarning, match="use nextscale.jobs.common.vlm.settings.SourceText"
+    ) as warned:
         from jobs.recipe.vlm import SourceText as Old
     assert Old is SourceText
     assert {one.filename for one in warned} == {__file__}
@@ -211,8 +222,11 @@ assert "torch" not in sys.modules and not hasattr(old, "write_nothing")
 from nextscale.pipelines.cli.workspace import draft
 print(old.find_exported.__module__, draft.__module__)"""
     done = python(code, "/", setup=LIBRARIES)
-    assert done.stdout.split() == ["nextscale.jobs.models.resolve", "nextscale.pipelines.workspace.drafting"]
-    assert "exported.find_exported is deprecated: use nextscale.jobs.models.resolve" in done.stderr
+    assert done.stdout.split() == [
+        "nextscale.jobs.common.models.resolve",
+        "nextscale.pipelines.workspace.drafting",
+    ]
+    assert "exported.find_exported is deprecated: use nextscale.jobs.common.models.resolve" in done.stderr
 
 
 def test_a_module_that_is_gone_does_not_replace_the_function_of_its_name(installed):
@@ -280,3 +294,13 @@ def test_the_example_of_the_transformer(installed):
 def test_the_example_of_questions(installed, capsys):
     run_example("vlm", settings=SourceText(), png=b"")
     assert capsys.readouterr().out == "no_answer\n"
+
+
+@pytest.mark.parametrize("part", ["", "/joint"])
+def test_the_earlier_path_of_a_shipped_model_gives_the_same_files_and_fingerprint(part):
+    now = ROOT / f"model/weights/flowers-v2{part}"
+    for earlier in (f"./jobs/models/flowers-v2{part}", f"{ROOT}/jobs/models/flowers-v2{part}"):
+        assert find_weights(earlier) == now
+        assert content_of(earlier) == content_of(str(now))
+    assert find_export("./jobs/models/flowers-v2").settings == find_export("flowers-v2").settings
+    assert not find_weights("./jobs/models/other").exists()

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.sources import scenes
+from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.ingest.sources import scenes
 
 RECIPE = str(Path(__file__).with_name("recipes-0.1.0") / "everything.yaml")
 

@@ -10,11 +10,11 @@ import pytest
 import yaml
 from tests.forked_workers import warm_python
 
+from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.errors import UserError
-from nextscale.infra.yaml_model import load_yaml_model
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.recipe import Recipe, read_recipe
 from nextscale.jobs.pack.settings import Packing
-from nextscale.jobs.recipe import Recipe, read_recipe
 from nextscale.jobs.train.settings import Stage
 from nextscale.model.tokenizer.config import TokenizerConfig
 from nextscale.pipelines.workspace.drafting import SHIPPED

@@ -18,8 +18,8 @@ from tests.releases.test_fingerprints import RECORDED, changed
 import nextscale
 from nextscale.assets.home.history.recipes import replace_current
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.recipe.merge import flatten, is_within
+from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.common.recipe.merge import flatten, is_within
 from nextscale.pipelines.compat.shipped_recipes import EARLIER_RECIPES, read_earlier_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED, draft
 

@@ -11,7 +11,7 @@ gc.set_threshold(50_000)
 FORKED = (
     "/single_worker.py ",
     "-m nextscale.jobs.main ",
-    "-m nextscale.jobs.what_if.recount ",
+    "-m nextscale.jobs.plan.what_if.recount ",
     "/ray/_private/workers/",
     "/ray/_private/runtime_env/agent/main.py ",
     "/ray/dashboard/agent.py ",

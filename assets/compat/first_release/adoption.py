@@ -15,16 +15,16 @@ from nextscale.assets.compat.first_release.fingerprints import Key, OldHome, Old
 from nextscale.assets.home.input_partitions import NotReadyError, partitions_read
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops, partition_keys
-from nextscale.infra import storage
-from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_json_format
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.discover import raw_asset
-from nextscale.jobs.sources.places import root_of_part
-from nextscale.jobs.sources.settings import Source
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import Family
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.ingest.sources.discover import raw_asset
+from nextscale.jobs.ingest.sources.places import root_of_part
+from nextscale.jobs.ingest.sources.settings import Source
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 _REBUILT = "recipes/0.1.0-rebuilt.json"
 """The path in the home of the list of assets whose 0.1.0 outputs the user has asked to rebuild."""

@@ -16,11 +16,11 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home.input_partitions import NotReadyError, partitions_read
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import FAMILIES, Drops, partition_keys
-from nextscale.infra import storage
-from nextscale.infra.manifest import digest, find_manifest, fingerprint
-from nextscale.jobs.fingerprints.places import BUILTIN, is_own_path, map_places
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.discover import raw_asset
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import digest, find_manifest, fingerprint
+from nextscale.jobs.common.fingerprints.places import BUILTIN, is_own_path, map_places
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.ingest.sources.discover import raw_asset
 
 LATER_STAGE, BEFORE_IT = "t2i/deduplicated", "t2i/balanced"
 """The stage that release 0.1.0 lacked, and the preceding stage whose output is used in its place."""

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from nextscale.assets.partitions import level_of
-from nextscale.infra.manifest import digest
+from nextscale.infra.outputs.manifest import digest
 
 Values = dict[str, Any]
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from pydantic import BaseModel, Field
 
-from nextscale.infra.section import is_none
+from nextscale.infra.config.section import is_none
 
 
 class Fit(BaseModel):

@@ -13,10 +13,10 @@ from typing import Self
 from pydantic import BaseModel, JsonValue, field_validator
 
 from nextscale.assets.home.history.fit import Fit
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_json_format
-from nextscale.jobs.recipe.merge import Setting, drop_replaced
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.jobs.common.recipe.merge import Setting, drop_replaced
 
 FILE = "recipes/layers.json"
 FORMAT = 1

@@ -18,11 +18,11 @@ from nextscale.assets.home.history.removed_packs import locate_original
 from nextscale.assets.home.locate import Place, all_places
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import Drops
-from nextscale.infra import storage
-from nextscale.infra.formats import require_json_format
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_json_format
 from nextscale.infra.plugins.settings import plugins_in
-from nextscale.jobs.fingerprints.pins import ORIGINS
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.common.fingerprints.pins import ORIGINS
+from nextscale.jobs.common.recipe import Recipe
 
 FORMAT = 1
 

@@ -12,13 +12,13 @@ import yaml
 from nextscale import __version__
 from nextscale.assets.compat.legacy_recipe import LEGACY_RECIPE, is_legacy_recipe
 from nextscale.assets.home.history.moved_paths import follow_move
-from nextscale.infra import storage
-from nextscale.infra.formats import NewerFormatError, require_format
-from nextscale.infra.manifest import digest
-from nextscale.infra.safe_yaml import dump, load_stored
-from nextscale.infra.section import Section
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.recipe.formats import FORMAT
+from nextscale.infra.config.safe_yaml import dump, load_stored
+from nextscale.infra.config.section import Section
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import NewerFormatError, require_format
+from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.formats import FORMAT
 
 CURRENT = "recipes/current.yaml"
 HISTORY = "recipes/history"

@@ -6,8 +6,8 @@ have only the packs' numbers, and no token.
 
 from __future__ import annotations
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import MANIFEST, find_manifest, read_table, table_bytes
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import MANIFEST, find_manifest, read_table, table_bytes
 
 AREA = "removed-packs"
 

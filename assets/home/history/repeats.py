@@ -7,11 +7,11 @@ from nextscale.assets.compat.legacy_repeats import explain_legacy_repeat
 from nextscale.assets.home.history.origins import Origin, content_hash_at, find_origin, origin_of
 from nextscale.assets.home.locate import Place, describe
 from nextscale.assets.home.project import Project
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.sources.discover import CORRECTS
-from nextscale.jobs.sources.shards import read_shards, without_versions
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.ingest.sources.discover import CORRECTS
+from nextscale.jobs.ingest.sources.shards import read_shards, without_versions
 
 
 def refuse_repeat(project: Project, place: Place) -> None:

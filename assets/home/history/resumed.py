@@ -8,8 +8,8 @@ from nextscale.assets.compat.legacy_outputs import is_legacy_version
 from nextscale.assets.home.history.origins import Origin, content_hash_at, find_origin, origin_of
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.jobs.train.so_far import name_of
 
 _FIXED = ("start_from", "trainable", "lora", "optimizer")

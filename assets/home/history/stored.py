@@ -20,10 +20,10 @@ from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.partitions import SEPARATOR
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import INPUTS, MANIFEST
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import INPUTS, MANIFEST
+from nextscale.jobs.common.recipe import Recipe
 
 AREAS = ("curated", "tokens", "packs", removed_packs.AREA, "checkpoints", "evals")
 

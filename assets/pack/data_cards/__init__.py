@@ -13,14 +13,14 @@ from functools import cache
 from typing import Any
 
 from nextscale.assets.checks import Check, Published, ThresholdCheck, Verdict, no_problems
-from nextscale.assets.data_cards.publishable import describe_plugin, describe_source, public_settings
 from nextscale.assets.job_asset import JobAsset
-from nextscale.infra.manifest import read_manifest
+from nextscale.assets.pack.data_cards.publishable import describe_plugin, describe_source, public_settings
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.curate.scores.settings import Score, score_key
-from nextscale.jobs.data_cards.settings import CardSettings, Filter, SourcePart, Step
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import PACE, Mix, fetch_of
+from nextscale.jobs.ingest.sources.settings import PACE, Mix, fetch_of
+from nextscale.jobs.pack.data_cards.settings import CardSettings, Filter, SourcePart, Step
 
 Assets = Mapping[str, JobAsset]
 
@@ -52,7 +52,7 @@ def card_asset(recipe: Recipe, stage: str, earlier: Sequence[JobAsset]) -> JobAs
     return JobAsset(
         key=f"cards/{stage}",
         group="cards",
-        job="nextscale.jobs.data_cards.run:run",
+        job="nextscale.jobs.pack.data_cards.run:run",
         area=f"cards/{stage}",
         inputs=tuple(dict.fromkeys([*(one.key for one in reversed(steps)), *licensed_by.values()])),
         settings=lambda _recipe, _: settings(),

@@ -12,11 +12,11 @@ from typing import Any
 
 from pydantic import BaseModel
 
+from nextscale.infra.config.section import Weights
 from nextscale.infra.plugins.settings import Plugin
-from nextscale.infra.section import Weights
-from nextscale.jobs.fingerprints.places import is_own_path
-from nextscale.jobs.sources.settings import Listed, OneSource, fetch_of
-from nextscale.jobs.vlm.settings import Asked
+from nextscale.jobs.common.fingerprints.places import is_own_path
+from nextscale.jobs.common.vlm.settings import Asked
+from nextscale.jobs.ingest.sources.settings import Listed, OneSource, fetch_of
 
 _WORDS = re.compile(r"[\w .,+-]{1,80}")
 _MODEL = re.compile(r"\w[\w.-]*(/[\w.-]+)?(@\w+)?")

@@ -13,9 +13,9 @@ import numpy as np
 import pyarrow as pa
 from PIL import Image
 
+from nextscale.jobs.common.media.images import decode_reduced
 from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks
 from nextscale.jobs.curate.pictures.measures import SCORE_SIDE, SCORES_SCHEMA, measure
-from nextscale.jobs.media.images import decode_reduced
 
 FIELDS = [SCORES_SCHEMA.field(name) for name in COLUMNS]
 

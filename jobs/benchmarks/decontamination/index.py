@@ -11,20 +11,20 @@ from typing import Any
 import pyarrow as pa
 from PIL import ImageOps
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError, one_line
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.benchmarks.decontamination.image_cells import MissingImageError, images_in
 from nextscale.jobs.benchmarks.decontamination.images import FIELDS, compute_signature
 from nextscale.jobs.benchmarks.decontamination.settings import Dataset, IndexSettings
 from nextscale.jobs.benchmarks.prompts import read_prompts
 from nextscale.jobs.benchmarks.suite import _dataset_folder, dataset_rows
+from nextscale.jobs.common.media.images import DecodeError, decode_reduced
 from nextscale.jobs.curate.pictures.measures import SCORE_SIDE
-from nextscale.jobs.media.images import DecodeError, decode_reduced
 
 FILE = "data/index.parquet"
 

@@ -12,10 +12,10 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra import storage
 from nextscale.infra.families import TEXT_ONLY, families_with_records
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import Manifest, Receipt, read_table
+from nextscale.infra.outputs.manifest import Manifest, Receipt, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.benchmarks.decontamination.images import (
     compute_signatures,
@@ -25,6 +25,8 @@ from nextscale.jobs.benchmarks.decontamination.images import (
 from nextscale.jobs.benchmarks.decontamination.index import FILE
 from nextscale.jobs.benchmarks.decontamination.settings import INDEX
 from nextscale.jobs.benchmarks.decontamination.texts import PromptIndex
+from nextscale.jobs.common.media.images import DecodeError
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.curate.originals import Row, ShardRows
 from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks
 from nextscale.jobs.curate.scores.builtin_settings import Overlap
@@ -32,8 +34,6 @@ from nextscale.jobs.curate.scores.inputs import Item, read_items
 from nextscale.jobs.curate.scores.run import Caller, _score
 from nextscale.jobs.curate.scores.settings import PerRecordSettings
 from nextscale.jobs.curate.stages import SUFFIX
-from nextscale.jobs.media.images import DecodeError
-from nextscale.jobs.runtime.units import Unit
 
 _WITH_LOOKS = families_with_records("image")
 """The families whose records are single images, with a perceptual signature among their stored measures."""

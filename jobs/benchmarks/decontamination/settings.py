@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.config.section import Section, Weights
 
 INDEX = "index/"
 """The prefix of the asset keys of the benchmarks' indexes."""

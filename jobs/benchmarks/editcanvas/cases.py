@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.jobs.benchmarks.editcanvas.samples import MAX_BYTES, id_of, read_samples
 from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES
 from nextscale.jobs.benchmarks.settings import CanvasPromptSettings

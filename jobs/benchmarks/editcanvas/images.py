@@ -13,13 +13,13 @@ import numpy as np
 import pyarrow as pa
 from PIL import Image
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import BASE_FIELDS
-from nextscale.infra.document import sample_id
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import BASE_FIELDS
+from nextscale.infra.outputs.document import sample_id
 from nextscale.jobs.benchmarks.editcanvas.samples import MAX_BYTES
 from nextscale.jobs.benchmarks.settings import CanvasSamples
+from nextscale.jobs.common.media.images import DecodeError, decode_reduced, picture_format
 from nextscale.jobs.curate.quotas import lot
-from nextscale.jobs.media.images import DecodeError, decode_reduced, picture_format
 
 Row = dict[str, Any]
 

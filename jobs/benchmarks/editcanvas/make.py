@@ -13,30 +13,30 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE, count_rows
-from nextscale.infra.document import format_id
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
-from nextscale.infra.inference import Inference
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import CATALOGUE, count_rows
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.benchmarks.editcanvas.images import SCHEMA, Row, choose
 from nextscale.jobs.benchmarks.editcanvas.samples import INDEX, Sample, id_of
 from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES, Balancer, Need
 from nextscale.jobs.benchmarks.settings import CanvasSamples
-from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.media.images import decode_reduced
+from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.common.vlm.answers import Contents, Instruction
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import A, Question
+from nextscale.jobs.common.vlm.transcript import Transcript
+from nextscale.jobs.common.vlm.usage import merge_usage
+from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
 from nextscale.jobs.curate.catalogue import kept_rows, merge, read_parts, unanswered
 from nextscale.jobs.curate.show import SHEET_DOCUMENTS, sample, show
-from nextscale.jobs.media.images import decode_reduced
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.vlm.answers import Contents, Instruction
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import A, Question
-from nextscale.jobs.vlm.transcript import Transcript
-from nextscale.jobs.vlm.usage import merge_usage
-from nextscale.jobs.vlm.worker_count import limit_workers_to_memory
 
 _UNIT = 280
 """The number of images in a work unit. Tasks are balanced per unit, and this many cover every task."""

@@ -8,10 +8,10 @@ from pathlib import PurePosixPath
 
 from pydantic import BaseModel, Field, ValidationError, field_validator
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import digest
-from nextscale.infra.text import decode_file, split_lines
+from nextscale.infra.files import storage
+from nextscale.infra.files.text import decode_file, split_lines
+from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.benchmarks.settings import _Category
 
 INDEX = "samples.jsonl"

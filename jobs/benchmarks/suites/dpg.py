@@ -28,7 +28,7 @@ from nextscale.jobs.benchmarks.suite import (
     Values,
     mean_of,
 )
-from nextscale.jobs.sources.text_files.delimited import open_table
+from nextscale.jobs.ingest.sources.text_files.delimited import open_table
 
 BRIEFLY = "Answer with yes or no."
 """The system prompt for a VLM judge that replaces the official VQA model."""

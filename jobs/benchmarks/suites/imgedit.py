@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from statistics import fmean
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.jobs.benchmarks.suite import (
     GPT_4_1,
     Answers,

@@ -14,7 +14,7 @@ from nextscale.jobs.benchmarks.suite import (
     Question,
 )
 from nextscale.jobs.benchmarks.suites import geneval
-from nextscale.jobs.scenes.prompts import random_prompts
+from nextscale.jobs.sample_data.scenes.prompts import random_prompts
 
 PROMPTS = 600
 

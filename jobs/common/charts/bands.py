@@ -9,7 +9,7 @@ import numpy as np
 import numpy.typing as npt
 from matplotlib.ticker import MaxNLocator
 
-from nextscale.jobs.charts.style import (
+from nextscale.jobs.common.charts.style import (
     BLUE,
     GREEN,
     INK,

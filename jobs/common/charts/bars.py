@@ -14,9 +14,9 @@ import numpy.typing as npt
 from matplotlib.axes import Axes
 from matplotlib.ticker import MaxNLocator
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.tally import Tally, tally_stages
-from nextscale.jobs.charts.style import (
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.tally import Tally, tally_stages
+from nextscale.jobs.common.charts.style import (
     BLUE,
     GREEN,
     INK,

@@ -10,8 +10,8 @@ from matplotlib.colors import to_rgb
 from matplotlib.patches import Patch, Wedge
 from matplotlib.ticker import PercentFormatter
 
-from nextscale.jobs.charts.bars import _WIDTH, _name_rows
-from nextscale.jobs.charts.style import (
+from nextscale.jobs.common.charts.bars import _WIDTH, _name_rows
+from nextscale.jobs.common.charts.style import (
     BLUE,
     GREEN,
     INK,

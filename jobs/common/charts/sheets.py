@@ -10,7 +10,7 @@ from functools import lru_cache
 
 from PIL import Image, ImageDraw, ImageFont, ImageOps
 
-from nextscale.jobs.charts.style import (
+from nextscale.jobs.common.charts.style import (
     GREEN,
     INK,
     LINES,

@@ -18,7 +18,7 @@ from matplotlib.ft2font import FT2Font
 from matplotlib.layout_engine import ConstrainedLayoutEngine
 from PIL import Image, ImageFont
 
-from nextscale.jobs.media.encoding import encode_image
+from nextscale.jobs.common.media.encoding import encode_image
 
 PAPER = "#ffffff"
 INK = "#1f2933"

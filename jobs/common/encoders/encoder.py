@@ -17,14 +17,14 @@ from PIL import Image
 from torch import Tensor, nn
 from transformers import Siglip2Model
 
-from nextscale.jobs.encoders.encoder_kind import FIX, INPUTS_FILE, SEMANTIC_SETTING, published_config
-from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder, Tower
-from nextscale.jobs.media.images import fit
-from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.models.load import load_text, published_folder
-from nextscale.jobs.runtime.batch_runner import ON_CPU, Network, Runner
-from nextscale.jobs.runtime.decoding import AnyImage
+from nextscale.jobs.common.encoders.encoder_kind import FIX, INPUTS_FILE, SEMANTIC_SETTING, published_config
+from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder, Tower
+from nextscale.jobs.common.media.images import fit
+from nextscale.jobs.common.media.tensors import to_tensor
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.models.load import load_text, published_folder
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Network, Runner
+from nextscale.jobs.common.runtime.decoding import AnyImage
 from nextscale.model.folder_format import read_config
 from nextscale.model.hub import local_folder
 from nextscale.model.semantic import embed_images, embed_texts, load_semantic_encoder, text_ids

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from nextscale.infra.manifest import find_manifest
-from nextscale.jobs.models.load import published_folder
+from nextscale.infra.outputs.manifest import find_manifest
+from nextscale.jobs.common.models.load import published_folder
 from nextscale.model.encoder_config import EncoderConfig, read_encoder_config
 
 SEMANTIC_SETTING = "tokenizer.semantic.pretrained"

@@ -10,8 +10,8 @@ from pathlib import Path
 from safetensors import SafetensorError, safe_open
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import find_manifest
-from nextscale.jobs.models.load import published_folder
+from nextscale.infra.outputs.manifest import find_manifest
+from nextscale.jobs.common.models.load import published_folder
 from nextscale.model.hub import local_folder, open_clip_name
 
 _BASE_WORKER_BYTES = 512 << 20

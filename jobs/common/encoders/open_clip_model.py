@@ -19,7 +19,7 @@ from open_clip.factory import _find_checkpoint_in_dir
 from torch import nn
 from torch.nn.modules.module import register_module_parameter_registration_hook
 
-from nextscale.jobs.encoders.transformers_encoder import Tower
+from nextscale.jobs.common.encoders.transformers_encoder import Tower
 from nextscale.model.git_lfs import explain_lfs_pointers
 
 

@@ -19,9 +19,9 @@ from torch import Tensor, nn
 from torch.nn import functional
 from torch.nn.utils.rnn import pad_sequence
 
-from nextscale.jobs.encoders.int8 import probe_images, quantize
-from nextscale.jobs.runtime.batch_runner import ON_CPU, Network, Runner
-from nextscale.jobs.runtime.decoding import AnyImage
+from nextscale.jobs.common.encoders.int8 import probe_images, quantize
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Network, Runner
+from nextscale.jobs.common.runtime.decoding import AnyImage
 from nextscale.model.encoder_config import EncoderConfig, read_encoder_config
 from nextscale.model.pretrained import load_published, quiet
 

@@ -9,11 +9,11 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import find_manifest
-from nextscale.infra.section import Weights
-from nextscale.jobs.fingerprints.places import find_weights
-from nextscale.jobs.fingerprints.shipped_models import find_shipped
+from nextscale.infra.config.section import Weights
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import find_manifest
+from nextscale.jobs.common.fingerprints.places import find_weights
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.model import hub
 
 _HUB, _LOCAL = "hf-hub:", "local-dir:"

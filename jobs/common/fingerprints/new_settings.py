@@ -1,7 +1,7 @@
 """Keep new settings out of fingerprints while they have their default, so that upgrades make nothing stale.
 
 Release 0.1.1 hashed every setting, even at its default. `fingerprinted.json` lists those settings by class,
-and never grows. The default of a field must therefore never change: see `jobs/recipe/formats.py`.
+and never grows. The default of a field must therefore never change: see `jobs/common/recipe/formats.py`.
 """
 
 from __future__ import annotations

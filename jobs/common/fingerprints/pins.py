@@ -16,10 +16,10 @@ from urllib.parse import quote
 
 from pydantic import BaseModel
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints.named_models import named_models
-from nextscale.jobs.fingerprints.places import map_places
+from nextscale.infra.files import storage
+from nextscale.jobs.common.fingerprints.named_models import named_models
+from nextscale.jobs.common.fingerprints.places import map_places
 from nextscale.model.hub import PIN, UnavailableError, commit_of, find_replacement_commit
 
 S = TypeVar("S", bound=BaseModel)

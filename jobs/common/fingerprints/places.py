@@ -13,13 +13,13 @@ from typing import Any, TypeVar, cast
 
 from pydantic import BaseModel
 
-from nextscale.infra.checksums import checksum
-from nextscale.infra.manifest import digest
+from nextscale.infra.config.section import Weights
+from nextscale.infra.files.checksums import checksum
+from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.plugins.settings import map_plugins
-from nextscale.infra.section import Weights
-from nextscale.jobs.fingerprints.new_settings import without_new_defaults
-from nextscale.jobs.fingerprints.shipped_models import find_shipped, is_shipped_model
-from nextscale.jobs.sources.settings import Listed
+from nextscale.jobs.common.fingerprints.new_settings import without_new_defaults
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped, is_shipped_model
+from nextscale.jobs.ingest.sources.settings import Listed
 
 T = TypeVar("T")
 

@@ -1,7 +1,7 @@
 """Find the pretrained models that come with this package.
 
-Each is an export in `jobs/models/`, and is named after its folder. A name is never reused for other weights,
-so fingerprints and users' programs can rely on it.
+Each is an export in `model/weights/`, and is named after its folder. A name is never reused for other
+weights, so fingerprints and users' programs can rely on it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ The defaults of recipes and of Python functions are set separately, and do not c
 SETTINGS = "generate.json"
 """The name of the settings file that marks a folder as an exported model."""
 
-_FOLDER = Path(__file__).parents[1] / "models"
+WEIGHTS_FOLDER = Path(__file__).parents[3] / "model" / "weights"
+"""The folder that holds the weights of all shipped models."""
+
+_EARLIER_FOLDER = "/jobs/models/"
 _FIRST_MODEL = "builtin"
 _PARTS = ("transformer", "joint", "decoder", "semantic", "diffusion", "text")
 _MODEL_FILE_PATTERNS = (
@@ -32,7 +35,7 @@ _MODEL_FILE_PATTERNS = (
 
 def shipped_models() -> dict[str, Path]:
     """Return the folder of each shipped model by its name, with the default model first."""
-    folders = sorted(file.parent for file in _FOLDER.glob(f"*/{SETTINGS}"))
+    folders = sorted(file.parent for file in WEIGHTS_FOLDER.glob(f"*/{SETTINGS}"))
     return {one.name: one for one in sorted(folders, key=lambda one: one.name != DEFAULT_MODEL)}
 
 
@@ -43,12 +46,19 @@ def find_shipped(name: str) -> Path | None:
     later, so a user's model at the same relative path takes precedence. A home or an image folder with that
     name is not a model, and does not shadow the shipped one.
     """
+    name = resolve_earlier_path(name)
     model, _, part = name.rstrip("/").partition("/")
     if model == _FIRST_MODEL:
-        return _FOLDER / name
+        return WEIGHTS_FOLDER / name
     if part not in ("", *_PARTS) or model not in shipped_models() or _is_model(model) or _is_model(name):
         return None
-    return export_part(_FOLDER / model, part) if part else _FOLDER / model
+    return export_part(WEIGHTS_FOLDER / model, part) if part else WEIGHTS_FOLDER / model
+
+
+def resolve_earlier_path(name: str) -> str:
+    """Convert the path that a shipped model had up to release 0.5.0 to its name. Keep any other name."""
+    _, found, below = f"/{name}".rpartition(_EARLIER_FOLDER)
+    return below if found and not Path(name).expanduser().exists() else name
 
 
 def is_shipped_model(name: str) -> bool:

@@ -15,11 +15,11 @@ from typing import IO, cast
 
 from PIL import Image
 
-from nextscale.infra import storage
-from nextscale.infra.checked_tars import open_checked_tar
-from nextscale.infra.document import Document, ImageSegment, format_id
-from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.media.images import decode
+from nextscale.infra.files import storage
+from nextscale.infra.files.checked_tars import open_checked_tar
+from nextscale.infra.outputs.document import Document, ImageSegment, format_id
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.media.images import decode
 
 Media = dict[str, bytes]
 """The original bytes of a document's media files, keyed by tar member name."""

@@ -18,8 +18,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_format
-from nextscale.infra.splits import SPLIT
+from nextscale.infra.outputs.formats import require_format
+from nextscale.infra.outputs.splits import SPLIT
 from nextscale.model.scales import ScaleSchedule
 
 SCHEDULES_KEY = b"nextscale.schedules"
@@ -233,7 +233,7 @@ def from_row(row: dict[str, Any]) -> DocumentTokens:
 
 
 def choose_tokens_schema(rows: Iterable[dict[str, Any]]) -> pa.Schema:
-    """Return `TOKENS_SCHEMA`, with the column `split` if any of the rows has one; see `infra.splits`."""
+    """Return `TOKENS_SCHEMA`, with the column `split` if any row has one; see `infra.outputs.splits`."""
     has_splits = any(row.get(SPLIT) for row in rows)
     return TOKENS_SCHEMA.append(pa.field(SPLIT, pa.string())) if has_splits else TOKENS_SCHEMA
 

@@ -21,7 +21,7 @@ from operator import or_
 
 import numpy as np
 
-from nextscale.jobs.formats.schemas import DocumentTokens, SegmentTokens
+from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import Markers, TextTokenizer
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart

@@ -21,10 +21,16 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_files
-from nextscale.jobs.formats.schemas import DocumentTokens, check_format, from_row, read_format, read_schedules
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import read_files
+from nextscale.jobs.common.formats.schemas import (
+    DocumentTokens,
+    check_format,
+    from_row,
+    read_format,
+    read_schedules,
+)
 from nextscale.model.scales import ScaleSchedule
 
 HELD_GROUPS = 64

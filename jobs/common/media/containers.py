@@ -11,7 +11,7 @@ import struct
 import zlib
 from typing import Literal, NamedTuple
 
-from nextscale.jobs.media.colours import SRGB_CURVE, SRGB_PRIMARIES, display_profile
+from nextscale.jobs.common.media.colours import SRGB_CURVE, SRGB_PRIMARIES, display_profile
 
 PNG_MAGIC = b"\x89PNG\r\n\x1a\n"
 

@@ -22,9 +22,9 @@ import pi_heif
 from PIL import AvifImagePlugin, ExifTags, Image, ImageOps, UnidentifiedImageError
 
 from nextscale.infra.errors import one_line
-from nextscale.infra.git_lfs import POINTER
-from nextscale.jobs.media.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile, to_srgb
-from nextscale.jobs.media.containers import _cicp_profile, take_apart
+from nextscale.infra.files.git_lfs import POINTER
+from nextscale.jobs.common.media.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile, to_srgb
+from nextscale.jobs.common.media.containers import _cicp_profile, take_apart
 from nextscale.model.scales import ScaleSchedule
 
 MAX_PIXELS = 100_000_000

@@ -8,8 +8,8 @@ import sys
 
 from PIL import ExifTags, Image
 
-from nextscale.jobs.media.containers import take_apart
-from nextscale.jobs.media.images import (
+from nextscale.jobs.common.media.containers import take_apart
+from nextscale.jobs.common.media.images import (
     _orientation,
     _profile,
     _read_header,
@@ -17,7 +17,7 @@ from nextscale.jobs.media.images import (
     decode_rgba,
     picture_format,
 )
-from nextscale.jobs.media.leftovers import has_leftovers
+from nextscale.jobs.common.media.leftovers import has_leftovers
 
 _COMMON = ("jpg", "png", "webp", "gif", "bmp", "tif")
 _LOSSLESS = ("png", "gif", "bmp", "tif")

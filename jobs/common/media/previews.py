@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Literal
 
-from nextscale.jobs.media.images import DecodeError
+from nextscale.jobs.common.media.images import DecodeError
 
 _KIND, _WIDTH, _HEIGHT, _PHOTOMETRIC, _SUBDIRECTORIES = 254, 256, 257, 262, 330
 _REDUCED = 1

@@ -15,7 +15,7 @@ import torch
 from PIL import Image
 from torch import Tensor
 
-from nextscale.infra.precision import choose_precision
+from nextscale.infra.hardware.precision import choose_precision
 
 
 def to_tensor(images: Sequence[Image.Image]) -> Tensor:

@@ -27,8 +27,8 @@ from av.sidedata.sidedata import Type as SideData
 from av.stream import Disposition
 from av.video.reformatter import Colorspace, Interpolation
 
-from nextscale.jobs.media import hdr
-from nextscale.jobs.media.images import DecodeError
+from nextscale.jobs.common.media import hdr
+from nextscale.jobs.common.media.images import DecodeError
 
 MAX_PIXELS = 20_000_000
 """The default limit on a frame's width times height. It admits 5K video, but not 8K."""

@@ -1,7 +1,7 @@
 """Find, load and export nextscale models, and define the recipe's `model` and `card` sections.
 
 Read `resolve.py` first, which turns a model's name into its files, and then `load.py`, which loads them. The
-subfolders hold the weights of the models that ship with the package.
+weights of the models that ship with the package are in `model/weights/`.
 
 Terms:
 

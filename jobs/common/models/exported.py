@@ -22,15 +22,15 @@ from typing import Annotated, Self
 
 from pydantic import Field, ValidationError, model_validator
 
+from nextscale.infra.config.section import Section, Weights, is_none
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_json_format
-from nextscale.infra.section import Section, Weights, is_none
-from nextscale.infra.text import decode_text
-from nextscale.jobs.diffusion.settings import Refinement
+from nextscale.infra.files.text import decode_text
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.jobs.common.fingerprints.shipped_models import SETTINGS as SETTINGS
+from nextscale.jobs.common.media.words import fold, words
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.extract.settings import FrameLevel
-from nextscale.jobs.fingerprints.shipped_models import SETTINGS as SETTINGS
-from nextscale.jobs.media.words import fold, words
+from nextscale.jobs.tokenize.diffusion.settings import Refinement
+from nextscale.jobs.tokenize.extract.settings import FrameLevel
 
 LORA_CONFIG = "adapter_config.json"
 """The name of the LoRA configuration file, whose presence marks an export as holding only a LoRA."""

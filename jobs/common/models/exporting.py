@@ -8,13 +8,13 @@ from pathlib import Path
 
 from safetensors.torch import load_file, save
 
-from nextscale.jobs.fingerprints.places import content_of
-from nextscale.jobs.fingerprints.shipped_models import export_part
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.models.exported import OWN_TEXT, SETTINGS, Exported
-from nextscale.jobs.models.load import model_folder
-from nextscale.jobs.models.resolve import text_tokenizer_of
-from nextscale.jobs.models.stored import to_fp16
+from nextscale.jobs.common.fingerprints.places import content_of
+from nextscale.jobs.common.fingerprints.shipped_models import export_part
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.models.exported import OWN_TEXT, SETTINGS, Exported
+from nextscale.jobs.common.models.load import model_folder
+from nextscale.jobs.common.models.resolve import text_tokenizer_of
+from nextscale.jobs.common.models.stored import to_fp16
 from nextscale.model.text import BUILTIN, save_text_tokenizer
 from nextscale.model.tokenizer import TokenizerConfig
 

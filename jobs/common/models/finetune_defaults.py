@@ -12,11 +12,11 @@ from typing import Any
 
 from pydantic import Field, JsonValue, ValidationError, field_validator
 
+from nextscale.infra.config.section import Section
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_json_format
-from nextscale.infra.section import Section
-from nextscale.infra.text import decode_text
-from nextscale.jobs.models.resolve import Export, resolve
+from nextscale.infra.files.text import decode_text
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.jobs.common.models.resolve import Export, resolve
 from nextscale.model.hub import UnavailableError
 
 FILE = "finetune.json"

@@ -12,18 +12,18 @@ from pathlib import Path, PurePosixPath
 
 import torch
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_json_format
-from nextscale.infra.manifest import Output, find_manifest, read_manifest
-from nextscale.jobs.fingerprints.places import content_of
-from nextscale.jobs.fingerprints.shipped_models import find_shipped
-from nextscale.jobs.models.configuration import UNFIT_EXPERTS, apply_options
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.models.node_cache import REBUILD as REBUILD
-from nextscale.jobs.models.node_cache import cached_copy, damaged, temporary_copy
-from nextscale.jobs.models.resolve import find_export, text_tokenizer_of
-from nextscale.jobs.models.settings import Model
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.infra.outputs.manifest import Output, find_manifest, read_manifest
+from nextscale.jobs.common.fingerprints.places import content_of
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
+from nextscale.jobs.common.models.configuration import UNFIT_EXPERTS, apply_options
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.models.node_cache import REBUILD as REBUILD
+from nextscale.jobs.common.models.node_cache import cached_copy, damaged, temporary_copy
+from nextscale.jobs.common.models.resolve import find_export, text_tokenizer_of
+from nextscale.jobs.common.models.settings import Model
 from nextscale.model.devices import find_device
 from nextscale.model.folder_format import FORMAT
 from nextscale.model.hub import UnavailableError, local_folder

@@ -25,15 +25,15 @@ from pydantic import BaseModel, Field, FiniteFloat, ValidationError
 from safetensors.torch import load_file, save
 from torch import Tensor
 
-from nextscale.infra.checksums import checksum
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_format
-from nextscale.infra.manifest import digest
-from nextscale.jobs.fingerprints.places import content_of, find_weights
-from nextscale.jobs.fingerprints.shipped_models import find_shipped, is_shipped_model
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.models.exported import LORA_CONFIG, LORA_WEIGHTS, SETTINGS
-from nextscale.jobs.models.stored import StoredTensors, to_fp16
+from nextscale.infra.files.checksums import checksum
+from nextscale.infra.outputs.formats import require_format
+from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.common.fingerprints.places import content_of, find_weights
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped, is_shipped_model
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.models.exported import LORA_CONFIG, LORA_WEIGHTS, SETTINGS
+from nextscale.jobs.common.models.stored import StoredTensors, to_fp16
 from nextscale.model.hub import UnavailableError, commit_of, is_hub_name, local_folder, split_name
 from nextscale.model.transformer.backbone import load_backbone
 from nextscale.model.transformer.checkpoint import save_model

@@ -22,11 +22,11 @@ from functools import partial
 from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory, gettempdir
 
-from nextscale.infra import storage
-from nextscale.infra.alive import TakenError, find_dead, in_turn, show_life
-from nextscale.infra.checksums import checksum
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import FileEntry, digest
+from nextscale.infra.files import storage
+from nextscale.infra.files.checksums import checksum
+from nextscale.infra.outputs.manifest import FileEntry, digest
+from nextscale.infra.system.alive import TakenError, find_dead, in_turn, show_life
 
 FOLDER_VARIABLE, LIMIT_VARIABLE = "NEXTSCALE_MODEL_CACHE", "NEXTSCALE_MODEL_CACHE_GB"
 REBUILD = "Remove this folder and run again to rebuild it"

@@ -15,12 +15,17 @@ from pathlib import Path
 from typing import Protocol, Self
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import find_manifest
-from nextscale.jobs.diffusion.settings import Refiner
-from nextscale.jobs.fingerprints.shipped_models import export_part, find_shipped, shipped_models
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.models.exported import LORA_CONFIG, SETTINGS, Exported, read_exported
-from nextscale.jobs.serve.settings import Trained
+from nextscale.infra.outputs.manifest import find_manifest
+from nextscale.jobs.common.fingerprints.shipped_models import (
+    export_part,
+    find_shipped,
+    resolve_earlier_path,
+    shipped_models,
+)
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.models.exported import LORA_CONFIG, SETTINGS, Exported, read_exported
+from nextscale.jobs.generate.serve.settings import Trained
+from nextscale.jobs.tokenize.diffusion.settings import Refiner
 from nextscale.model.hub import UnavailableError, is_hub_name, local_folder
 
 _PARTS = ("transformer", "joint", "decoder", "semantic", "diffusion")
@@ -142,7 +147,7 @@ class Export(Found):
         is_on_hub = is_hub_name(self.name) and not find_shipped(self.name)
         folder = local_folder(self.name) if is_on_hub else Path(self.folder)
         if (folder / LORA_CONFIG).is_file():
-            from nextscale.jobs.models.lora_export import whole_export  # loads torch
+            from nextscale.jobs.common.models.lora_export import whole_export  # loads torch
 
             folder = whole_export(folder)
         return replace(self, folder=str(folder))
@@ -221,7 +226,7 @@ def text_tokenizer_of(name: str) -> str:
 def _split(name: str) -> tuple[str, str]:
     """Split a name such as `model/transformer` into the export's name and the part, which is "" if absent."""
     if find_shipped(name):
-        whole, _, part = name.rstrip("/").partition("/")
+        whole, _, part = resolve_earlier_path(name).rstrip("/").partition("/")
         return whole, part
     if is_hub_name(name):
         found = _ON_THE_HUB.fullmatch(name)

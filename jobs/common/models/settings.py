@@ -6,7 +6,7 @@ from typing import Annotated, Any, Self
 
 from pydantic import BeforeValidator, Field, ValidationInfo, create_model, model_validator
 
-from nextscale.infra.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights, is_none
 from nextscale.model.transformer.config import OPTIONS, ExtraInput, InputFeatures, Passes, TransformerConfig
 from nextscale.model.transformer.config import ContextMode as ContextMode
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
-from pathlib import Path
 
 from torch import nn
 
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.models.settings import AUTO_DECODER, SHIPPED_DECODER
+from nextscale.jobs.common.fingerprints.shipped_models import WEIGHTS_FOLDER
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.models.settings import AUTO_DECODER, SHIPPED_DECODER
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.small_decoder_files import FIX, SmallDecoderFiles
 
@@ -28,7 +28,7 @@ def find_small_decoder(name: str | None, tokenizer: TokenizerConfig) -> SmallDec
         return None
     is_shipped = name in (AUTO_DECODER, SHIPPED_DECODER)
     with blame_small_decoder():
-        files = SmallDecoderFiles.open(str(Path(__file__).with_name(SHIPPED_DECODER)) if is_shipped else name)
+        files = SmallDecoderFiles.open(str(WEIGHTS_FOLDER / SHIPPED_DECODER) if is_shipped else name)
         if name == AUTO_DECODER and not files.is_distilled_from(tokenizer):
             return None
         files.require_shape(tokenizer)

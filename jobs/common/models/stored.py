@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from safetensors.torch import load
 from torch import Tensor
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.infra.lazy import LazyMapping
 
 T = TypeVar("T")

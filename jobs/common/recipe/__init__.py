@@ -19,14 +19,25 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import Field, ModelWrapValidatorHandler, PrivateAttr, ValidationInfo, model_validator
 
-from nextscale.infra.document import Family
+from nextscale.infra.config.inference import Inference
+from nextscale.infra.config.section import Section, _is_empty, is_none
+from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.families import FAMILY_SPECS, TEXT_ONLY
-from nextscale.infra.inference import Inference
 from nextscale.infra.notices import warn
-from nextscale.infra.section import Section, _is_empty, is_none
-from nextscale.infra.yaml_model import load_yaml_model
+from nextscale.infra.outputs.document import Family
 from nextscale.jobs.benchmarks.decontamination.settings import Dataset
 from nextscale.jobs.benchmarks.settings import Benchmarks
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
+from nextscale.jobs.common.models.card_settings import Card
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.recipe.added_stages import adapt_packing_defaults, check_added_stages
+from nextscale.jobs.common.recipe.fit_section import FitSection
+from nextscale.jobs.common.recipe.formats import DEFAULT_FORMAT, upgrade
+from nextscale.jobs.common.recipe.formats import FORMAT as FORMAT
+from nextscale.jobs.common.recipe.inherited import inherit
+from nextscale.jobs.common.recipe.nightly_section import Nightly
+from nextscale.jobs.common.recipe.variants_section import Seeds, Variants
+from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
 from nextscale.jobs.curate.edit.settings import EditCuration
 from nextscale.jobs.curate.faces.settings import FaceBlur
 from nextscale.jobs.curate.redaction.settings import Redaction
@@ -38,28 +49,17 @@ from nextscale.jobs.curate.text.settings import TextCuration
 from nextscale.jobs.curate.thinking.settings import ThinkingCuration
 from nextscale.jobs.curate.understanding.settings import UnderstandingCuration
 from nextscale.jobs.curate.video.settings import VideoCuration
-from nextscale.jobs.diffusion.settings import Diffusion
-from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluation
 from nextscale.jobs.evaluate.settings import Evaluation, Metrics
-from nextscale.jobs.extract.settings import FrameLevel, Tokens
-from nextscale.jobs.fingerprints.shipped_models import find_shipped
-from nextscale.jobs.models.card_settings import Card
-from nextscale.jobs.models.settings import Model
-from nextscale.jobs.recipe.added_stages import adapt_packing_defaults, check_added_stages
-from nextscale.jobs.recipe.fit_section import FitSection
-from nextscale.jobs.recipe.formats import DEFAULT_FORMAT, upgrade
-from nextscale.jobs.recipe.formats import FORMAT as FORMAT
-from nextscale.jobs.recipe.inherited import inherit
-from nextscale.jobs.recipe.nightly_section import Nightly
-from nextscale.jobs.recipe.variants_section import Seeds, Variants
+from nextscale.jobs.generate.replay.settings import Replay
+from nextscale.jobs.ingest.sources.settings import Mix, Sources
+from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.reinforce.settings import Reinforcement
-from nextscale.jobs.replay.settings import Replay
-from nextscale.jobs.sources.settings import Mix, Sources
-from nextscale.jobs.tokenizer.settings import Tokenizer, TokenizerEvaluation
+from nextscale.jobs.tokenize.diffusion.settings import Diffusion
+from nextscale.jobs.tokenize.extract.settings import FrameLevel, Tokens
+from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer, TokenizerEvaluation
 from nextscale.jobs.train.settings import BEST, Stage, with_one_length
-from nextscale.jobs.vlm.settings import SourceText, VlmSettings
 
 Device = Literal["auto", "cpu", "cuda"]
 

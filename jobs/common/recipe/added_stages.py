@@ -13,9 +13,9 @@ from collections.abc import Collection, Mapping
 from itertools import pairwise
 from typing import Any
 
+from nextscale.infra.config.safe_yaml import convert_unquoted
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
-from nextscale.infra.safe_yaml import convert_unquoted
 from nextscale.jobs.pack.settings import Packing
 from nextscale.jobs.train.settings import Stage
 

@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.reinforce.settings import Reinforcement, _reward_gpus
 from nextscale.jobs.train.settings import Stage
 

@@ -9,8 +9,8 @@ from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 from pydantic_core import to_jsonable_python
 
-from nextscale.infra.yaml_model import _has_tag
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.config.yaml_model import _has_tag
+from nextscale.jobs.common.recipe import Recipe
 
 TAGS = ("kind", "mode")
 """The discriminator keys, whose value selects one of several section types."""

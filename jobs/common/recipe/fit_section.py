@@ -9,9 +9,9 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import BeforeValidator, Field, JsonValue, model_validator
 
+from nextscale.infra.config.safe_yaml import convert_unquoted
+from nextscale.infra.config.section import Section
 from nextscale.infra.families import Family
-from nextscale.infra.safe_yaml import convert_unquoted
-from nextscale.infra.section import Section
 
 THREADS = "$threads"
 """A rule's placeholder for the number of threads that suits a small training on the smallest machine."""

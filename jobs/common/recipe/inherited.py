@@ -15,13 +15,13 @@ from typing import Any
 from pydantic import TypeAdapter, ValidationError
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.text import decode_text
-from nextscale.jobs.extract.settings import FrameLevel
-from nextscale.jobs.fingerprints.pins import find_usable_pin
-from nextscale.jobs.fingerprints.shipped_models import SETTINGS, find_shipped
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.models.resolve import find_export
-from nextscale.jobs.models.settings import Model
+from nextscale.infra.files.text import decode_text
+from nextscale.jobs.common.fingerprints.pins import find_usable_pin
+from nextscale.jobs.common.fingerprints.shipped_models import SETTINGS, find_shipped
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.models.resolve import find_export
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.tokenize.extract.settings import FrameLevel
 from nextscale.model.hub import PIN, is_hub_name
 
 _WHERE = "model.pretrained"

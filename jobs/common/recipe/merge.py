@@ -15,8 +15,8 @@ from typing import Any, Literal, Self
 
 from pydantic import BaseModel
 
-from nextscale.infra.yaml_model import _parse_override_value, _set, _split
-from nextscale.jobs.recipe.defaults import find_default
+from nextscale.infra.config.yaml_model import _parse_override_value, _set, _split
+from nextscale.jobs.common.recipe.defaults import find_default
 
 LayerName = Literal["default", "file", "base model", "fit", "user", "derived"]
 Values = dict[str, Any]

@@ -13,7 +13,7 @@ from typing import Annotated, NamedTuple
 
 from pydantic import AfterValidator
 
-from nextscale.infra.section import Section
+from nextscale.infra.config.section import Section
 
 _SHORTHANDS = ("@hourly", "@daily", "@weekly", "@monthly", "@yearly")
 _TERM = re.compile(r"(?:\*|(?P<first>\w+)(?:-(?P<last>\w+))?)(?:/(?P<step>\d+))?", re.ASCII)

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, JsonValue
 
-from nextscale.infra.safe_yaml import convert_unquoted
+from nextscale.infra.config.safe_yaml import convert_unquoted
 
 BASELINE = "baseline"
 """The name under which the unmodified recipe is listed among its variants."""

@@ -29,9 +29,9 @@ from typing import Generic, NoReturn, TypeVar
 
 import pyarrow as pa
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Output, read_table
 from nextscale.infra.reporter import Reporter
 
 DEATHS_OF_MANY = 2

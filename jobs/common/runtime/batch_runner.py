@@ -17,14 +17,14 @@ import torch
 from PIL import Image
 from torch import nn
 
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
-from nextscale.infra.freed_memory import release_freed_memory
-from nextscale.infra.inference import Inference
+from nextscale.infra.hardware.freed_memory import release_freed_memory
+from nextscale.infra.hardware.out_of_memory import explain_out_of_memory, is_out_of_memory
 from nextscale.infra.job import JobSpec
-from nextscale.infra.out_of_memory import explain_out_of_memory, is_out_of_memory
-from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.runtime.cpu_networks import convert_to_bf16, convert_tokenizer
-from nextscale.jobs.runtime.decoding import AnyImage, prepare_ahead
+from nextscale.jobs.common.media.tensors import computing_on
+from nextscale.jobs.common.runtime.cpu_networks import convert_to_bf16, convert_tokenizer
+from nextscale.jobs.common.runtime.decoding import AnyImage, prepare_ahead
 
 if TYPE_CHECKING:
     from nextscale.model.tokenizer import ImageTokenizer

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from PIL import Image
 
-from nextscale.jobs.runtime.ahead import Load, ahead
+from nextscale.jobs.common.runtime.ahead import Load, ahead
 
 R = TypeVar("R")
 

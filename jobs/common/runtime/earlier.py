@@ -18,9 +18,9 @@ from typing import Any, Generic, TypeVar
 import numpy as np
 import pyarrow as pa
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output, Receipt, find_manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Output, Receipt, find_manifest, read_table
 
 T = TypeVar("T")
 Row = dict[str, Any]

@@ -34,7 +34,7 @@ class LoneWorker:
     def __init__(self, preload: str = __name__) -> None:
         # This import is local because the child also runs this file, and can import nextscale only after it
         # has taken over the caller's `sys.path`.
-        from nextscale.infra.processes import Child
+        from nextscale.infra.system.processes import Child
 
         self._channel, theirs = Pipe()
         command = [sys.executable, __file__, preload, *filter(None, sys.path)]

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import TypeVar
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.infra.reporter import Reporter
 
 T = TypeVar("T")

@@ -28,15 +28,15 @@ import ray
 from ray import cloudpickle
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.freed_memory import release_freed_memory
-from nextscale.infra.gpu_presence import may_have_gpu
+from nextscale.infra.hardware.freed_memory import release_freed_memory
+from nextscale.infra.hardware.gpu_presence import may_have_gpu
 from nextscale.infra.job import Resources
-from nextscale.infra.local_ray import capacity, ensure_ray, own_ray
-from nextscale.infra.manifest import Output, Receipt
+from nextscale.infra.launching.local_ray import capacity, ensure_ray, own_ray
+from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.runtime.single_worker import LoneWorker, WorkerDiedError
-from nextscale.jobs.runtime.unit_progress import JobCounter, tracking_unit
+from nextscale.jobs.common.runtime.single_worker import LoneWorker, WorkerDiedError
+from nextscale.jobs.common.runtime.unit_progress import JobCounter, tracking_unit
 
 P = TypeVar("P")
 

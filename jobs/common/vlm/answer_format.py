@@ -17,7 +17,7 @@ from typing import Any, Literal, get_args, get_origin
 from pydantic import BaseModel, ValidationError
 from pydantic.fields import FieldInfo
 
-from nextscale.jobs.vlm.question import A
+from nextscale.jobs.common.vlm.question import A
 
 _MAX_JSON_STARTS = 32
 """The maximum number of opening braces in a reply that are tried as the start of its JSON object."""

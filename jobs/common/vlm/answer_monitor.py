@@ -8,12 +8,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import digest
-from nextscale.infra.terminal_text import printable
-from nextscale.jobs.vlm.answer_format import text_fields
-from nextscale.jobs.vlm.invalid_answers import CUT_OFF, NO_TEXT, THINKING
-from nextscale.jobs.vlm.question import Question, Reply
-from nextscale.jobs.vlm.settings import Asked
+from nextscale.infra.outputs.manifest import digest
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.common.vlm.answer_format import text_fields
+from nextscale.jobs.common.vlm.invalid_answers import CUT_OFF, NO_TEXT, THINKING
+from nextscale.jobs.common.vlm.question import Question, Reply
+from nextscale.jobs.common.vlm.settings import Asked
 
 _MALFORMED_MARGIN = 6
 """The number of malformed VLM answers, beyond the allowed fraction, at which a worker stops with an error.

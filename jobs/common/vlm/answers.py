@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
-from nextscale.jobs.sources import settings as sources
+from nextscale.jobs.ingest.sources import settings as sources
 
 SubjectKind = Literal["human", "animal", "object", "abstract", "style", "none"]
 """The kind of subject that two images share (paper 5.3), or `none` if they share nothing."""

@@ -11,12 +11,12 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import NewerFormatError, require_json_format
-from nextscale.jobs.vlm.invalid_answers import find_fault
-from nextscale.jobs.vlm.question import A, Question, Reply
-from nextscale.jobs.vlm.request import Request
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import NewerFormatError, require_json_format
+from nextscale.jobs.common.vlm.invalid_answers import find_fault
+from nextscale.jobs.common.vlm.question import A, Question, Reply
+from nextscale.jobs.common.vlm.request import Request
 
 _FORMAT = 1
 """The format version of the cache files. Version 1 is implied, and is not written into them."""

@@ -21,13 +21,13 @@ from openai import APIStatusError, AsyncOpenAI, DefaultAsyncHttpxClient, OpenAIE
 from pydantic import BaseModel, ValidationError
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.media.images import DecodeError
-from nextscale.jobs.vlm.answer_format import without_thoughts
-from nextscale.jobs.vlm.invalid_answers import CUT_OFF, THINKING
-from nextscale.jobs.vlm.question import A, Problem, Reply
-from nextscale.jobs.vlm.request import Message, Request
-from nextscale.jobs.vlm.retired_models import describe_shutdown
-from nextscale.jobs.vlm.settings import OpenAiEndpoint
+from nextscale.jobs.common.media.images import DecodeError
+from nextscale.jobs.common.vlm.answer_format import without_thoughts
+from nextscale.jobs.common.vlm.invalid_answers import CUT_OFF, THINKING
+from nextscale.jobs.common.vlm.question import A, Problem, Reply
+from nextscale.jobs.common.vlm.request import Message, Request
+from nextscale.jobs.common.vlm.retired_models import describe_shutdown
+from nextscale.jobs.common.vlm.settings import OpenAiEndpoint
 
 MAX_REPLY = 4 << 20
 """The maximum size of one HTTP reply, in bytes. The rest of a longer reply is not read."""

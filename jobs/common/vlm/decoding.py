@@ -18,8 +18,8 @@ import torch
 from pydantic import BaseModel
 from torch import Tensor
 
-from nextscale.jobs.vlm.answer_format import is_free, label, options, text_fields
-from nextscale.jobs.vlm.invalid_answers import is_contradiction
+from nextscale.jobs.common.vlm.answer_format import is_free, label, options, text_fields
+from nextscale.jobs.common.vlm.invalid_answers import is_contradiction
 
 _SENTENCE_END = re.compile(
     r"""(?<!\b[A-Z])(?<!\b(?:Mr|Ms|Dr|St|vs|\.g|\.e))(?<!\bMrs)[.!?]["”')]?(?=\s)|[。]"""

@@ -19,17 +19,17 @@ import ray.data
 from ray.data.llm import build_processor, vLLMEngineProcessorConfig
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.local_ray import ensure_ray
-from nextscale.jobs.media.images import DecodeError
-from nextscale.jobs.vlm.answer_format import without_thoughts
-from nextscale.jobs.vlm.answer_monitor import AnswerMonitor
-from nextscale.jobs.vlm.cache import recall, store_answer
-from nextscale.jobs.vlm.client import sampling
-from nextscale.jobs.vlm.invalid_answers import CUT_OFF, THINKING
-from nextscale.jobs.vlm.prompts import check_prompts
-from nextscale.jobs.vlm.question import A, Problem, Question, Reply
-from nextscale.jobs.vlm.request import Request, prepare
-from nextscale.jobs.vlm.settings import InClusterVllm
+from nextscale.infra.launching.local_ray import ensure_ray
+from nextscale.jobs.common.media.images import DecodeError
+from nextscale.jobs.common.vlm.answer_format import without_thoughts
+from nextscale.jobs.common.vlm.answer_monitor import AnswerMonitor
+from nextscale.jobs.common.vlm.cache import recall, store_answer
+from nextscale.jobs.common.vlm.client import sampling
+from nextscale.jobs.common.vlm.invalid_answers import CUT_OFF, THINKING
+from nextscale.jobs.common.vlm.prompts import check_prompts
+from nextscale.jobs.common.vlm.question import A, Problem, Question, Reply
+from nextscale.jobs.common.vlm.request import Request, prepare
+from nextscale.jobs.common.vlm.settings import InClusterVllm
 from nextscale.model.hub import is_hub_name, split_name
 
 Row = dict[str, Any]

@@ -8,8 +8,8 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from nextscale.jobs.vlm.answer_format import text_fields
-from nextscale.jobs.vlm.answers import EditVerdict, SubjectVerdict
+from nextscale.jobs.common.vlm.answer_format import text_fields
+from nextscale.jobs.common.vlm.answers import EditVerdict, SubjectVerdict
 
 CUT_OFF = "cut off at max_tokens"
 THINKING = "max_tokens was used up by thinking"

@@ -15,19 +15,19 @@ from typing import Any
 
 from PIL import Image
 
-from nextscale.infra.inference import Inference
-from nextscale.jobs.media.images import DecodeError
-from nextscale.jobs.vlm.answer_monitor import AnswerMonitor
-from nextscale.jobs.vlm.answers import Caption
-from nextscale.jobs.vlm.cache import recall, store_answer
-from nextscale.jobs.vlm.client import sampling
-from nextscale.jobs.vlm.decoding import Style, Writer
-from nextscale.jobs.vlm.invalid_answers import CUT_OFF
-from nextscale.jobs.vlm.prompts import check_prompts
-from nextscale.jobs.vlm.question import A, Problem, Question, Reply
-from nextscale.jobs.vlm.request import Request, prepare
-from nextscale.jobs.vlm.settings import TransformersModel
-from nextscale.jobs.vlm.transformers_model import Model, count_weights
+from nextscale.infra.config.inference import Inference
+from nextscale.jobs.common.media.images import DecodeError
+from nextscale.jobs.common.vlm.answer_monitor import AnswerMonitor
+from nextscale.jobs.common.vlm.answers import Caption
+from nextscale.jobs.common.vlm.cache import recall, store_answer
+from nextscale.jobs.common.vlm.client import sampling
+from nextscale.jobs.common.vlm.decoding import Style, Writer
+from nextscale.jobs.common.vlm.invalid_answers import CUT_OFF
+from nextscale.jobs.common.vlm.prompts import check_prompts
+from nextscale.jobs.common.vlm.question import A, Problem, Question, Reply
+from nextscale.jobs.common.vlm.request import Request, prepare
+from nextscale.jobs.common.vlm.settings import TransformersModel
+from nextscale.jobs.common.vlm.transformers_model import Model, count_weights
 
 _OPENING = "The image shows"
 """The prefill for a small model's caption.

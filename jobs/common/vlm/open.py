@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from nextscale.infra.inference import Inference
-from nextscale.jobs.vlm.question import A, Problem, Question, Reply, Vlm
-from nextscale.jobs.vlm.settings import OpenAiEndpoint, SourceText, TransformersModel, VlmSettings
+from nextscale.infra.config.inference import Inference
+from nextscale.jobs.common.vlm.question import A, Problem, Question, Reply, Vlm
+from nextscale.jobs.common.vlm.settings import OpenAiEndpoint, SourceText, TransformersModel, VlmSettings
 
 
 class SourceVlm:
@@ -35,17 +35,17 @@ def open_vlm(settings: VlmSettings, cache: str | None, inference: Inference | No
         return SourceVlm()
     # Each backend is imported only if it is used.
     if isinstance(settings, OpenAiEndpoint):
-        from nextscale.jobs.vlm.server import ServerVlm
+        from nextscale.jobs.common.vlm.server import ServerVlm
 
         return ServerVlm(settings, cache)
     if isinstance(settings, TransformersModel):
-        from nextscale.jobs.vlm.local_client import LocalVlm
+        from nextscale.jobs.common.vlm.local_client import LocalVlm
 
         return LocalVlm(settings, cache, inference)
     if settings.command is not None:
-        from nextscale.jobs.vlm.vllm_process import StartedVlm
+        from nextscale.jobs.common.vlm.vllm_process import StartedVlm
 
         return StartedVlm(settings, cache)
-    from nextscale.jobs.vlm.engine import EngineVlm, vllm_processor
+    from nextscale.jobs.common.vlm.engine import EngineVlm, vllm_processor
 
     return EngineVlm(settings, cache, vllm_processor(settings))

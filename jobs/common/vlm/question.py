@@ -8,7 +8,7 @@ from typing import Generic, Literal, Protocol, TypeVar
 
 from pydantic import BaseModel
 
-from nextscale.jobs.media.images import MAX_PIXELS
+from nextscale.jobs.common.media.images import MAX_PIXELS
 
 A = TypeVar("A", bound=BaseModel)
 
@@ -29,7 +29,7 @@ class Question(Generic[A]):
 
     Args:
         key: an identifier that is unique within one call, such as a sample id.
-        prompt: the name of a template, `jobs/vlm/prompts/<name>.md`.
+        prompt: the name of a template, `jobs/common/vlm/prompts/<name>.md`.
         answer: the pydantic model that the answer must match.
         images: the original bytes of the images, in the order in which the prompt refers to them.
         values: the text for each of the prompt's `{placeholders}`.

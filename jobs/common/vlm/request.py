@@ -10,17 +10,17 @@ from typing import Any, Generic
 from openai import pydantic_function_tool
 from PIL import Image
 
-from nextscale.infra.manifest import digest
+from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.media.encoding import message_part
+from nextscale.jobs.common.media.images import decode, picture_format
+from nextscale.jobs.common.vlm.answer_format import find_answer, instruction, is_free, without_thoughts
+from nextscale.jobs.common.vlm.invalid_answers import EMPTY, MISFIT, find_fault, is_refusal
+from nextscale.jobs.common.vlm.prompts import fill_prompt, template
+from nextscale.jobs.common.vlm.prompts.short_prompts import SHORT_PROMPTS
+from nextscale.jobs.common.vlm.question import A, Problem, Question
+from nextscale.jobs.common.vlm.settings import Asked, TransformersModel
 from nextscale.jobs.compat.old_endings import released_ending
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.media.encoding import message_part
-from nextscale.jobs.media.images import decode, picture_format
-from nextscale.jobs.vlm.answer_format import find_answer, instruction, is_free, without_thoughts
-from nextscale.jobs.vlm.invalid_answers import EMPTY, MISFIT, find_fault, is_refusal
-from nextscale.jobs.vlm.prompts import fill_prompt, template
-from nextscale.jobs.vlm.prompts.short_prompts import SHORT_PROMPTS
-from nextscale.jobs.vlm.question import A, Problem, Question
-from nextscale.jobs.vlm.settings import Asked, TransformersModel
 from nextscale.model.hub import PIN
 
 _LOSSLESS = ("png", "gif", "bmp", "tif")

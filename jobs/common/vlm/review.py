@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import Manifest, read_table
-from nextscale.jobs.vlm.answer_monitor import SAME_ANSWER_FIX, describe_malformed, excerpt, suggest_fix
-from nextscale.jobs.vlm.settings import Asked
-from nextscale.jobs.vlm.transcript import REPLIES
-from nextscale.jobs.vlm.usage import Usage
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Manifest, read_table
+from nextscale.jobs.common.vlm.answer_monitor import SAME_ANSWER_FIX, describe_malformed, excerpt, suggest_fix
+from nextscale.jobs.common.vlm.settings import Asked
+from nextscale.jobs.common.vlm.transcript import REPLIES
+from nextscale.jobs.common.vlm.usage import Usage
 
 _MIN_IDENTICAL = 5
 """The minimum number of different images at which one identical answer for all of them is reported."""

@@ -18,13 +18,13 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.vlm.answer_monitor import AnswerMonitor
-from nextscale.jobs.vlm.cache import recall, store_answer
-from nextscale.jobs.vlm.client import Client
-from nextscale.jobs.vlm.prompts import check_prompts
-from nextscale.jobs.vlm.question import A, Question, Reply
-from nextscale.jobs.vlm.request import prepare
-from nextscale.jobs.vlm.settings import Asked, OpenAiEndpoint
+from nextscale.jobs.common.vlm.answer_monitor import AnswerMonitor
+from nextscale.jobs.common.vlm.cache import recall, store_answer
+from nextscale.jobs.common.vlm.client import Client
+from nextscale.jobs.common.vlm.prompts import check_prompts
+from nextscale.jobs.common.vlm.question import A, Question, Reply
+from nextscale.jobs.common.vlm.request import prepare
+from nextscale.jobs.common.vlm.settings import Asked, OpenAiEndpoint
 
 
 @contextmanager

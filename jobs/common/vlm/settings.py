@@ -7,7 +7,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, Field, JsonValue, field_validator, model_validator
 
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.config.section import Section, Weights
 
 SUGGESTED_MODEL = "HuggingFaceTB/SmolVLM-256M-Instruct"
 """The model that error messages recommend, because it runs on any CPU."""
@@ -70,7 +70,7 @@ class Asked(Section):
     max_side: int = Field(default=768, ge=32)
     """Larger images are downscaled to this many pixels per side before they are sent."""
     prompts: dict[str, str] = Field(default_factory=dict)
-    """Overrides for the prompt templates in `jobs/vlm/prompts`, by name, with the same `{placeholders}`."""
+    """Overrides for the templates in `jobs/common/vlm/prompts`, by name, with the same `{placeholders}`."""
     round: int = Field(default=0, ge=0)
     """A retry counter. Increment it to resend the requests that did not reach the model; answered requests
     are not sent again.

@@ -9,14 +9,14 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import FileEntry, Output
-from nextscale.jobs.runtime.unit_progress import track
-from nextscale.jobs.vlm.answer_monitor import UselessAnswersError, hash_topic, should_differ
-from nextscale.jobs.vlm.question import A, Question, Reply, Vlm
-from nextscale.jobs.vlm.settings import Asked, VlmSettings
-from nextscale.jobs.vlm.usage import check_reached, merge_usage, usage
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import FileEntry, Output
+from nextscale.jobs.common.runtime.unit_progress import track
+from nextscale.jobs.common.vlm.answer_monitor import UselessAnswersError, hash_topic, should_differ
+from nextscale.jobs.common.vlm.question import A, Question, Reply, Vlm
+from nextscale.jobs.common.vlm.settings import Asked, VlmSettings
+from nextscale.jobs.common.vlm.usage import check_reached, merge_usage, usage
 
 REPLIES = "replies/"
 

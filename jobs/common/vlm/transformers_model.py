@@ -20,17 +20,17 @@ from transformers import (
     GenerationConfig,
 )
 
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
-from nextscale.infra.inference import Inference
-from nextscale.infra.out_of_memory import explain_out_of_memory
-from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.vlm.answer_format import options
-from nextscale.jobs.vlm.answers import Caption
-from nextscale.jobs.vlm.decoding import Style, Vocabulary, Writer, build_generate_arguments
-from nextscale.jobs.vlm.request import Request
-from nextscale.jobs.vlm.settings import SUGGESTED_MODEL, TransformersModel
+from nextscale.infra.hardware.out_of_memory import explain_out_of_memory
+from nextscale.jobs.common.media.tensors import computing_on
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.common.vlm.answer_format import options
+from nextscale.jobs.common.vlm.answers import Caption
+from nextscale.jobs.common.vlm.decoding import Style, Vocabulary, Writer, build_generate_arguments
+from nextscale.jobs.common.vlm.request import Request
+from nextscale.jobs.common.vlm.settings import SUGGESTED_MODEL, TransformersModel
 from nextscale.model.hub import local_folder
 from nextscale.model.pretrained import load_published, quiet
 

@@ -9,8 +9,8 @@ from typing import Any
 from pydantic import BaseModel, ConfigDict
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.vlm.question import Reply
-from nextscale.jobs.vlm.settings import OpenAiEndpoint, VlmSettings
+from nextscale.jobs.common.vlm.question import Reply
+from nextscale.jobs.common.vlm.settings import OpenAiEndpoint, VlmSettings
 
 
 class Usage(BaseModel):

@@ -16,12 +16,12 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.processes import Child
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.vlm.prompts import check_prompts
-from nextscale.jobs.vlm.question import A, Question, Reply
-from nextscale.jobs.vlm.server import ServerVlm
-from nextscale.jobs.vlm.settings import Asked, InClusterVllm, OpenAiEndpoint
+from nextscale.infra.system.processes import Child
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.vlm.prompts import check_prompts
+from nextscale.jobs.common.vlm.question import A, Question, Reply
+from nextscale.jobs.common.vlm.server import ServerVlm
+from nextscale.jobs.common.vlm.settings import Asked, InClusterVllm, OpenAiEndpoint
 from nextscale.model.hub import local_folder
 
 _HOST = "127.0.0.1"

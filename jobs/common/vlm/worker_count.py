@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nextscale.infra.job import Resources
-from nextscale.jobs.vlm.settings import TransformersModel, VlmSettings
+from nextscale.jobs.common.vlm.settings import TransformersModel, VlmSettings
 
 _BYTES_PER_WEIGHT = 6
 """The peak bytes per parameter: 4 for float32, and 2 for the half-precision file while it is being loaded."""
@@ -26,8 +26,8 @@ def limit_workers_to_memory(resources: Resources, *models: VlmSettings | None) -
         return resources
     import ray
 
-    from nextscale.infra.local_ray import capacity, ensure_ray
-    from nextscale.jobs.vlm.transformers_model import count_weights
+    from nextscale.infra.launching.local_ray import capacity, ensure_ray
+    from nextscale.jobs.common.vlm.transformers_model import count_weights
 
     each = _BYTES_PER_WEIGHT * count_weights(local.model) + _WORKING_MEMORY
     ensure_ray()

@@ -17,11 +17,11 @@ from functools import cached_property
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.document import format_id
 from nextscale.infra.families import SOURCE_SPECS, TEXT_ONLY
-from nextscale.infra.manifest import read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.curate.content_keys import (
     KeyedRecord,
     is_among,

@@ -16,11 +16,11 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, Field, NonNegativeInt, ValidationError
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILIES, Family
-from nextscale.infra.formats import require_json_format
-from nextscale.infra.manifest import digest
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.infra.outputs.manifest import digest
 
 FILE = "corrections.json"
 

@@ -13,10 +13,12 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra.document import Document
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.document import Document
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.curate.captions import apply_template, fallback_caption, judge_caption, normalise
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.classes import read_classes
@@ -38,11 +40,9 @@ from nextscale.jobs.curate.understanding.dialogues import dialogue_documents
 from nextscale.jobs.curate.video.clips import open_video
 from nextscale.jobs.curate.video.documents import Still, interleave
 from nextscale.jobs.curate.video.originals import read_again
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.runtime.units import Unit
-from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.settings import Source, VideoTableSource, part_of
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.settings import Source, VideoTableSource, part_of
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 Batch = ShardRows | confirm.PairBatch
 """The payload of a unit that restores records."""

@@ -18,13 +18,15 @@ from pathlib import Path, PurePosixPath
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE, RESTORED, Counts, count_rows
-from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id, parse_id
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
+from nextscale.infra.outputs.catalogue import CATALOGUE, RESTORED, Counts, count_rows
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id, parse_id
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.formats.curated_tars import iter_documents, iter_unit, tar_bytes
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import merge, read_catalogue, set_column, with_stage
 from nextscale.jobs.curate.corrections.follow import follow_records, list_listings
 from nextscale.jobs.curate.corrections.labels import label_images
@@ -41,8 +43,6 @@ from nextscale.jobs.curate.corrections.texts import finish_texts
 from nextscale.jobs.curate.faces.blur import blur_documents
 from nextscale.jobs.curate.originals import Row
 from nextscale.jobs.curate.redaction.apply import redact, redact_documents
-from nextscale.jobs.formats.curated_tars import iter_documents, iter_unit, tar_bytes
-from nextscale.jobs.runtime.units import Unit, run_units
 
 _CHANGES = "data/changes.parquet"
 """The table of rejected documents and changed texts. The stages of derived documents read it."""

@@ -8,7 +8,7 @@ from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.t2i.settings import TopicSettings
-from nextscale.jobs.sources.settings import Source
+from nextscale.jobs.ingest.sources.settings import Source
 
 CORRECTED_IMAGES = "t2i/corrected"
 """The key of the asset that holds the corrected documents of `t2i/captioned`, if there are corrections."""

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections import Counter
 from functools import partial
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import count_rows
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output, read_table
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.manifest import Manifest, Output, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, list_changed, mark_changed, read_catalogue, reject
 from nextscale.jobs.curate.edit.documents import documents

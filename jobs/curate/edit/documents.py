@@ -6,15 +6,15 @@ import hashlib
 import json
 from collections.abc import Iterator
 
-from nextscale.infra.document import Document
-from nextscale.infra.splits import split_metadata
+from nextscale.infra.outputs.document import Document
+from nextscale.infra.outputs.splits import split_metadata
+from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.edit.score import FAMILY
 from nextscale.jobs.curate.originals import Row, ShardRows, match
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.sources import EditRecord
-from nextscale.jobs.sources.read import read_edits
-from nextscale.jobs.sources.settings import Source
+from nextscale.jobs.ingest.sources import EditRecord
+from nextscale.jobs.ingest.sources.read import read_edits
+from nextscale.jobs.ingest.sources.settings import Source
 
 
 def read_again(

@@ -20,25 +20,32 @@ from typing import IO, Any, Final, cast
 import pyarrow as pa
 from PIL import Image
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, Counts, count_rows
-from nextscale.infra.checked_tars import END_MARKER, find_end, open_checked_tar
-from nextscale.infra.document import Document, ImageSegment, Segment, TextSegment, format_id, sample_id
+from nextscale.infra.files import storage
+from nextscale.infra.files.checked_tars import END_MARKER, find_end, open_checked_tar
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, Counts, count_rows
+from nextscale.infra.outputs.document import (
+    Document,
+    ImageSegment,
+    Segment,
+    TextSegment,
+    format_id,
+    sample_id,
+)
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.splits import SPLIT, split_metadata
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.splits import SPLIT, split_metadata
-from nextscale.jobs.charts.sheets import SampleRow, sample_grid
+from nextscale.jobs.common.charts.sheets import SampleRow, sample_grid
+from nextscale.jobs.common.formats.curated_tars import Media, iter_unit, tar_bytes
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.media.words import fold
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import read_parts
 from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.curate.edit.settings import InContext
 from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
 from nextscale.jobs.curate.quotas import fraction, lot
 from nextscale.jobs.curate.show import show
-from nextscale.jobs.formats.curated_tars import Media, iter_unit, tar_bytes
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.media.words import fold
-from nextscale.jobs.runtime.units import Unit, run_units
 
 FAMILY: Final = "in_context"
 

@@ -12,12 +12,20 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import count_rows
-from nextscale.infra.document import format_id
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.common.vlm.answers import EditTask, EditVerdict
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import A, Question, Reply, Vlm
+from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
+from nextscale.jobs.common.vlm.transcript import Transcript
+from nextscale.jobs.common.vlm.usage import merge_usage
+from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
 from nextscale.jobs.curate.catalogue import (
     CHANGED_OUTCOME,
     kept_rows,
@@ -32,15 +40,7 @@ from nextscale.jobs.curate.edit.measured import judged_by, measured_verdict, tas
 from nextscale.jobs.curate.edit.settings import TASKS, EditJudgeSettings
 from nextscale.jobs.curate.edit.tasks import task_by_words
 from nextscale.jobs.curate.originals import Row, ShardRows, list_unread, plan_units
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.sources.shards import read_shards
-from nextscale.jobs.vlm.answers import EditTask, EditVerdict
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import A, Question, Reply, Vlm
-from nextscale.jobs.vlm.settings import SourceText, VlmSettings
-from nextscale.jobs.vlm.transcript import Transcript
-from nextscale.jobs.vlm.usage import merge_usage
-from nextscale.jobs.vlm.worker_count import limit_workers_to_memory
+from nextscale.jobs.ingest.sources.shards import read_shards
 from nextscale.model.hub import PIN
 
 OTHER = "other"

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 import pyarrow as pa
 
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject_with_copies
 from nextscale.jobs.curate.edit.rules import RULES

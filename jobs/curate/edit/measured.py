@@ -10,12 +10,12 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from nextscale.jobs.common.media.images import DecodeError, decode
+from nextscale.jobs.common.vlm.answers import EditVerdict
 from nextscale.jobs.curate.edit.changes import explain_missing_change
 from nextscale.jobs.curate.edit.settings import TASKS
 from nextscale.jobs.curate.oracle import Truth, oracle
-from nextscale.jobs.media.images import DecodeError, decode
-from nextscale.jobs.sources import EditRecord
-from nextscale.jobs.vlm.answers import EditVerdict
+from nextscale.jobs.ingest.sources import EditRecord
 
 TRUTH, MEASURED = "truth", "measured"
 """The values of the column `judge` for edits that are judged by ground truth, and by measurements."""

@@ -14,18 +14,18 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import BASE_FIELDS, Counts, count_rows
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts, count_rows
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.formats.curated_tars import iter_unit, tar_bytes
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import CATALOGUE, kept_rows, read_catalogue, reject, reject_with_copies
 from nextscale.jobs.curate.edit.quotas import Quota, plan_quotas
 from nextscale.jobs.curate.edit.settings import EditMixSettings
 from nextscale.jobs.curate.edit.show import show_mixed
 from nextscale.jobs.curate.originals import cut
 from nextscale.jobs.curate.quotas import choose
-from nextscale.jobs.formats.curated_tars import iter_unit, tar_bytes
-from nextscale.jobs.runtime.units import Unit, run_units
 
 UNIT_BYTES = 256 << 20
 """The maximum total size of the tars that a unit reads and merges. A single tar may exceed it."""

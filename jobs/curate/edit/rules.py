@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pyarrow as pa
 
+from nextscale.jobs.common.media.words import letters
 from nextscale.jobs.curate.edit.changes import COLUMNS, measure_change
 from nextscale.jobs.curate.rules import Rule
-from nextscale.jobs.media.words import letters
 
 _SIZES = ("width", "height", "compared")
 

@@ -14,11 +14,13 @@ import cv2
 import pyarrow as pa
 from PIL import Image
 
-from nextscale.infra.catalogue import MEASURED_FIELDS, count_rows
-from nextscale.infra.document import sample_id
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest
+from nextscale.infra.outputs.catalogue import MEASURED_FIELDS, count_rows
+from nextscale.infra.outputs.document import sample_id
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.media.images import DecodeError, decode, picture_format
+from nextscale.jobs.common.media.previews import refuse_preview
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.catalogue import kept_rows, quantiles
 from nextscale.jobs.curate.edit.comparison import Comparison, compare_images
@@ -26,11 +28,9 @@ from nextscale.jobs.curate.edit.measured import MEASURED, judged_by
 from nextscale.jobs.curate.edit.pairs import measure_pair, thumbnail, working_copy
 from nextscale.jobs.curate.edit.settings import EditLimits, EditScoreSettings
 from nextscale.jobs.curate.stages import Measures, measure
-from nextscale.jobs.media.images import DecodeError, decode, picture_format
-from nextscale.jobs.media.previews import refuse_preview
-from nextscale.jobs.sources import EditRecord
-from nextscale.jobs.sources.read import read_edits
-from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.ingest.sources import EditRecord
+from nextscale.jobs.ingest.sources.read import read_edits
+from nextscale.jobs.ingest.sources.shards import Shard
 
 FAMILY: Final = "edit"
 

@@ -9,18 +9,18 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from PIL import Image
 
-from nextscale.infra import storage
-from nextscale.infra.document import Document, ImageSegment, TextSegment
-from nextscale.infra.manifest import Output, read_manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
+from nextscale.infra.outputs.manifest import Output, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import bar_chart
+from nextscale.jobs.common.charts.bars import bar_chart
+from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.curate.edit.quotas import Quota
 from nextscale.jobs.curate.edit.score import THUMBNAILS
 from nextscale.jobs.curate.edit.strips import EditStrip, edit_strips, task_bars
 from nextscale.jobs.curate.show import Row, by_reason, show, show_stages, title_of
 from nextscale.jobs.curate.stages import SUFFIX
-from nextscale.jobs.formats.curated_tars import Media, iter_unit
-from nextscale.jobs.media.images import decode
 
 SHEET_EDITS = 8
 SHEET_TARS = 8

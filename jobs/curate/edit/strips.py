@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from matplotlib.ticker import PercentFormatter
 from PIL import Image, ImageDraw
 
-from nextscale.jobs.charts.sheets import paste_framed
-from nextscale.jobs.charts.style import (
+from nextscale.jobs.common.charts.sheets import paste_framed
+from nextscale.jobs.common.charts.style import (
     BLUE,
     INK,
     LINES,

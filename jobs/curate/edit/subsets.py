@@ -14,9 +14,9 @@ from collections import Counter
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, rejected_before
 from nextscale.jobs.curate.edit.changes import COLUMNS, explain_excess_change

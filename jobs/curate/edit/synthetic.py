@@ -17,12 +17,16 @@ from typing import Any
 import cv2
 import pyarrow as pa
 
-from nextscale.infra.catalogue import BASE_FIELDS, count_rows
-from nextscale.infra.document import Document, format_id
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, count_rows
+from nextscale.infra.outputs.document import Document, format_id
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.splits import split_metadata
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.splits import split_metadata
+from nextscale.jobs.common.formats.curated_tars import Media, tar_bytes
+from nextscale.jobs.common.media.images import DecodeError, decode, picture_format
+from nextscale.jobs.common.runtime.unit_progress import track
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import CATALOGUE, kept_rows, read_parts
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.edit.operations.cutouts import make_cutout_edit
@@ -37,10 +41,6 @@ from nextscale.jobs.curate.edit.settings import TASKS, SyntheticSettings
 from nextscale.jobs.curate.edit.show import show_mixed
 from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
-from nextscale.jobs.formats.curated_tars import Media, tar_bytes
-from nextscale.jobs.media.images import DecodeError, decode, picture_format
-from nextscale.jobs.runtime.unit_progress import track
-from nextscale.jobs.runtime.units import Unit, run_units
 
 ROWS_SCHEMA = pa.schema(
     [

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import re
 
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.ingest.sources.settings import EditTask
 
 Rule = tuple[EditTask, re.Pattern[str]]
 

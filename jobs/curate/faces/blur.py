@@ -8,13 +8,13 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from PIL import Image, ImageDraw, ImageFilter
 
-from nextscale.infra.document import Document, ImageSegment
+from nextscale.infra.outputs.document import Document, ImageSegment
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.media.images import decode, decode_rgba
+from nextscale.jobs.common.media.portable import encode_png_or_jpeg
+from nextscale.jobs.common.runtime.earlier import Earlier
 from nextscale.jobs.curate.faces.detect import Box, Detector, detector
 from nextscale.jobs.curate.faces.settings import FaceBlur
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.media.images import decode, decode_rgba
-from nextscale.jobs.media.portable import encode_png_or_jpeg
-from nextscale.jobs.runtime.earlier import Earlier
 
 FACES = "blurred_faces"
 """The name of the document metadata key and the catalogue column that hold the number of blurred faces."""

@@ -18,11 +18,11 @@ from safetensors.torch import load_file
 from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError, one_line
+from nextscale.jobs.common.encoders.transformers_encoder import unit_length
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.common.runtime.decoding import AnyImage
 from nextscale.jobs.curate.pictures.embedders import LOADING_ERRORS, OpenClip
 from nextscale.jobs.curate.pictures.settings import LaionAesthetic
-from nextscale.jobs.encoders.transformers_encoder import unit_length
-from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
-from nextscale.jobs.runtime.decoding import AnyImage
 from nextscale.model.git_lfs import explain_lfs_pointers
 from nextscale.model.hub import UnavailableError, local_file, split_name
 

@@ -18,13 +18,20 @@ import numpy as np
 import pyarrow as pa
 import torch
 
-from nextscale.infra.catalogue import Counts, count_rows
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import Counts, count_rows
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import histogram
-from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.common.charts.bars import histogram
+from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.encoders.memory import worker_bytes
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.common.runtime.decoding import LazyImage
+from nextscale.jobs.common.runtime.earlier import Earlier, earlier_rows
+from nextscale.jobs.common.runtime.unit_progress import count_reused, track
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
     kept_rows,
@@ -50,14 +57,7 @@ from nextscale.jobs.curate.pictures.settings import EmbedSettings, LaionAestheti
 from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
 from nextscale.jobs.curate.show import show
-from nextscale.jobs.encoders.memory import worker_bytes
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
-from nextscale.jobs.runtime.decoding import LazyImage
-from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
-from nextscale.jobs.runtime.unit_progress import count_reused, track
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 SHEET_PICTURES = 24
 SEMANTIC = "tokenizer/semantic"

@@ -17,7 +17,15 @@ from safetensors import SafetensorError
 from torch import Tensor
 
 from nextscale.infra.errors import UserError, one_line
-from nextscale.infra.manifest import digest
+from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.common.encoders.encoder import DualEncoder, load_encoder
+from nextscale.jobs.common.encoders.encoder_kind import FIX, SEMANTIC_SETTING, published_config
+from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder, Tower, unit_length
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.models.load import model_hash
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Network, Runner
+from nextscale.jobs.common.runtime.decoding import AnyImage
 from nextscale.jobs.curate.pictures.settings import (
     Embedding,
     OpenClipEmbedder,
@@ -25,14 +33,6 @@ from nextscale.jobs.curate.pictures.settings import (
     TransformersEmbedder,
 )
 from nextscale.jobs.curate.pictures.thresholds import OTHER, OWN
-from nextscale.jobs.encoders.encoder import DualEncoder, load_encoder
-from nextscale.jobs.encoders.encoder_kind import FIX, SEMANTIC_SETTING, published_config
-from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder, Tower, unit_length
-from nextscale.jobs.fingerprints.shipped_models import find_shipped
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.models.load import model_hash
-from nextscale.jobs.runtime.batch_runner import ON_CPU, Network, Runner
-from nextscale.jobs.runtime.decoding import AnyImage
 from nextscale.model.hub import PIN, UnavailableError, commit_of, is_hub_name, open_clip_name, split_name
 
 LOADING_ERRORS = (
@@ -127,7 +127,7 @@ class OpenClip:
             UserError: the model cannot be loaded.
         """
         # This import takes seconds, and other encoders do not need it.
-        from nextscale.jobs.encoders.open_clip_model import Towers
+        from nextscale.jobs.common.encoders.open_clip_model import Towers
 
         self._shown, self._setting, self._runner = name.partition(PIN)[0], setting, runner
         with self._loading():

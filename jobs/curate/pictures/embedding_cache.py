@@ -15,11 +15,11 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import digest
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.curate.originals import Row
 from nextscale.jobs.curate.pictures.embeddings import Halves
-from nextscale.jobs.runtime.batch_runner import Runner
 
 _FORMAT = 1
 """The version of the cache entries. Increase it when a code change alters the embeddings of an encoder."""

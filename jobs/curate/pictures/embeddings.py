@@ -11,8 +11,8 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import read_manifest, read_table
 
 SUFFIX = ".embeddings.parquet"
 

@@ -19,22 +19,22 @@ import numpy.typing as npt
 import pyarrow as pa
 from PIL import Image
 
-from nextscale.infra.catalogue import MEASURED_FIELDS
-from nextscale.infra.document import sample_id
+from nextscale.infra.outputs.catalogue import MEASURED_FIELDS
+from nextscale.infra.outputs.document import sample_id
+from nextscale.jobs.common.media.encoding import encode_image
+from nextscale.jobs.common.media.images import DecodeError, decode, decode_reduced, picture_format
+from nextscale.jobs.common.media.padding import Box, find_unpadded_box, may_be_padded, read_original_size
+from nextscale.jobs.common.media.portable import _LOSSLESS
+from nextscale.jobs.common.media.previews import refuse_preview
+from nextscale.jobs.common.runtime.earlier import Earlier, Row, earlier_rows, key_of
 from nextscale.jobs.curate.originals import UNPADDED_BOX
 from nextscale.jobs.curate.pictures.frames import border_share, frame_share, subject_box
 from nextscale.jobs.curate.pictures.looks import COLOUR_SIDE as COLOUR_SIDE
 from nextscale.jobs.curate.pictures.looks import LUMINANCE_SIDE as LUMINANCE_SIDE
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import SUFFIX, Measures
-from nextscale.jobs.media.encoding import encode_image
-from nextscale.jobs.media.images import DecodeError, decode, decode_reduced, picture_format
-from nextscale.jobs.media.padding import Box, find_unpadded_box, may_be_padded, read_original_size
-from nextscale.jobs.media.portable import _LOSSLESS
-from nextscale.jobs.media.previews import refuse_preview
-from nextscale.jobs.runtime.earlier import Earlier, Row, earlier_rows, key_of
-from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.read import read_pictures
+from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.read import read_pictures
 
 Pixels = npt.NDArray[np.uint8]
 

@@ -6,8 +6,8 @@ from typing import Annotated, Final, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section, Weights, is_none
-from nextscale.jobs.sources.settings import Source
+from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.jobs.ingest.sources.settings import Source
 
 AUTO: Final = "auto"
 """The word that a recipe gives instead of a cosine similarity threshold, to get the encoder's default."""

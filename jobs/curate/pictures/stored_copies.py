@@ -15,7 +15,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra.manifest import read_table
+from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.curate.pictures.altered_copies import Gallery, is_altered_copy, select_searchable
 from nextscale.jobs.curate.pictures.copy_candidates import compute_distances, list_nearest
 from nextscale.jobs.curate.pictures.looks import COLOUR_SIDE, _as_matrix

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from nextscale.infra.manifest import read_manifest
-from nextscale.infra.section import Section
+from nextscale.infra.config.section import Section
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.curate.pictures.settings import AUTO
 
 S = TypeVar("S", bound=Section)

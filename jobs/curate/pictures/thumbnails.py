@@ -7,11 +7,11 @@ from typing import Any
 
 from PIL import Image
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import read_table
+from nextscale.jobs.common.media.images import DecodeError, decode
 from nextscale.jobs.curate.stages import SUFFIX
-from nextscale.jobs.media.images import DecodeError, decode
 
 
 def thumbnails_of(folder: str, rows: Iterable[Mapping[str, Any]]) -> dict[str, Image.Image]:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from nextscale.infra.document import Document, TextSegment
+from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.curate.redaction.find import Span, find_emails, find_phones
 from nextscale.jobs.curate.redaction.settings import Redaction
-from nextscale.jobs.formats.curated_tars import Media
 
 
 def redact(text: str, settings: Redaction | None) -> str:

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
-from nextscale.infra.section import Section, is_none
+from nextscale.infra.config.section import Section, is_none
 
 REGIONS = ("US", "GB", "AU", "DE", "FR", "JP")
 

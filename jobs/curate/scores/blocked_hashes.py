@@ -17,8 +17,8 @@ from typing import IO
 import numpy as np
 from PIL import Image
 
-from nextscale.infra import storage
-from nextscale.jobs.fetch.block_list import BlockList
+from nextscale.infra.files import storage
+from nextscale.jobs.ingest.fetch.block_list import BlockList
 
 _ALGORITHMS = {32: "md5", 40: "sha1", 64: "sha256"}
 """The name of each checksum algorithm, by the number of hex digits in its digest."""
@@ -49,8 +49,8 @@ def perceptual_hash(data: bytes) -> int:
     Raises:
         DecodeError: the data is not an image.
     """
+    from nextscale.jobs.common.media.images import decode_reduced
     from nextscale.jobs.curate.pictures.measures import SCORE_SIDE, measure
-    from nextscale.jobs.media.images import decode_reduced
 
     return int(measure(decode_reduced(data, SCORE_SIDE, sys.maxsize)[0])["perceptual_hash"])
 
@@ -98,7 +98,7 @@ class BlockedHashes:
     def _looks_listed(self, data: bytes) -> bool:
         if not len(self._perceptual_N):
             return False
-        from nextscale.jobs.media.images import DecodeError
+        from nextscale.jobs.common.media.images import DecodeError
 
         try:
             return self._is_near(perceptual_hash(data))

@@ -12,11 +12,11 @@ from typing import Annotated, Any, ClassVar, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.config.section import Section, Weights
 from nextscale.jobs.benchmarks.decontamination.settings import Dataset
 from nextscale.jobs.curate.redaction.settings import PHONE_CORRECTION, REGIONS, Regions
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN, Licence
-from nextscale.jobs.sources.settings import _BlockList
+from nextscale.jobs.ingest.sources.settings import _BlockList
 
 PREFIX = "builtin:"
 

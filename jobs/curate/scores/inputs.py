@@ -14,11 +14,11 @@ from typing import Any
 from PIL import Image
 
 from nextscale.infra.families import SOURCE_SPECS
+from nextscale.jobs.common.media.images import DecodeError, decode
 from nextscale.jobs.curate.originals import UNPADDED_BOX, Row, ShardRows, match, read_originals
 from nextscale.jobs.curate.scores.settings import PerRecordSettings
-from nextscale.jobs.media.images import DecodeError, decode
-from nextscale.jobs.sources import IMAGE_MARK, VideoRecord
-from nextscale.jobs.sources.read import read_dialogues, read_texts
+from nextscale.jobs.ingest.sources import IMAGE_MARK, VideoRecord
+from nextscale.jobs.ingest.sources.read import read_dialogues, read_texts
 
 _ANY_SIZE = sys.maxsize
 """A pixel limit that allows any image, because the measuring stage has already applied the real limits."""

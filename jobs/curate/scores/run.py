@@ -17,16 +17,23 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE, MEASURED_FIELDS, PLUGIN_FAILED, count_rows
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import families_with_records
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output, Receipt, digest
+from nextscale.infra.outputs.catalogue import CATALOGUE, MEASURED_FIELDS, PLUGIN_FAILED, count_rows
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, digest
 from nextscale.infra.plugins import return_values
 from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import histogram
+from nextscale.jobs.common.charts.bars import histogram
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.media.images import DecodeError
+from nextscale.jobs.common.runtime.ahead import Load, ahead
+from nextscale.jobs.common.runtime.decoding import decoding_threads
+from nextscale.jobs.common.runtime.earlier import Earlier, earlier_rows
+from nextscale.jobs.common.runtime.unit_progress import count_reused, track
+from nextscale.jobs.common.runtime.units import Unit, _require_gpus, run_units
 from nextscale.jobs.curate.catalogue import (
     CHANGED_OUTCOME,
     in_order,
@@ -41,15 +48,8 @@ from nextscale.jobs.curate.originals import Row, ShardRows, cut, plan_units
 from nextscale.jobs.curate.scores.inputs import OTHER_FRAMES, Item, read_items
 from nextscale.jobs.curate.scores.settings import PerRecordSettings, score_name
 from nextscale.jobs.curate.show import show
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.media.images import DecodeError
-from nextscale.jobs.runtime.ahead import Load, ahead
-from nextscale.jobs.runtime.decoding import decoding_threads
-from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
-from nextscale.jobs.runtime.unit_progress import count_reused, track
-from nextscale.jobs.runtime.units import Unit, _require_gpus, run_units
-from nextscale.jobs.sources import UNREADABLE
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.sources import UNREADABLE
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 BATCH_PIXELS = 100_000_000
 """The maximum number of pixels in a batch, which is about 300 MB. Batches of large images are cut short."""

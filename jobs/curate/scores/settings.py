@@ -16,11 +16,11 @@ from pydantic import (
     model_validator,
 )
 
+from nextscale.infra.config.section import Section
 from nextscale.infra.families import TEXT_ONLY
 from nextscale.infra.plugins.settings import Plugin
-from nextscale.infra.section import Section
 from nextscale.jobs.curate.scores.builtin_settings import Builtin, Input, builtin_of
-from nextscale.jobs.sources.settings import Source
+from nextscale.jobs.ingest.sources.settings import Source
 
 CAPTIONER = "t2i/described"
 """The key of the asset that stores the captions which a plug-in writes."""

@@ -21,10 +21,10 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra.catalogue import count_rows
-from nextscale.infra.document import sample_id
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.document import sample_id
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
@@ -44,7 +44,7 @@ from nextscale.jobs.curate.subject.proposals import Bools, propose_all_pairs, pr
 from nextscale.jobs.curate.subject.rules import ADJUSTED, EVIDENCE_FACTOR, IN_LARGE_GROUP, RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings
 from nextscale.jobs.curate.subject.show import show_candidates
-from nextscale.jobs.sources.shards import publish_shards, read_shards
+from nextscale.jobs.ingest.sources.shards import publish_shards, read_shards
 
 Floats = npt.NDArray[np.float64]
 Numbers = npt.NDArray[np.int64]

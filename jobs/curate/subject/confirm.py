@@ -17,12 +17,21 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra.catalogue import count_rows
-from nextscale.infra.document import format_id
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt, read_manifest
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.formats.curated_tars import tar_bytes
+from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.common.vlm.answers import SubjectVerdict
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import Question, Reply
+from nextscale.jobs.common.vlm.settings import SourceText
+from nextscale.jobs.common.vlm.transcript import Transcript
+from nextscale.jobs.common.vlm.usage import merge_usage
+from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
 from nextscale.jobs.curate.captions import judge_caption, normalise
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
@@ -46,16 +55,7 @@ from nextscale.jobs.curate.subject.own import Own, SubjectWords, Told, own_verdi
 from nextscale.jobs.curate.subject.rules import ADJUSTED
 from nextscale.jobs.curate.subject.settings import ConfirmSettings
 from nextscale.jobs.curate.subject.show import show_confirmed
-from nextscale.jobs.formats.curated_tars import tar_bytes
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.sources.shards import Shard, read_shards
-from nextscale.jobs.vlm.answers import SubjectVerdict
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question, Reply
-from nextscale.jobs.vlm.settings import SourceText
-from nextscale.jobs.vlm.transcript import Transcript
-from nextscale.jobs.vlm.usage import merge_usage
-from nextscale.jobs.vlm.worker_count import limit_workers_to_memory
+from nextscale.jobs.ingest.sources.shards import Shard, read_shards
 
 Row = dict[str, Any]
 

@@ -6,11 +6,11 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final, Literal
 
-from nextscale.infra.document import Document, format_id
-from nextscale.infra.splits import SPLIT, split_metadata
+from nextscale.infra.outputs.document import Document, format_id
+from nextscale.infra.outputs.splits import SPLIT, split_metadata
+from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.documents import drawing_document
-from nextscale.jobs.formats.curated_tars import Media
 
 Row = dict[str, Any]
 

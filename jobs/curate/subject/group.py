@@ -13,7 +13,7 @@ from itertools import groupby
 import pyarrow as pa
 
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import in_order, kept_rows, reject, set_column
 from nextscale.jobs.curate.originals import UNPADDED_BOX

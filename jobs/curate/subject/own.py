@@ -21,13 +21,13 @@ from typing import get_args
 
 from PIL import Image
 
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.media.words import fold, whole_words
+from nextscale.jobs.common.vlm.answers import SubjectVerdict
 from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.subject.folder_names import UNNAMED
 from nextscale.jobs.curate.subject.settings import SubjectType
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.media.words import fold, whole_words
-from nextscale.jobs.sources import STATED_SUBJECT
-from nextscale.jobs.vlm.answers import SubjectVerdict
+from nextscale.jobs.ingest.sources import STATED_SUBJECT
 
 _MAX_SUBJECT_LENGTH = 80
 

@@ -11,18 +11,18 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import count_rows
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.pictures import measures as pictures
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.curate.subject.folder_names import name_subject
-from nextscale.jobs.sources import STATED_SUBJECT, Record
-from nextscale.jobs.sources.settings import FolderSource, part_of
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.values import canonical
+from nextscale.jobs.ingest.sources import STATED_SUBJECT, Record
+from nextscale.jobs.ingest.sources.settings import FolderSource, part_of
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.tabular.values import canonical
 
 SCHEMA = pictures.SCORES_SCHEMA.append(pa.field("group", pa.string()))
 

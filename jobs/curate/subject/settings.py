@@ -6,7 +6,8 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from nextscale.infra.section import Section, _is_empty, is_none
+from nextscale.infra.config.section import Section, _is_empty, is_none
+from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import (
     AnyEmbedder,
@@ -17,8 +18,7 @@ from nextscale.jobs.curate.pictures.settings import (
 )
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
-from nextscale.jobs.sources.settings import Source
-from nextscale.jobs.vlm.settings import VlmSettings
+from nextscale.jobs.ingest.sources.settings import Source
 
 SubjectType = Literal["human", "animal", "object", "abstract", "style"]
 """The types of subject that two images may share (paper 5.3.2)."""

@@ -13,11 +13,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from PIL import Image, ImageDraw
 
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import bar_chart
-from nextscale.jobs.charts.sheets import contact_sheet, paste_framed
-from nextscale.jobs.charts.style import INK, MUTED, PAPER, encode_picture, font
+from nextscale.jobs.common.charts.bars import bar_chart
+from nextscale.jobs.common.charts.sheets import contact_sheet, paste_framed
+from nextscale.jobs.common.charts.style import INK, MUTED, PAPER, encode_picture, font
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
 from nextscale.jobs.curate.show import Row, by_reason, sample, show, show_stages, title_of

@@ -15,9 +15,9 @@ from collections import Counter
 from collections.abc import Mapping
 
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import bar_chart
+from nextscale.jobs.common.charts.bars import bar_chart
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject
 from nextscale.jobs.curate.quotas import choose, share_out
 from nextscale.jobs.curate.show import ranked, show

@@ -19,12 +19,22 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra.catalogue import Counts, count_rows
-from nextscale.infra.document import Document, ImageSegment, format_id
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import Counts, count_rows
+from nextscale.infra.outputs.document import Document, ImageSegment, format_id
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.formats.curated_tars import LARGEST_SQUARE, Media
+from nextscale.jobs.common.runtime.earlier import Earlier
+from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.common.vlm.answers import Caption
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import Question, Reply
+from nextscale.jobs.common.vlm.settings import TransformersModel, VlmSettings, fills_captions
+from nextscale.jobs.common.vlm.transcript import Transcript
+from nextscale.jobs.common.vlm.usage import merge_usage
+from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
 from nextscale.jobs.curate.asked_limit import limit_asked, report_not_asked
 from nextscale.jobs.curate.captions import Verdict, apply_template, fallback_caption, judge_caption
 from nextscale.jobs.curate.catalogue import (
@@ -61,18 +71,8 @@ from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.curate.t2i.show import show_captioned
 from nextscale.jobs.curate.t2i.tar_offsets import document_of, with_offsets
-from nextscale.jobs.formats.curated_tars import LARGEST_SQUARE, Media
-from nextscale.jobs.runtime.earlier import Earlier
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.sources.settings import Source
-from nextscale.jobs.sources.shards import read_shards
-from nextscale.jobs.vlm.answers import Caption
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question, Reply
-from nextscale.jobs.vlm.settings import TransformersModel, VlmSettings, fills_captions
-from nextscale.jobs.vlm.transcript import Transcript
-from nextscale.jobs.vlm.usage import merge_usage
-from nextscale.jobs.vlm.worker_count import limit_workers_to_memory
+from nextscale.jobs.ingest.sources.settings import Source
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 _TARGET_UNITS, _UNIT_SIZE_STEP = 64, 16
 """The target number of units per drop for a local VLM, and the number that a unit's size is a multiple of."""

@@ -16,9 +16,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra.document import format_id
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import FileEntry, Manifest, Output
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject, set_column
 from nextscale.jobs.curate.pictures.decisions import with_usable_caption

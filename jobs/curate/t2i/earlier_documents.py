@@ -7,13 +7,13 @@ from collections.abc import Sequence
 
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.document import Document
-from nextscale.infra.manifest import read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import Document
+from nextscale.infra.outputs.manifest import read_table
+from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.common.runtime.earlier import Earlier
 from nextscale.jobs.curate.t2i.main_subject.columns import CROP
-from nextscale.jobs.formats.curated_tars import Media, iter_unit
-from nextscale.jobs.runtime.earlier import Earlier
 
 
 def index_earlier_documents(folders: Sequence[str], images: pa.Table) -> Earlier[tuple[Document, Media]]:

@@ -8,7 +8,7 @@ drops.
 from __future__ import annotations
 
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import in_order, kept_rows
 from nextscale.jobs.curate.originals import UNPADDED_BOX

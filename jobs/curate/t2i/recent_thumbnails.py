@@ -15,8 +15,8 @@ from dataclasses import dataclass
 import numpy as np
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import FileEntry, Output, read_manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import FileEntry, Output, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.pictures.altered_copies import Gallery, find_copies_of, select_searchable
 from nextscale.jobs.curate.pictures.copy_candidates import WIDTH

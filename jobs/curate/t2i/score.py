@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import count_rows
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, quantiles
 from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA, measures

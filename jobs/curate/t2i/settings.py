@@ -7,13 +7,13 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section, Weights, _is_empty, is_none
+from nextscale.infra.config.section import Section, Weights, _is_empty, is_none
+from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates, Embedding, Filters, Topics
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, PerRecord, Scores, scores_of
-from nextscale.jobs.sources.settings import Source
-from nextscale.jobs.vlm.settings import VlmSettings
+from nextscale.jobs.ingest.sources.settings import Source
 
 
 class Selection(Section):

@@ -10,12 +10,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from PIL import Image
 
-from nextscale.infra.catalogue import PLUGIN_FAILED
-from nextscale.infra.document import TextSegment
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.catalogue import PLUGIN_FAILED
+from nextscale.infra.outputs.document import TextSegment
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import bar_chart, funnel, histogram
-from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.common.charts.bars import bar_chart, funnel, histogram
+from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.formats.curated_tars import first_picture, iter_unit
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.pictures.rules import REASONS
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
@@ -30,7 +31,6 @@ from nextscale.jobs.curate.show import (
     show_stages,
     title_of,
 )
-from nextscale.jobs.formats.curated_tars import first_picture, iter_unit
 
 SHEET_PICTURES = 24
 PAIR_GAP = 6

@@ -18,17 +18,17 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.checked_tars import open_checked_tar
-from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id
-from nextscale.infra.manifest import read_manifest
-from nextscale.infra.splits import SPLIT, split_metadata
+from nextscale.infra.files import storage
+from nextscale.infra.files.checked_tars import open_checked_tar
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.infra.outputs.splits import SPLIT, split_metadata
+from nextscale.jobs.common.formats.token_readers import damage_named
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.faces.blur import FACES
 from nextscale.jobs.curate.originals import UNPADDED_BOX
 from nextscale.jobs.curate.t2i.main_subject.columns import CROP
-from nextscale.jobs.formats.token_readers import damage_named
 
 Row = Mapping[str, Any]
 
@@ -49,7 +49,7 @@ class PictureRef:
     height: int
     """The image's height. Curation accepted this size, so it replaces the default pixel limit in decoding."""
     split: str | None = None
-    """The `split` of the image's document; see `infra.splits`."""
+    """The `split` of the image's document; see `infra.outputs.splits`."""
 
 
 def document_of(row: Row) -> Document:

@@ -17,18 +17,18 @@ from typing import Any
 import pyarrow as pa
 
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import bar_chart
-from nextscale.jobs.charts.fractions_chart import ring_chart
+from nextscale.jobs.common.charts.bars import bar_chart
+from nextscale.jobs.common.charts.fractions_chart import ring_chart
+from nextscale.jobs.common.media.words import fold, whole_words
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, set_column
 from nextscale.jobs.curate.classes import read_classes
 from nextscale.jobs.curate.pictures.settings import Topics
 from nextscale.jobs.curate.show import ranked, show
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.t2i.settings import TopicSettings
-from nextscale.jobs.media.words import fold, whole_words
-from nextscale.jobs.sources.classes import describe_class
+from nextscale.jobs.ingest.sources.classes import describe_class
 
 
 def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:

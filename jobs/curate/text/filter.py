@@ -14,10 +14,10 @@ import pyarrow as pa
 from datasketch import MinHashLSH
 
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import histogram
-from nextscale.jobs.charts.sheets import text_sheet
+from nextscale.jobs.common.charts.bars import histogram
+from nextscale.jobs.common.charts.sheets import text_sheet
 from nextscale.jobs.curate.catalogue import exact_duplicates, kept_rows, read_catalogue, reject, set_column
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.scores.join import with_scores

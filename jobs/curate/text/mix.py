@@ -14,14 +14,16 @@ from itertools import groupby
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import BASE_FIELDS, SOURCE_CHANGED, Counts, count_rows
-from nextscale.infra.document import Document, TextSegment
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, SOURCE_CHANGED, Counts, count_rows
+from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
+from nextscale.infra.outputs.splits import split_metadata
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.splits import split_metadata
-from nextscale.jobs.charts.bars import bar_chart
+from nextscale.jobs.common.charts.bars import bar_chart
+from nextscale.jobs.common.formats.curated_tars import tar_bytes
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
     exact_duplicates,
@@ -39,12 +41,10 @@ from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.show import show, show_stages
 from nextscale.jobs.curate.text.score import FAMILY, _is_same
 from nextscale.jobs.curate.text.settings import TextMixSettings
-from nextscale.jobs.formats.curated_tars import tar_bytes
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.sources import ChatRecord, Turn
-from nextscale.jobs.sources.read import read_texts
-from nextscale.jobs.sources.settings import Source
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.sources import ChatRecord, Turn
+from nextscale.jobs.ingest.sources.read import read_texts
+from nextscale.jobs.ingest.sources.settings import Source
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 STAGES = ("scored", "filtered", "mixed")
 

@@ -18,18 +18,18 @@ import numpy as np
 import pyarrow as pa
 from datasketch import MinHash
 
-from nextscale.infra.catalogue import MEASURED_FIELDS, count_rows
-from nextscale.infra.document import sample_id
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest
+from nextscale.infra.outputs.catalogue import MEASURED_FIELDS, count_rows
+from nextscale.infra.outputs.document import sample_id
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.media.words import fold, stands_alone, words
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.stages import SUFFIX, Measures, measure
 from nextscale.jobs.curate.text.settings import TextScoreSettings
-from nextscale.jobs.media.words import fold, stands_alone, words
-from nextscale.jobs.sources import ChatRecord, TextRecord
-from nextscale.jobs.sources.read import read_texts
-from nextscale.jobs.sources.settings import _has_messages
+from nextscale.jobs.ingest.sources import ChatRecord, TextRecord
+from nextscale.jobs.ingest.sources.read import read_texts
+from nextscale.jobs.ingest.sources.settings import _has_messages
 
 FAMILY: Final = "text"
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from nextscale.infra.document import Document, sample_id
-from nextscale.infra.splits import SPLIT, split_metadata
+from nextscale.infra.outputs.document import Document, sample_id
+from nextscale.infra.outputs.splits import SPLIT, split_metadata
+from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.thinking import FAMILY
-from nextscale.jobs.formats.curated_tars import Media
 
 Row = Mapping[str, Any]
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pyarrow as pa
 
+from nextscale.jobs.common.media.words import fold, letters, words
 from nextscale.jobs.curate.pictures import rules as pictures
 from nextscale.jobs.curate.rules import Rule
-from nextscale.jobs.media.words import fold, letters, words
 
 
 def new_words(triplets: pa.Table) -> list[int]:

@@ -13,18 +13,24 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import count_rows
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.pictures import measures as pictures
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.curate.thinking.documents import triplet_id
-from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.settings import PluginSource, Source, TableSource, TripletParquetSource, part_of
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.values import canonical
+from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.settings import (
+    PluginSource,
+    Source,
+    TableSource,
+    TripletParquetSource,
+    part_of,
+)
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.tabular.values import canonical
 
 SCHEMA = pa.schema(
     [

@@ -6,13 +6,13 @@ from typing import Annotated
 
 from pydantic import Field
 
-from nextscale.infra.section import Section, _is_empty
+from nextscale.infra.config.section import Section, _is_empty
+from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Filters
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
-from nextscale.jobs.sources.settings import Source
-from nextscale.jobs.vlm.settings import VlmSettings
+from nextscale.jobs.ingest.sources.settings import Source
 
 
 class ThinkingFilters(Filters):

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pyarrow as pa
 
-from nextscale.infra.manifest import FileEntry, Output
+from nextscale.infra.outputs.manifest import FileEntry, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.show import show_documents, show_stages
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from nextscale.infra.catalogue import count_rows
-from nextscale.infra.document import Document
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.document import Document
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.curate.catalogue import (
     kept_rows,
     list_changed,
@@ -25,8 +26,7 @@ from nextscale.jobs.curate.thinking.documents import triplet_document
 from nextscale.jobs.curate.thinking.rules import RULES
 from nextscale.jobs.curate.thinking.settings import TripletSettings
 from nextscale.jobs.curate.thinking.show import show_thinking
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.sources.settings import Source
+from nextscale.jobs.ingest.sources.settings import Source
 
 
 def run(spec: JobSpec[TripletSettings], report: Reporter) -> Manifest:

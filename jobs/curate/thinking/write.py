@@ -10,13 +10,17 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import BASE_FIELDS, count_rows
-from nextscale.infra.document import Document, ImageSegment, format_id
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, count_rows
+from nextscale.infra.outputs.document import Document, ImageSegment, format_id
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.splits import SPLIT, split_metadata
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.splits import SPLIT, split_metadata
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.vlm.answers import Thought
+from nextscale.jobs.common.vlm.question import Question
+from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.asked import Asker, Plan, Row, ask_about_pictures
 from nextscale.jobs.curate.catalogue import with_stage
 from nextscale.jobs.curate.documents import caption_of
@@ -28,10 +32,6 @@ from nextscale.jobs.curate.thinking.documents import triplet_document
 from nextscale.jobs.curate.thinking.rules import TEXT_RULES
 from nextscale.jobs.curate.thinking.settings import WriteSettings
 from nextscale.jobs.curate.thinking.show import show_thinking
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.vlm.answers import Thought
-from nextscale.jobs.vlm.question import Question
-from nextscale.jobs.vlm.settings import VlmSettings
 
 
 def run(spec: JobSpec[WriteSettings], report: Reporter) -> Manifest:

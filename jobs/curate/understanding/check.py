@@ -7,21 +7,21 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import BASE_FIELDS, count_rows
-from nextscale.infra.document import sample_id
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, count_rows
+from nextscale.infra.outputs.document import sample_id
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.media.images import DecodeError, decode, picture_format
+from nextscale.jobs.common.media.previews import refuse_preview
 from nextscale.jobs.curate.content_keys import PIXEL_HASH
 from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.settings import CheckDialoguesSettings
-from nextscale.jobs.media.images import DecodeError, decode, picture_format
-from nextscale.jobs.media.previews import refuse_preview
-from nextscale.jobs.sources import IMAGE_MARK, DialogueRecord
-from nextscale.jobs.sources.mapped.turns import validate_turns
-from nextscale.jobs.sources.read import read_dialogues
-from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.ingest.sources import IMAGE_MARK, DialogueRecord
+from nextscale.jobs.ingest.sources.mapped.turns import validate_turns
+from nextscale.jobs.ingest.sources.read import read_dialogues
+from nextscale.jobs.ingest.sources.shards import Shard
 
 _PICTURE = pa.struct(
     [("sha256", pa.string()), ("format", pa.string()), ("width", pa.int32()), ("height", pa.int32())]

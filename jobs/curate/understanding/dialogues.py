@@ -10,12 +10,13 @@ from functools import partial
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import count_rows
-from nextscale.infra.document import Document, ImageSegment, Segment, TextSegment
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.document import Document, ImageSegment, Segment, TextSegment
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.splits import split_metadata
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.splits import split_metadata
+from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.curate.catalogue import (
     kept_rows,
     list_changed,
@@ -34,10 +35,9 @@ from nextscale.jobs.curate.understanding.check import record_id
 from nextscale.jobs.curate.understanding.rules import RULES
 from nextscale.jobs.curate.understanding.settings import Dialogues, DialoguesSettings
 from nextscale.jobs.curate.understanding.show import show_dialogues
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.sources import IMAGE_MARK, DialogueRecord
-from nextscale.jobs.sources.read import read_dialogues
-from nextscale.jobs.sources.settings import Source
+from nextscale.jobs.ingest.sources import IMAGE_MARK, DialogueRecord
+from nextscale.jobs.ingest.sources.read import read_dialogues
+from nextscale.jobs.ingest.sources.settings import Source
 
 
 def run(spec: JobSpec[DialoguesSettings], report: Reporter) -> Manifest:

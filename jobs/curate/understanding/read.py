@@ -16,21 +16,21 @@ import numpy.typing as npt
 import pyarrow as pa
 from PIL import Image
 
-from nextscale.infra.catalogue import BASE_FIELDS, Counts, count_rows
-from nextscale.infra.document import ImageSegment
 from nextscale.infra.errors import UserError
+from nextscale.infra.hardware.out_of_memory import explain_out_of_memory
 from nextscale.infra.job import JobSpec, Resources, commit, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt
-from nextscale.infra.out_of_memory import explain_out_of_memory
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts, count_rows
+from nextscale.infra.outputs.document import ImageSegment
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.formats.curated_tars import first_picture, iter_unit
+from nextscale.jobs.common.runtime.decoding import AnyImage, LazyImage, prepare_ahead
+from nextscale.jobs.common.runtime.earlier import ROW_RANGES, Earlier, Row, earlier_row_ranges, key_of
+from nextscale.jobs.common.runtime.unit_progress import count_reused, track
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import CATALOGUE, read_parts
 from nextscale.jobs.curate.originals import tar_units
 from nextscale.jobs.curate.understanding.settings import ReadTextSettings
-from nextscale.jobs.formats.curated_tars import first_picture, iter_unit
-from nextscale.jobs.runtime.decoding import AnyImage, LazyImage, prepare_ahead
-from nextscale.jobs.runtime.earlier import ROW_RANGES, Earlier, Row, earlier_row_ranges, key_of
-from nextscale.jobs.runtime.unit_progress import count_reused, track
-from nextscale.jobs.runtime.units import Unit, run_units
 
 _CUDA = "CUDAExecutionProvider"
 

@@ -6,12 +6,12 @@ from typing import Annotated, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section, _is_empty
+from nextscale.infra.config.section import Section, _is_empty
+from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
-from nextscale.jobs.sources.settings import Source
-from nextscale.jobs.vlm.settings import VlmSettings
+from nextscale.jobs.ingest.sources.settings import Source
 
 
 class TextRich(Section):

@@ -6,9 +6,9 @@ from collections import Counter
 
 import pyarrow as pa
 
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import bar_chart
+from nextscale.jobs.common.charts.bars import bar_chart
 from nextscale.jobs.curate.catalogue import kept_rows, with_stage
 from nextscale.jobs.curate.show import show, show_documents, show_stages
 

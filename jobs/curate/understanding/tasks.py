@@ -7,15 +7,15 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
-from nextscale.infra.document import Document, format_id
+from nextscale.infra.outputs.document import Document, format_id
+from nextscale.jobs.common.vlm.answers import Answer, Caption, QuestionAnswer
+from nextscale.jobs.common.vlm.question import Question
 from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.quotas import fraction
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.read import FoundText
 from nextscale.jobs.curate.understanding.settings import WriteSettings
-from nextscale.jobs.vlm.answers import Answer, Caption, QuestionAnswer
-from nextscale.jobs.vlm.question import Question
 
 Task = Literal["rewritten", "knowledge", "inverted", "text_rich"]
 

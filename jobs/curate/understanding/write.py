@@ -11,13 +11,22 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import BASE_FIELDS, count_rows
-from nextscale.infra.document import Document, ImageSegment, Segment, TextSegment, format_id, sample_id
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, count_rows
+from nextscale.infra.outputs.document import (
+    Document,
+    ImageSegment,
+    Segment,
+    TextSegment,
+    format_id,
+    sample_id,
+)
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.splits import SPLIT, split_metadata
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.splits import SPLIT, split_metadata
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.asked import Asker, Plan, Row, ask_about_pictures
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.understanding import FAMILY
@@ -25,8 +34,6 @@ from nextscale.jobs.curate.understanding.read import FoundText
 from nextscale.jobs.curate.understanding.settings import WriteSettings
 from nextscale.jobs.curate.understanding.show import show_written
 from nextscale.jobs.curate.understanding.tasks import choose_task, question_of, turns_of
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.vlm.settings import VlmSettings
 
 
 def run(spec: JobSpec[WriteSettings], report: Reporter) -> Manifest:

@@ -15,7 +15,7 @@ from itertools import islice
 import numpy as np
 import numpy.typing as npt
 
-from nextscale.jobs.media.videos import Box, Frame, Video
+from nextscale.jobs.common.media.videos import Box, Frame, Video
 
 _FRAMES = 6
 """The number of evenly spaced frames that are examined to find the black bars in a stretch of video."""

@@ -14,18 +14,18 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from itertools import pairwise, takewhile
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
+from nextscale.jobs.common.media.images import DecodeError
+from nextscale.jobs.common.media.videos import Box, Size, Video
 from nextscale.jobs.curate.video.black_bars import find_content
 from nextscale.jobs.curate.video.cuts import find_scenes
 from nextscale.jobs.curate.video.motion import SIDE
 from nextscale.jobs.curate.video.recording import Recording
-from nextscale.jobs.media.images import DecodeError
-from nextscale.jobs.media.videos import Box, Size, Video
-from nextscale.jobs.sources import SpannedVideo, VideoRecord
-from nextscale.jobs.sources.places import CLIP_TIMES
-from nextscale.jobs.sources.read import read_videos
-from nextscale.jobs.sources.settings import Source
-from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.ingest.sources import SpannedVideo, VideoRecord
+from nextscale.jobs.ingest.sources.places import CLIP_TIMES
+from nextscale.jobs.ingest.sources.read import read_videos
+from nextscale.jobs.ingest.sources.settings import Source
+from nextscale.jobs.ingest.sources.shards import Shard
 
 MAX_SECONDS = 20.0
 """The maximum length of a clip in seconds. Longer scenes are split into equal parts."""

@@ -17,10 +17,10 @@ import numpy as np
 from scenedetect.common import FrameTimecode, Timecode
 from scenedetect.detectors import AdaptiveDetector
 
+from nextscale.jobs.common.media.videos import Frame
 from nextscale.jobs.curate.video.fades import find_fades, measure_contrast, measure_gain
 from nextscale.jobs.curate.video.gradual import WINDOWS, Transition, TransitionFinder
 from nextscale.jobs.curate.video.likeness import MIN_LIKENESS, Aligner, Thumbnail
-from nextscale.jobs.media.videos import Frame
 
 SHORT_SIDE = 72
 """The shorter side, in pixels, to which frames are downscaled for cut detection."""

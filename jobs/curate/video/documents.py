@@ -15,19 +15,19 @@ from typing import Any
 import regex
 from PIL import Image
 
-from nextscale.infra.document import Document, Segment, TextSegment, format_id
-from nextscale.infra.splits import SPLIT, split_metadata
+from nextscale.infra.outputs.document import Document, Segment, TextSegment, format_id
+from nextscale.infra.outputs.splits import SPLIT, split_metadata
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.media.encoding import encode_image
+from nextscale.jobs.common.media.videos import Frame
+from nextscale.jobs.common.media.words import fold, words
+from nextscale.jobs.common.vlm.answers import Caption, Transition
+from nextscale.jobs.common.vlm.question import Question
 from nextscale.jobs.curate.captions import judge_caption
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.video.score import FAMILY
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.media.encoding import encode_image
-from nextscale.jobs.media.videos import Frame
-from nextscale.jobs.media.words import fold, words
-from nextscale.jobs.vlm.answers import Caption, Transition
-from nextscale.jobs.vlm.question import Question
 
 _QUALITY = 95
 _MIN_WORDS = 3

@@ -14,8 +14,8 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 import numpy.typing as npt
 
+from nextscale.jobs.common.media.videos import Frame
 from nextscale.jobs.curate.video.likeness import Thumbnail, average_cells
-from nextscale.jobs.media.videos import Frame
 
 Floats = npt.NDArray[np.float64]
 

@@ -15,10 +15,11 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from nextscale.infra.document import format_id
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.media.words import fold, whole_words
 from nextscale.jobs.curate.catalogue import exact_duplicates, in_order, read_catalogue, reject, set_column
 from nextscale.jobs.curate.pictures.decisions import by_worth
 from nextscale.jobs.curate.pictures.duplicates import near_duplicates
@@ -34,7 +35,6 @@ from nextscale.jobs.curate.video.rules import RULES
 from nextscale.jobs.curate.video.score import CROPPED_SCHEMA, HIDDEN, OPTIONAL, SCHEMA
 from nextscale.jobs.curate.video.settings import VideoClass, VideoFilterSettings
 from nextscale.jobs.curate.video.show import show_clips
-from nextscale.jobs.media.words import fold, whole_words
 
 FEW = 20
 """The minimum number of clips among which ranks are computed.

@@ -13,13 +13,13 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
 from nextscale.jobs.curate.video.settings import DisFlow, RaftFlow
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from nextscale.jobs.runtime.batch_runner import Network
+    from nextscale.jobs.common.runtime.batch_runner import Network
 
 Frames = npt.NDArray[np.uint8]
 Flows = npt.NDArray[np.float32]
@@ -90,8 +90,8 @@ class Raft:
         """
         import torch
 
+        from nextscale.jobs.common.runtime.batch_runner import Runner
         from nextscale.jobs.curate.video.raft_weights import load_raft
-        from nextscale.jobs.runtime.batch_runner import Runner
 
         # The 8 bits of bf16 would round a displacement of 100 pixels to half a pixel.
         inference = (inference or Inference()).model_copy(update={"precision": "fp32"})
@@ -109,7 +109,7 @@ class Raft:
         """
         import torch
 
-        from nextscale.jobs.runtime.batch_runner import Network, require_finite
+        from nextscale.jobs.common.runtime.batch_runner import Network, require_finite
 
         height, width = size = before_NHW3.shape[1:3]
         if size not in self._networks:

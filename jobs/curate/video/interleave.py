@@ -12,12 +12,19 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import count_rows
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.splits import SPLIT
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.splits import SPLIT
+from nextscale.jobs.common.formats.curated_tars import tar_bytes
+from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.common.vlm.open import SourceVlm, open_vlm
+from nextscale.jobs.common.vlm.question import Reply
+from nextscale.jobs.common.vlm.transcript import Transcript
+from nextscale.jobs.common.vlm.usage import merge_usage
+from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
 from nextscale.jobs.curate.asked_limit import limit_asked, report_not_asked
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
@@ -40,16 +47,9 @@ from nextscale.jobs.curate.video.documents import Still, drop_useless_texts, int
 from nextscale.jobs.curate.video.originals import UNAVAILABLE, read_again, rows_of
 from nextscale.jobs.curate.video.settings import InterleaveSettings
 from nextscale.jobs.curate.video.show import show_documents
-from nextscale.jobs.formats.curated_tars import tar_bytes
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.sources import VideoRecord
-from nextscale.jobs.sources.settings import VideoTableSource, part_of
-from nextscale.jobs.sources.shards import read_shards
-from nextscale.jobs.vlm.open import SourceVlm, open_vlm
-from nextscale.jobs.vlm.question import Reply
-from nextscale.jobs.vlm.transcript import Transcript
-from nextscale.jobs.vlm.usage import merge_usage
-from nextscale.jobs.vlm.worker_count import limit_workers_to_memory
+from nextscale.jobs.ingest.sources import VideoRecord
+from nextscale.jobs.ingest.sources.settings import VideoTableSource, part_of
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 OUTCOMES = pa.schema([(name, pa.string()) for name in ("source", "status", "reason", "detail", "unit")])
 """The schema of the per-unit tables of outcomes, one row per clip. `unit` names the tar with the document."""

@@ -15,7 +15,7 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
-from nextscale.jobs.media.videos import Frame
+from nextscale.jobs.common.media.videos import Frame
 
 Array = npt.NDArray[np.float32]
 

@@ -28,10 +28,10 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
+from nextscale.jobs.common.media.videos import Frame
 from nextscale.jobs.curate.video.candidates import INTERVAL
 from nextscale.jobs.curate.video.flow import Flow
 from nextscale.jobs.curate.video.overlays import find_graphics
-from nextscale.jobs.media.videos import Frame
 
 Array = npt.NDArray[np.float32]
 Mask = npt.NDArray[np.bool_]

@@ -11,16 +11,16 @@ from pathlib import Path
 
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.checksums import checksum
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
+from nextscale.infra.files.checksums import checksum
 from nextscale.jobs.curate.originals import Row, ShardRows, match
 from nextscale.jobs.curate.video.candidates import CANDIDATES
 from nextscale.jobs.curate.video.clips import Fetch, cropped, read_clips, resized
-from nextscale.jobs.fetch.videos import fetch_video
-from nextscale.jobs.sources import VideoRecord
-from nextscale.jobs.sources.listings.changed_files import is_missing_file
-from nextscale.jobs.sources.settings import Source
+from nextscale.jobs.ingest.fetch.videos import fetch_video
+from nextscale.jobs.ingest.sources import VideoRecord
+from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file
+from nextscale.jobs.ingest.sources.settings import Source
 
 UNAVAILABLE = "unavailable"
 

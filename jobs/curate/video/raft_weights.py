@@ -10,8 +10,8 @@ from safetensors.torch import load_file
 from torchvision.models import optical_flow
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.models.state_dicts import StateDict, load_weights
 from nextscale.jobs.curate.video.settings import RaftFlow
-from nextscale.jobs.models.state_dicts import StateDict, load_weights
 from nextscale.model.git_lfs import explain_lfs_pointers
 
 SETTING = "curation.video.flow.weights"

@@ -16,10 +16,10 @@ from collections.abc import Iterable, Iterator
 import cv2
 import numpy as np
 
+from nextscale.jobs.common.media.videos import Frame
 from nextscale.jobs.curate.video.candidates import choose_candidates, measure_sharpness
 from nextscale.jobs.curate.video.copies import SIGNATURE_RATE, SIGNATURE_SIDE
 from nextscale.jobs.curate.video.cuts import SHORT_SIDE
-from nextscale.jobs.media.videos import Frame
 
 
 class Recording:

@@ -17,11 +17,13 @@ import cv2
 import pyarrow as pa
 from PIL import Image
 
-from nextscale.infra.catalogue import count_rows
-from nextscale.infra.document import sample_id
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.document import sample_id
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.media.images import DecodeError
+from nextscale.jobs.common.media.videos import Frame, Video
 from nextscale.jobs.curate.catalogue import kept_rows, quantiles
 from nextscale.jobs.curate.pictures import measures as pictures
 from nextscale.jobs.curate.rules import judge
@@ -33,11 +35,9 @@ from nextscale.jobs.curate.video.originals import CROP, FRAME_SIZE, content_of, 
 from nextscale.jobs.curate.video.rules import SOURCE_RULES
 from nextscale.jobs.curate.video.settings import SourceScores, VideoScoreSettings
 from nextscale.jobs.curate.video.show import show_clips
-from nextscale.jobs.media.images import DecodeError
-from nextscale.jobs.media.videos import Frame, Video
-from nextscale.jobs.sources import SpannedVideo, VideoRecord
-from nextscale.jobs.sources.read import read_videos
-from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.ingest.sources import SpannedVideo, VideoRecord
+from nextscale.jobs.ingest.sources.read import read_videos
+from nextscale.jobs.ingest.sources.shards import Shard
 
 FAMILY: Final = "video"
 

@@ -6,13 +6,13 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field, field_validator
 
-from nextscale.infra.section import Section, Weights, _is_empty, is_none
+from nextscale.infra.config.section import Section, Weights, _is_empty, is_none
+from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Duplicates, Filters
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
-from nextscale.jobs.sources.settings import VideoSource
-from nextscale.jobs.vlm.settings import VlmSettings
+from nextscale.jobs.ingest.sources.settings import VideoSource
 
 _IMAGES = Filters()
 

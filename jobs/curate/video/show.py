@@ -14,12 +14,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from PIL import Image, ImageOps
 
-from nextscale.infra import storage
-from nextscale.infra.document import Document, TextSegment
-from nextscale.infra.manifest import Output, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.infra.outputs.manifest import Output, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.sheets import SampleRow, contact_sheet, sample_grid
-from nextscale.jobs.charts.style import (
+from nextscale.jobs.common.charts.sheets import SampleRow, contact_sheet, sample_grid
+from nextscale.jobs.common.charts.style import (
     GREEN,
     INK,
     MUTED,
@@ -29,14 +29,14 @@ from nextscale.jobs.charts.style import (
     encode_figure,
     new_figure,
 )
+from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.show import Row, by_reason, sample, show, show_stages, title_of
 from nextscale.jobs.curate.video.candidates import list_candidates
 from nextscale.jobs.curate.video.rules import MOTION_RULES
 from nextscale.jobs.curate.video.settings import MotionLimits, PaperMotion, ResidualMotion
-from nextscale.jobs.formats.curated_tars import Media, iter_unit
-from nextscale.jobs.sources.places import video_of
+from nextscale.jobs.ingest.sources.places import video_of
 
 STAGES = ("scored", "filtered", "tracked", "selected", "interleaved")
 SHEET_CLIPS = 18

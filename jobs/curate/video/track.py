@@ -18,12 +18,17 @@ import numpy as np
 import pyarrow as pa
 from PIL import Image
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import SOURCE_CHANGED, Counts
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt, digest
+from nextscale.infra.outputs.catalogue import SOURCE_CHANGED, Counts
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, digest
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.media.encoding import encode_image
+from nextscale.jobs.common.media.videos import Frame
+from nextscale.jobs.common.runtime.earlier import ROW_RANGES, Earlier, Row, earlier_row_ranges, key_of
+from nextscale.jobs.common.runtime.unit_progress import count_reused, track
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import (
     drop_empty_columns,
     kept_rows,
@@ -45,13 +50,8 @@ from nextscale.jobs.curate.video.originals import UNAVAILABLE, read_again, rows_
 from nextscale.jobs.curate.video.rules import COMPARISONS, FRAME_MEASURES, MEASURED
 from nextscale.jobs.curate.video.settings import RaftFlow, TrackSettings
 from nextscale.jobs.curate.video.show import flow_colours, show_flows
-from nextscale.jobs.media.encoding import encode_image
-from nextscale.jobs.media.videos import Frame
-from nextscale.jobs.runtime.earlier import ROW_RANGES, Earlier, Row, earlier_row_ranges, key_of
-from nextscale.jobs.runtime.unit_progress import count_reused, track
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.sources import VideoRecord
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.sources import VideoRecord
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 INTERVALS = pa.list_(
     pa.struct([(f.name, pa.string() if f.name == "camera_kind" else pa.float64()) for f in fields(Interval)])

@@ -12,14 +12,14 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra import storage
-from nextscale.infra.document import Document, Segment
 from nextscale.infra.families import FAMILIES
-from nextscale.infra.manifest import read_manifest, read_table
-from nextscale.jobs.formats.curated_tars import Media, captioned_units, iter_unit
-from nextscale.jobs.formats.schemas import SegmentTokens, from_row
-from nextscale.jobs.formats.sequences import to_parts
-from nextscale.jobs.formats.token_readers import Reader
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import Document, Segment
+from nextscale.infra.outputs.manifest import read_manifest, read_table
+from nextscale.jobs.common.formats.curated_tars import Media, captioned_units, iter_unit
+from nextscale.jobs.common.formats.schemas import SegmentTokens, from_row
+from nextscale.jobs.common.formats.sequences import to_parts
+from nextscale.jobs.common.formats.token_readers import Reader
 from nextscale.model.transformer.layout import ImagePart, Part
 
 _MAX_TRAINING_PACKS = 256

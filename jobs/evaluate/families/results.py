@@ -8,14 +8,14 @@ import numpy as np
 import torch
 from PIL import Image
 
-from nextscale.infra.document import Document, ImageSegment, TextSegment
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.media.images import decode, fit_to
 from nextscale.jobs.evaluate.families.held_out import Example, find_target
 from nextscale.jobs.evaluate.judges import EncoderJudge, InceptionJudge
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.generation.generator import Generator
-from nextscale.jobs.generation.output_files import images
-from nextscale.jobs.media.images import decode, fit_to
+from nextscale.jobs.generate.generator import Generator
+from nextscale.jobs.generate.output_files import images
 from nextscale.model.scales import nearest
 from nextscale.model.transformer.layout import ImagePart, TextPart
 

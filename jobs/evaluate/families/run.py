@@ -14,11 +14,14 @@ import pyarrow as pa
 from PIL import Image
 from scipy import stats
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import Document, format_id
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import Document, format_id
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.media.tensors import computing_on
+from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.curate.show import show
 from nextscale.jobs.evaluate.families.held_out import (
     Example,
@@ -31,12 +34,9 @@ from nextscale.jobs.evaluate.families.results import generate_result, score_resu
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluationSettings
 from nextscale.jobs.evaluate.families.sheets import draw_sheet
 from nextscale.jobs.evaluate.judges import EncoderJudge, InceptionJudge, load_judge
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.generation.device import job_device
-from nextscale.jobs.generation.generator import Generator, sample_seeds
-from nextscale.jobs.generation.output_files import png_bytes
-from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.runtime.batch_runner import Runner
+from nextscale.jobs.generate.device import job_device
+from nextscale.jobs.generate.generator import Generator, sample_seeds
+from nextscale.jobs.generate.output_files import png_bytes
 from nextscale.jobs.train.loop import Task
 from nextscale.jobs.train.start import start_model
 from nextscale.model.transformer.model import NextScaleTransformer

@@ -6,9 +6,9 @@ from typing import Annotated
 
 from pydantic import Field
 
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.config.section import Section, Weights
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.jobs.train.settings import TrainSettings
 
 

@@ -8,8 +8,8 @@ from typing import Any
 
 from PIL import Image
 
-from nextscale.infra import storage
-from nextscale.jobs.charts.sheets import contact_sheet, text_sheet
+from nextscale.infra.files import storage
+from nextscale.jobs.common.charts.sheets import contact_sheet, text_sheet
 
 SHOWN = 8
 """The maximum number of examples on a sheet."""

@@ -11,12 +11,15 @@ from dataclasses import replace
 
 from PIL import Image
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import Document, format_id
 from nextscale.infra.families import Family
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import Document, format_id
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.media.images import fit_to
+from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.curate.edit.in_context import parts_of
 from nextscale.jobs.curate.show import show
 from nextscale.jobs.evaluate.families.held_out import (
@@ -28,12 +31,9 @@ from nextscale.jobs.evaluate.families.held_out import (
 from nextscale.jobs.evaluate.overview.settings import OVERVIEW, OverviewSettings
 from nextscale.jobs.evaluate.overview.sheet import Column, draw_overview
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.generation.device import job_device
-from nextscale.jobs.generation.generator import Generator, sample_seeds
-from nextscale.jobs.generation.output_files import Mode, Written
-from nextscale.jobs.media.images import fit_to
-from nextscale.jobs.media.tensors import computing_on
+from nextscale.jobs.generate.device import job_device
+from nextscale.jobs.generate.generator import Generator, sample_seeds
+from nextscale.jobs.generate.output_files import Mode, Written
 from nextscale.model.scales import nearest
 
 _PROMPT_WORDS = 8

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Annotated
 
+from nextscale.infra.config.section import Section, Weights
 from nextscale.infra.families import Family
-from nextscale.infra.section import Section, Weights
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 
 OVERVIEW = "overview"
 """The last part of the asset's key, and the name of its image."""

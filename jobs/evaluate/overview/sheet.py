@@ -7,9 +7,9 @@ from dataclasses import dataclass
 
 from PIL import Image, ImageDraw
 
-from nextscale.jobs.charts.sheets import _wrap, paste_framed
-from nextscale.jobs.charts.style import BLUE, INK, LINES, MUTED, PAPER, encode_picture, font
-from nextscale.jobs.generation.output_files import Written
+from nextscale.jobs.common.charts.sheets import _wrap, paste_framed
+from nextscale.jobs.common.charts.style import BLUE, INK, LINES, MUTED, PAPER, encode_picture, font
+from nextscale.jobs.generate.output_files import Written
 
 _TITLES = {"t2i": "text-to-image", "in_context": "in-context edit"}
 _ROWS = (("curated record:", "prompt"), ("curated record:", "target"), ("trained model:", "result"))

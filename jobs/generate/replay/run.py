@@ -15,28 +15,28 @@ import pyarrow as pa
 import torch
 from PIL import Image
 
-from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, Counts
-from nextscale.infra.document import Document, sample_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, Counts
+from nextscale.infra.outputs.document import Document, sample_id
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.formats.curated_tars import Media, first_picture, iter_unit, tar_bytes
+from nextscale.jobs.common.models.resolve import require_export
+from nextscale.jobs.common.runtime.unit_progress import track
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.documents import caption_of, drawing_document
-from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit, tar_bytes
-from nextscale.jobs.generation.device import job_device
-from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
-from nextscale.jobs.generation.out_of_memory import generate_within_memory
-from nextscale.jobs.generation.output_files import images
-from nextscale.jobs.generation.prompt_files import read_prompt_file
-from nextscale.jobs.models.resolve import require_export
+from nextscale.jobs.generate.device import job_device
+from nextscale.jobs.generate.generator import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.generate.out_of_memory import generate_within_memory
+from nextscale.jobs.generate.output_files import images
+from nextscale.jobs.generate.prompt_files import read_prompt_file
+from nextscale.jobs.generate.replay.settings import SOURCE, ReplaySettings
 from nextscale.jobs.reinforce.settings import OwnPrompts
-from nextscale.jobs.replay.settings import SOURCE, ReplaySettings
-from nextscale.jobs.runtime.unit_progress import track
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.scenes.draw import png_bytes
-from nextscale.jobs.scenes.prompts import HELD_OUT, TAGS, random_prompts
+from nextscale.jobs.sample_data.scenes.draw import png_bytes
+from nextscale.jobs.sample_data.scenes.prompts import HELD_OUT, TAGS, random_prompts
 
 _IMAGES_PER_UNIT = 128
 _TOKENS_AT_ONCE = 8192

@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.config.section import Section, Weights
 from nextscale.jobs.pack.settings import Portion
 from nextscale.jobs.reinforce.settings import OwnPrompts
 from nextscale.jobs.train.settings import Stage

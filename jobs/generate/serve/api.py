@@ -20,13 +20,22 @@ from starlette.exceptions import HTTPException
 from starlette.types import Receive, Scope, Send
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generation.output_files import png_bytes, with_pictures
-from nextscale.jobs.media.encoding import encode_image
-from nextscale.jobs.serve.bodies import Body, Chat, Drawing, Editing
-from nextscale.jobs.serve.foreign_parameters import OPENAI_MODEL
-from nextscale.jobs.serve.image_store import ROUTE, SECONDS, MemoryStore, Store
-from nextscale.jobs.serve.order import Accepted, Ended, Event, Models, Order, Picture, Text, _NoMemoryError
-from nextscale.jobs.serve.resize import resize_to
+from nextscale.jobs.common.media.encoding import encode_image
+from nextscale.jobs.generate.output_files import png_bytes, with_pictures
+from nextscale.jobs.generate.serve.bodies import Body, Chat, Drawing, Editing
+from nextscale.jobs.generate.serve.foreign_parameters import OPENAI_MODEL
+from nextscale.jobs.generate.serve.image_store import ROUTE, SECONDS, MemoryStore, Store
+from nextscale.jobs.generate.serve.order import (
+    Accepted,
+    Ended,
+    Event,
+    Models,
+    Order,
+    Picture,
+    Text,
+    _NoMemoryError,
+)
+from nextscale.jobs.generate.serve.resize import resize_to
 
 Json = dict[str, Any]
 

@@ -17,18 +17,18 @@ from PIL import Image, ImageOps
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, create_model, model_validator
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generation.inputs import normalise_prompts
-from nextscale.jobs.generation.options import PromptKind
-from nextscale.jobs.generation.output_files import IMAGE_MARK, Mode, Written, with_pictures
-from nextscale.jobs.media.images import DecodeError, decode, decode_rgba
-from nextscale.jobs.serve.conversation import DecodedMessage, verbatim
-from nextscale.jobs.serve.foreign_parameters import (
+from nextscale.jobs.common.media.images import DecodeError, decode, decode_rgba
+from nextscale.jobs.generate.inputs import normalise_prompts
+from nextscale.jobs.generate.options import PromptKind
+from nextscale.jobs.generate.output_files import IMAGE_MARK, Mode, Written, with_pictures
+from nextscale.jobs.generate.serve.conversation import DecodedMessage, verbatim
+from nextscale.jobs.generate.serve.foreign_parameters import (
     CHAT_PARAMETER_RULES,
     IMAGE_PARAMETER_RULES,
     ParameterRule,
     mapped,
 )
-from nextscale.jobs.serve.order import Order
+from nextscale.jobs.generate.serve.order import Order
 from nextscale.model.transformer.sampling_options import DEFAULTS, OPTIONS, TYPES
 
 MAX_PICTURES = 16

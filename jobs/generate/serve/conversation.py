@@ -14,7 +14,7 @@ from itertools import groupby, takewhile
 
 from PIL import Image
 
-from nextscale.jobs.generation.output_files import Written, _SystemPrompt, images, texts
+from nextscale.jobs.generate.output_files import Written, _SystemPrompt, images, texts
 
 _ATTACHMENTS = re.compile(r"\A<attached_files>.*?</attached_files>\s*", re.DOTALL)
 """A pattern for the list of uploads that Open WebUI puts at the start of a message for its tools."""

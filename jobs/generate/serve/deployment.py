@@ -19,14 +19,14 @@ from ray.serve._private import replica
 from starlette.types import ASGIApp
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.local_ray import ensure_ray
-from nextscale.infra.web import Guard
-from nextscale.jobs.serve.api import create_api
-from nextscale.jobs.serve.engine import Engine
-from nextscale.jobs.serve.image_store import ROUTE
-from nextscale.jobs.serve.order import Order
-from nextscale.jobs.serve.settings import Serving, Trained
-from nextscale.jobs.serve.shared_actor import SharedStore
+from nextscale.infra.launching.local_ray import ensure_ray
+from nextscale.infra.system.web import Guard
+from nextscale.jobs.generate.serve.api import create_api
+from nextscale.jobs.generate.serve.engine import Engine
+from nextscale.jobs.generate.serve.image_store import ROUTE
+from nextscale.jobs.generate.serve.order import Order
+from nextscale.jobs.generate.serve.settings import Serving, Trained
+from nextscale.jobs.generate.serve.shared_actor import SharedStore
 
 NAME = "nextscale"
 

@@ -12,20 +12,20 @@ import numpy.typing as npt
 from PIL import Image
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.out_of_memory import OutOfMemoryError
-from nextscale.jobs.generation import cautions
-from nextscale.jobs.generation.generator import sample_seeds
-from nextscale.jobs.generation.model import Model
-from nextscale.jobs.generation.out_of_memory import within_memory
-from nextscale.jobs.generation.output_files import Written, images, texts
-from nextscale.jobs.generation.task import Task
-from nextscale.jobs.models.exported import unknown_words
-from nextscale.jobs.models.load import load_text
-from nextscale.jobs.models.resolve import text_tokenizer_of
-from nextscale.jobs.serve.conversation import to_training_format
-from nextscale.jobs.serve.order import Accepted, Ended, Order, Picture, Text, _NoMemoryError
-from nextscale.jobs.serve.resize import describe_resize, level_for, needs_padding
-from nextscale.jobs.serve.settings import Trained
+from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
+from nextscale.jobs.common.models.exported import unknown_words
+from nextscale.jobs.common.models.load import load_text
+from nextscale.jobs.common.models.resolve import text_tokenizer_of
+from nextscale.jobs.generate import cautions
+from nextscale.jobs.generate.generator import sample_seeds
+from nextscale.jobs.generate.model import Model
+from nextscale.jobs.generate.out_of_memory import within_memory
+from nextscale.jobs.generate.output_files import Written, images, texts
+from nextscale.jobs.generate.serve.conversation import to_training_format
+from nextscale.jobs.generate.serve.order import Accepted, Ended, Order, Picture, Text, _NoMemoryError
+from nextscale.jobs.generate.serve.resize import describe_resize, level_for, needs_padding
+from nextscale.jobs.generate.serve.settings import Trained
+from nextscale.jobs.generate.task import Task
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.text import BUILTIN
 from nextscale.model.transformer.generate import generate

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.extract.settings import FrameLevel
+from nextscale.jobs.tokenize.diffusion.settings import Refiner
+from nextscale.jobs.tokenize.extract.settings import FrameLevel
 
 
 @dataclass(frozen=True)

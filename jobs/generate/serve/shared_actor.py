@@ -14,7 +14,7 @@ from typing import Any, cast
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from nextscale.jobs.serve.image_store import MemoryStore
+from nextscale.jobs.generate.serve.image_store import MemoryStore
 
 _NAME = {"name": "shared", "namespace": "nextscale-serve"}
 

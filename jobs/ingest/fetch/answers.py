@@ -7,7 +7,7 @@ import re
 import time
 from collections.abc import Iterable, Mapping
 
-from nextscale.jobs.fetch.outcome import RefusedError, TroubleError
+from nextscale.jobs.ingest.fetch.outcome import RefusedError, TroubleError
 
 AGENT = "nextscale"
 """Our crawler's name, which is sent in User-Agent and which X-Robots-Tag headers may address."""

@@ -17,11 +17,11 @@ from functools import partial
 from pathlib import Path
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import digest
+from nextscale.infra.files.text import wide_encoding
 from nextscale.infra.notices import Notice, warn
-from nextscale.infra.terminal_text import printable
-from nextscale.infra.text import wide_encoding
-from nextscale.jobs.fingerprints.places import content_of
+from nextscale.infra.outputs.manifest import digest
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.common.fingerprints.places import content_of
 
 Parse = Callable[[str], list[str]]
 """A function that parses a block list's line, without its comment, into entries.

@@ -23,9 +23,9 @@ from yarl import URL
 
 from nextscale import __version__
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fetch import robots
-from nextscale.jobs.fetch.addresses import Address, PrivateAddressError, guarded_sockets, is_public
-from nextscale.jobs.fetch.answers import (
+from nextscale.jobs.ingest.fetch import robots
+from nextscale.jobs.ingest.fetch.addresses import Address, PrivateAddressError, guarded_sockets, is_public
+from nextscale.jobs.ingest.fetch.answers import (
     AGENT,
     HEAD_BYTES,
     check_robots,
@@ -34,10 +34,10 @@ from nextscale.jobs.fetch.answers import (
     header_text,
     suffix_of,
 )
-from nextscale.jobs.fetch.domains import BlockedDomains
-from nextscale.jobs.fetch.hosts import MAX_WAIT, Hosts
-from nextscale.jobs.fetch.outcome import Outcome, RefusedError, TroubleError
-from nextscale.jobs.sources.settings import Fetch
+from nextscale.jobs.ingest.fetch.domains import BlockedDomains
+from nextscale.jobs.ingest.fetch.hosts import MAX_WAIT, Hosts
+from nextscale.jobs.ingest.fetch.outcome import Outcome, RefusedError, TroubleError
+from nextscale.jobs.ingest.sources.settings import Fetch
 
 _T = TypeVar("_T")
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from yarl import URL
 
-from nextscale.jobs.fetch.block_list import BlockList
+from nextscale.jobs.ingest.fetch.block_list import BlockList
 
 _NAME = re.compile(r"(?:[a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
 _ENTRY = re.compile(r"(?:\|\||https?://)?(?:\*?\.)?(\[[0-9a-f:.]+\]|[^/:^@?]+)(?::\d+)?[/^]?")

@@ -10,13 +10,13 @@ from typing import Any, TypeVar
 import aiohttp
 from yarl import URL
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.fetch.answers import check_status, header_text
-from nextscale.jobs.fetch.client import REDIRECTS, Client, parse_url, write_chunk
-from nextscale.jobs.fetch.outcome import Outcome, RefusedError, TroubleError
-from nextscale.jobs.sources.settings import Fetch
+from nextscale.jobs.ingest.fetch.answers import check_status, header_text
+from nextscale.jobs.ingest.fetch.client import REDIRECTS, Client, parse_url, write_chunk
+from nextscale.jobs.ingest.fetch.outcome import Outcome, RefusedError, TroubleError
+from nextscale.jobs.ingest.sources.settings import Fetch
 
 _T = TypeVar("_T")
 

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from nextscale.jobs.fetch.outcome import TroubleError
+from nextscale.jobs.ingest.fetch.outcome import TroubleError
 
 MAX_WAIT = 120.0
 """The longest pause requested by a host (`Retry-After`) that the downloader waits for, in seconds.

@@ -13,22 +13,22 @@ from typing import Any, cast
 
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, PLUGIN_FAILED, Counts, count_rows
-from nextscale.infra.document import Family, sample_id
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_table
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, PLUGIN_FAILED, Counts, count_rows
+from nextscale.infra.outputs.document import Family, sample_id
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_table
 from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.runtime.units import Unit, _require_gpus, run_units
-from nextscale.jobs.sources import RECORD_TYPES, AnyRecord
-from nextscale.jobs.sources.listings.uncounted_records import records_of
-from nextscale.jobs.sources.readers.plugin_reader import SUFFIX, as_table, sizes
-from nextscale.jobs.sources.readers.plugin_records import as_record
-from nextscale.jobs.sources.settings import FetchSettings, PluginSource, Source, part_of
-from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, without_versions
+from nextscale.jobs.common.runtime.units import Unit, _require_gpus, run_units
+from nextscale.jobs.ingest.sources import RECORD_TYPES, AnyRecord
+from nextscale.jobs.ingest.sources.listings.uncounted_records import records_of
+from nextscale.jobs.ingest.sources.readers.plugin_reader import SUFFIX, as_table, sizes
+from nextscale.jobs.ingest.sources.readers.plugin_records import as_record
+from nextscale.jobs.ingest.sources.settings import FetchSettings, PluginSource, Source, part_of
+from nextscale.jobs.ingest.sources.shards import Shard, publish_shards, read_shards, without_versions
 
 FILE_BYTES = 128 << 20
 """The size at which a file of imported records is closed, because a worker holds the file in memory."""

@@ -7,7 +7,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import BASE_FIELDS, Status
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, Status
 
 LEDGER_SCHEMA = pa.schema(
     [

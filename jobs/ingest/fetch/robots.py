@@ -16,8 +16,8 @@ import aiohttp
 from protego import Protego
 from yarl import URL
 
-from nextscale.jobs.fetch.answers import AGENT, check_status, product_token
-from nextscale.jobs.fetch.outcome import RefusedError, TroubleError
+from nextscale.jobs.ingest.fetch.answers import AGENT, check_status, product_token
+from nextscale.jobs.ingest.fetch.outcome import RefusedError, TroubleError
 
 REDIRECTS = 5
 """The maximum number of redirects that are followed to a robots.txt (RFC 9309, section 2.3.1.2)."""

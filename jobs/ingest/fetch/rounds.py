@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from pydantic import BaseModel, ConfigDict
 
-from nextscale.infra import storage
-from nextscale.infra.formats import require_json_format
-from nextscale.infra.manifest import Receipt, digest
-from nextscale.jobs.sources.settings import PACE, SELECTION, Source, part_of
-from nextscale.jobs.sources.shards import Shard, contents
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.infra.outputs.manifest import Receipt, digest
+from nextscale.jobs.ingest.sources.settings import PACE, SELECTION, Source, part_of
+from nextscale.jobs.ingest.sources.shards import Shard, contents
 
 _FORMAT = 1
 """The format version of the cache entries that point to a shard's latest download.

@@ -17,23 +17,23 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from PIL import Image
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE, count_rows
-from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output, Receipt, read_table
+from nextscale.infra.outputs.catalogue import CATALOGUE, count_rows
+from nextscale.infra.outputs.document import Family
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.charts.bars import bar_chart
-from nextscale.jobs.charts.sheets import contact_sheet
-from nextscale.jobs.fetch.rounds import pointer_uri
-from nextscale.jobs.fetch.shard import fetch_shard
-from nextscale.jobs.media.images import DecodeError, decode
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.sources.fetched import iter_pictures
-from nextscale.jobs.sources.settings import FetchSettings, Source, TableSource, fetch_limits, part_of
-from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, without_versions
+from nextscale.jobs.common.charts.bars import bar_chart
+from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.media.images import DecodeError, decode
+from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.ingest.fetch.rounds import pointer_uri
+from nextscale.jobs.ingest.fetch.shard import fetch_shard
+from nextscale.jobs.ingest.sources.fetched import iter_pictures
+from nextscale.jobs.ingest.sources.settings import FetchSettings, Source, TableSource, fetch_limits, part_of
+from nextscale.jobs.ingest.sources.shards import Shard, publish_shards, read_shards, without_versions
 
 _SHEET_PICTURES = 24
 _SIDE = 256

@@ -13,22 +13,22 @@ from tempfile import TemporaryDirectory
 
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import SOURCE_CHANGED, Status, count
-from nextscale.infra.document import Family, sample_id
-from nextscale.infra.manifest import FileEntry, Output, Receipt, read_table
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.fetch.client import Client
-from nextscale.jobs.fetch.outcome import LEDGER_SCHEMA, Outcome, Row
-from nextscale.jobs.fetch.rounds import Pointer, pointer_uri, read_pointer
-from nextscale.jobs.fetch.stream import Fetched, fetch_in_order, group_by_record
-from nextscale.jobs.runtime.unit_progress import advance_to
-from nextscale.jobs.runtime.units import Unit
-from nextscale.jobs.sources.fetched import Link, iter_pictures, picture_members, pictures_tar
-from nextscale.jobs.sources.read import has_changed_files, read_links, read_records
-from nextscale.jobs.sources.selection.rows import NOT_SELECTED
-from nextscale.jobs.sources.settings import Fetch, Source, fetch_of, part_of
-from nextscale.jobs.sources.shards import Shard
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.catalogue import SOURCE_CHANGED, Status, count
+from nextscale.infra.outputs.document import Family, sample_id
+from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt, read_table
+from nextscale.jobs.common.runtime.unit_progress import advance_to
+from nextscale.jobs.common.runtime.units import Unit
+from nextscale.jobs.ingest.fetch.client import Client
+from nextscale.jobs.ingest.fetch.outcome import LEDGER_SCHEMA, Outcome, Row
+from nextscale.jobs.ingest.fetch.rounds import Pointer, pointer_uri, read_pointer
+from nextscale.jobs.ingest.fetch.stream import Fetched, fetch_in_order, group_by_record
+from nextscale.jobs.ingest.sources.fetched import Link, iter_pictures, picture_members, pictures_tar
+from nextscale.jobs.ingest.sources.read import has_changed_files, read_links, read_records
+from nextscale.jobs.ingest.sources.selection.rows import NOT_SELECTED
+from nextscale.jobs.ingest.sources.settings import Fetch, Source, fetch_of, part_of
+from nextscale.jobs.ingest.sources.shards import Shard
 
 _ANY_SIZE = 1 << 62
 

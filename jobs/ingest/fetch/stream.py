@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from nextscale.jobs.fetch.client import Client
-from nextscale.jobs.fetch.outcome import Outcome
-from nextscale.jobs.sources.fetched import Link
+from nextscale.jobs.ingest.fetch.client import Client
+from nextscale.jobs.ingest.fetch.outcome import Outcome
+from nextscale.jobs.ingest.sources.fetched import Link
 
 HELD_BYTES = 2 << 30
 """The maximum number of downloaded bytes that may wait on disk for an earlier link to finish.

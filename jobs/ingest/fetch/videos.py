@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources import VideoRecord
+from nextscale.jobs.ingest.sources import VideoRecord
 
 MAX_HEIGHT = 1080
 """The maximum height in pixels of the video variant to download, if the site offers a choice."""

@@ -29,9 +29,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from nextscale.infra.catalogue import UNREADABLE_METADATA
 from nextscale.infra.families import SOURCE_SPECS, RecordKind
-from nextscale.infra.text import decode_text
+from nextscale.infra.files.text import decode_text
+from nextscale.infra.outputs.catalogue import UNREADABLE_METADATA
 
 MAX_CAPTION_BYTES = 1 << 20
 """The maximum size of a caption file in bytes. Larger files are not read."""
@@ -50,7 +50,7 @@ class Selectable:
     """The fields by which a source selects a record of any type; see `selection`."""
 
     split: str | None = None
-    """The use of the record's split in its dataset, if that has an effect; see `infra.splits`."""
+    """The use of the record's split in its dataset, if that has an effect; see `infra.outputs.splits`."""
     cells: Mapping[str, Any] | None = field(default=None, compare=False, repr=False)
     """The columns of the record's row, which a reader passes on to the selection. Later stages get None."""
 

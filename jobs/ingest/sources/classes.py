@@ -8,8 +8,8 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable
 
-from nextscale.jobs.sources.selection.patterns import as_path
-from nextscale.jobs.sources.selection.split_names import find_split_folders, is_split, remove_keyword
+from nextscale.jobs.ingest.sources.selection.patterns import as_path
+from nextscale.jobs.ingest.sources.selection.split_names import find_split_folders, is_split, remove_keyword
 
 _ORGANISING = re.compile(
     r"(?i)(?:(?:raw|all|my|orig(?:inal)?|full|jpe?g|png)[-_ ]?)?"

@@ -30,28 +30,33 @@ from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_json_format
-from nextscale.infra.manifest import MANIFEST, Manifest, Output, digest, fingerprint, read_manifest
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import Family
+from nextscale.infra.outputs.formats import require_json_format
+from nextscale.infra.outputs.manifest import MANIFEST, Manifest, Output, digest, fingerprint, read_manifest
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.compat.earlier_listings import CORRECTED_SOURCES, CURRENT_READERS, find_earlier_setting
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources import is_text
-from nextscale.jobs.sources.listings.changed_files import is_missing_file
-from nextscale.jobs.sources.listings.entries import without_columns
-from nextscale.jobs.sources.listings.stamps import revise_versions
-from nextscale.jobs.sources.places import Root
-from nextscale.jobs.sources.read import reader_of
-from nextscale.jobs.sources.settings import FolderSource, Listed, Mix, OneSource, Source, part_of
-from nextscale.jobs.sources.shards import Shard, publish_shards
-from nextscale.jobs.sources.survey.advice import NoRecordsError
-from nextscale.jobs.sources.survey.inventory import InventoryEntry, Summary, publish_inventory, read_summaries
-from nextscale.jobs.sources.survey.scan import Scan, scan, tree_of
-from nextscale.jobs.sources.survey.setting import Setting
+from nextscale.jobs.ingest.sources import is_text
+from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file
+from nextscale.jobs.ingest.sources.listings.entries import without_columns
+from nextscale.jobs.ingest.sources.listings.stamps import revise_versions
+from nextscale.jobs.ingest.sources.places import Root
+from nextscale.jobs.ingest.sources.read import reader_of
+from nextscale.jobs.ingest.sources.settings import FolderSource, Listed, Mix, OneSource, Source, part_of
+from nextscale.jobs.ingest.sources.shards import Shard, publish_shards
+from nextscale.jobs.ingest.sources.survey.advice import NoRecordsError
+from nextscale.jobs.ingest.sources.survey.inventory import (
+    InventoryEntry,
+    Summary,
+    publish_inventory,
+    read_summaries,
+)
+from nextscale.jobs.ingest.sources.survey.scan import Scan, scan, tree_of
+from nextscale.jobs.ingest.sources.survey.setting import Setting
 
 VERSION = "2"
 

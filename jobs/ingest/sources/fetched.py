@@ -13,11 +13,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from nextscale.infra import storage
-from nextscale.infra.checked_tars import open_checked_tar
-from nextscale.jobs.sources import Record, Selectable
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.values import canonical
+from nextscale.infra.files import storage
+from nextscale.infra.files.checked_tars import open_checked_tar
+from nextscale.jobs.ingest.sources import Record, Selectable
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.tabular.values import canonical
 
 
 @dataclass(frozen=True)

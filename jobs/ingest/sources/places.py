@@ -13,8 +13,8 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
-from nextscale.infra import storage
-from nextscale.jobs.sources.settings import Listed, Mix, Source
+from nextscale.infra.files import storage
+from nextscale.jobs.ingest.sources.settings import Listed, Mix, Source
 
 CLIP_TIMES = r"#t=(?P<start>\d+\.\d{3})-(?P<end>\d+\.\d{3})"
 """The pattern of the time range that follows the video's name in the name of a clip."""

@@ -13,9 +13,9 @@ from dataclasses import replace
 from itertools import islice
 from typing import Any, Protocol, TypeVar, cast
 
-from nextscale.infra import storage
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import (
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import (
     RECORD_TYPES,
     AnyRecord,
     DialogueRecord,
@@ -25,38 +25,38 @@ from nextscale.jobs.sources import (
     TextRecord,
     VideoRecord,
 )
-from nextscale.jobs.sources import settings as kinds
-from nextscale.jobs.sources.caption_marks import remove_marks
-from nextscale.jobs.sources.fetched import Link
-from nextscale.jobs.sources.listings.changed_files import has_changed, tolerate_changes
-from nextscale.jobs.sources.mapped.rows import iter_table
-from nextscale.jobs.sources.places import Root, root_of_part
-from nextscale.jobs.sources.selection.rows import RowSelector, cells_of, reject_left_out
-from nextscale.jobs.sources.settings import Listed, OneSource, Source, UrlSource, part_of
-from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.ingest.sources import settings as kinds
+from nextscale.jobs.ingest.sources.caption_marks import remove_marks
+from nextscale.jobs.ingest.sources.fetched import Link
+from nextscale.jobs.ingest.sources.listings.changed_files import has_changed, tolerate_changes
+from nextscale.jobs.ingest.sources.mapped.rows import iter_table
+from nextscale.jobs.ingest.sources.places import Root, root_of_part
+from nextscale.jobs.ingest.sources.selection.rows import RowSelector, cells_of, reject_left_out
+from nextscale.jobs.ingest.sources.settings import Listed, OneSource, Source, UrlSource, part_of
+from nextscale.jobs.ingest.sources.shards import Shard
 
 _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
-    "sources.readers.videos": (kinds.VideoFolderSource, kinds.VideoWebDatasetSource),
-    "sources.readers.folder": kinds.FolderSource,
-    "sources.readers.webdataset": kinds.WebDatasetSource,
-    "sources.readers.jsonl": kinds.JsonlSource,
-    "sources.readers.parquet": (
+    "ingest.sources.readers.videos": (kinds.VideoFolderSource, kinds.VideoWebDatasetSource),
+    "ingest.sources.readers.folder": kinds.FolderSource,
+    "ingest.sources.readers.webdataset": kinds.WebDatasetSource,
+    "ingest.sources.readers.jsonl": kinds.JsonlSource,
+    "ingest.sources.readers.parquet": (
         kinds.ParquetSource,
         kinds.CommonCatalogSource,
         kinds.LlavaOneVisionSource,
         kinds.MegaMathSource,
     ),
-    "sources.mapped.reader": kinds.TableSource,
-    "sources.readers.url_lists": kinds.UrlSource,
-    "sources.readers.plugin_reader": kinds.PluginSource,
-    "scenes.source": (kinds.Drawn, kinds.SceneTextsSource),
-    "sources.published.video_lists": kinds.VideoListSource,
-    "sources.published.uniworld": kinds.UniWorldSource,
-    "sources.published.realedit": kinds.RealEditSource,
-    "sources.readers.pairs": kinds.PairsSource,
-    "sources.published.sharegpt4o": kinds.ShareGpt4oSource,
-    "sources.readers.texts": (kinds.TextJsonlSource, kinds.NemotronCcSource),
-    "sources.readers.messages": kinds.MessagesSource,
+    "ingest.sources.mapped.reader": kinds.TableSource,
+    "ingest.sources.readers.url_lists": kinds.UrlSource,
+    "ingest.sources.readers.plugin_reader": kinds.PluginSource,
+    "sample_data.scenes.source": (kinds.Drawn, kinds.SceneTextsSource),
+    "ingest.sources.published.video_lists": kinds.VideoListSource,
+    "ingest.sources.published.uniworld": kinds.UniWorldSource,
+    "ingest.sources.published.realedit": kinds.RealEditSource,
+    "ingest.sources.readers.pairs": kinds.PairsSource,
+    "ingest.sources.published.sharegpt4o": kinds.ShareGpt4oSource,
+    "ingest.sources.readers.texts": (kinds.TextJsonlSource, kinds.NemotronCcSource),
+    "ingest.sources.readers.messages": kinds.MessagesSource,
 }
 """The source classes that each reader module handles, keyed by the module's path below `jobs`.
 

@@ -17,10 +17,10 @@ from pydantic import (
     model_validator,
 )
 
-from nextscale.infra.document import Family
+from nextscale.infra.config.section import Section, Weights, is_none
 from nextscale.infra.families import FAMILY_SPECS, SOURCE_SPECS
+from nextscale.infra.outputs.document import Family
 from nextscale.infra.plugins.settings import Plugin
-from nextscale.infra.section import Section, Weights, is_none
 
 EditTask = Literal[
     "add",

@@ -15,15 +15,15 @@ from typing import Any, TypeVar
 
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.checksums import checksum
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_format
-from nextscale.infra.manifest import FileEntry, Output, digest, read_table
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.listings.entries import FileWithFacts, facts_of
-from nextscale.jobs.sources.places import root_of_part
-from nextscale.jobs.sources.settings import JsonlSource, Source, part_of
+from nextscale.infra.files import storage
+from nextscale.infra.files.checksums import checksum
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.formats import require_format
+from nextscale.infra.outputs.manifest import FileEntry, Output, digest, read_table
+from nextscale.jobs.ingest.sources.listings.entries import FileWithFacts, facts_of
+from nextscale.jobs.ingest.sources.places import root_of_part
+from nextscale.jobs.ingest.sources.settings import JsonlSource, Source, part_of
 
 T = TypeVar("T")
 

@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 
 from pydantic import Field
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import read_manifest
-from nextscale.infra.section import Section
+from nextscale.infra.config.section import Section
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.curate.corrections.settings import REJECTED_BY_USER
-from nextscale.jobs.data_cards.contents import Licensed, Packed, count_contents
-from nextscale.jobs.data_cards.settings import CardSettings
+from nextscale.jobs.pack.data_cards.contents import Licensed, Packed, count_contents
+from nextscale.jobs.pack.data_cards.settings import CardSettings
 
 JSON = "data/card.json"
 

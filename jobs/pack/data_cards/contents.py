@@ -18,15 +18,15 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.document import parse_id
-from nextscale.infra.manifest import read_manifest
-from nextscale.infra.section import Section
+from nextscale.infra.config.section import Section
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import parse_id
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import join_licences, read_stated_licence
-from nextscale.jobs.data_cards.licences import publishable_licence
-from nextscale.jobs.data_cards.settings import CardSettings
+from nextscale.jobs.pack.data_cards.licences import publishable_licence
+from nextscale.jobs.pack.data_cards.settings import CardSettings
 
 Row = dict[str, Any]
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from nextscale.infra.catalogue import Counts
-from nextscale.jobs.data_cards.card import DataCard
-from nextscale.jobs.data_cards.licences import OTHER
-from nextscale.jobs.data_cards.settings import Step
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.jobs.pack.data_cards.card import DataCard
+from nextscale.jobs.pack.data_cards.licences import OTHER
+from nextscale.jobs.pack.data_cards.settings import Step
 
 _MAX_LICENCE_ROWS = 50
 """The maximum number of rows in the licence table. Further rows are summed into one."""

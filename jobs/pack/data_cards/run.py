@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.data_cards.card import JSON, make_card
-from nextscale.jobs.data_cards.markdown import as_markdown
-from nextscale.jobs.data_cards.settings import MARKDOWN, CardSettings
+from nextscale.jobs.pack.data_cards.card import JSON, make_card
+from nextscale.jobs.pack.data_cards.markdown import as_markdown
+from nextscale.jobs.pack.data_cards.settings import MARKDOWN, CardSettings
 
 
 def run(spec: JobSpec[CardSettings], report: Reporter) -> Manifest:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from nextscale.infra.section import Section
+from nextscale.infra.config.section import Section
 
 MARKDOWN = "data/card.md"
 

@@ -19,7 +19,7 @@ from typing import Literal
 import torch
 from torch import Tensor, nn
 
-from nextscale.jobs.diffusion.settings import UPSCALE, BackboneSettings, StageName
+from nextscale.jobs.tokenize.diffusion.settings import UPSCALE, BackboneSettings, StageName
 from nextscale.model.memory import count_memory
 from nextscale.model.meta_init import init_on_meta
 from nextscale.model.scales import ScaleSchedule, square
@@ -181,7 +181,7 @@ def lpips() -> nn.Module:
     """Return the LPIPS perceptual loss network on the meta device."""
     from torchvision.models import vgg16  # These modules take seconds to import.
 
-    from nextscale.jobs.tokenizer.perceptual import Lpips
+    from nextscale.jobs.tokenize.tokenizer.perceptual import Lpips
 
     # torch warns that the state dict is not loaded into meta tensors.
     with init_on_meta(), warnings.catch_warnings(action="ignore"):
@@ -280,7 +280,9 @@ def diffusion_step(
 
     `dtype` is the dtype that the GPU computes in. For a pretrained backbone, only its configuration is read.
     """
-    from nextscale.jobs.diffusion import decoder as diffusion  # This import needs an optional dependency.
+    from nextscale.jobs.tokenize.diffusion import (
+        decoder as diffusion,
+    )  # This import needs an optional dependency.
 
     config = diffusion.DecoderConfig(tokenizer.code_features, tokenizer.stride, UPSCALE[stage])
     decoder = diffusion.outline(backbone, config, frozen=dtype).to("meta")

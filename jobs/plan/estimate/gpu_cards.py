@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.machines import Gpu
-from nextscale.infra.precision import Capability, Precision, choose_precision
+from nextscale.infra.hardware.machines import Gpu
+from nextscale.infra.hardware.precision import Capability, Precision, choose_precision
 
 
 @dataclass(frozen=True)

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.freed_memory import release_freed_memory
-from nextscale.jobs.estimate.gpu_cards import H100, Card
-from nextscale.jobs.estimate.rates import Rates
-from nextscale.jobs.estimate.work import Work
-from nextscale.jobs.vlm.settings import TransformersModel
+from nextscale.infra.hardware.freed_memory import release_freed_memory
+from nextscale.jobs.common.vlm.settings import TransformersModel
+from nextscale.jobs.plan.estimate.gpu_cards import H100, Card
+from nextscale.jobs.plan.estimate.rates import Rates
+from nextscale.jobs.plan.estimate.work import Work
 
 ASSUMED_TFLOPS = 400.0
 """The assumed TFLOP/s of a GPU that trains the transformer: 40% of an H100's peak in bfloat16."""

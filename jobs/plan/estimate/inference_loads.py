@@ -8,27 +8,27 @@ from functools import partial
 
 from pydantic import BaseModel
 
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
 from nextscale.jobs.benchmarks.settings import DrawSettings, LmmsEval
 from nextscale.jobs.benchmarks.suite import load_suite
+from nextscale.jobs.common.models.load import preset_config
+from nextscale.jobs.common.runtime.batch_runner import PIXELS_AT_ONCE
 from nextscale.jobs.curate.pictures.settings import EmbedSettings
 from nextscale.jobs.curate.t2i.settings import TopicSettings
-from nextscale.jobs.diffusion.settings import DiffusionEvaluationSettings, Refinement
-from nextscale.jobs.estimate import activations
-from nextscale.jobs.estimate.activations import Learner, tokenizer_inference_bytes
-from nextscale.jobs.estimate.loads import Load, Need, Setup, largest_schedule
-from nextscale.jobs.estimate.training_memory import count_transformer_parameters
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluationSettings
 from nextscale.jobs.evaluate.overview.settings import OverviewSettings
 from nextscale.jobs.evaluate.settings import EvaluateSettings, InContextSettings, MetricsSettings, Sampling
-from nextscale.jobs.extract.codes import batch_size
-from nextscale.jobs.extract.settings import Tokens, TokensSettings
-from nextscale.jobs.extract.views import canvas
-from nextscale.jobs.models.load import preset_config
+from nextscale.jobs.generate.replay.settings import ReplaySettings
+from nextscale.jobs.plan.estimate import activations
+from nextscale.jobs.plan.estimate.activations import Learner, tokenizer_inference_bytes
+from nextscale.jobs.plan.estimate.loads import Load, Need, Setup, largest_schedule
+from nextscale.jobs.plan.estimate.training_memory import count_transformer_parameters
 from nextscale.jobs.reinforce.settings import COMPARED_AT_ONCE, CompareSettings
-from nextscale.jobs.replay.settings import ReplaySettings
-from nextscale.jobs.runtime.batch_runner import PIXELS_AT_ONCE
-from nextscale.jobs.tokenizer.settings import CodebookSettings, Level, TokenizerEvaluationSettings
+from nextscale.jobs.tokenize.diffusion.settings import DiffusionEvaluationSettings, Refinement
+from nextscale.jobs.tokenize.extract.codes import batch_size
+from nextscale.jobs.tokenize.extract.settings import Tokens, TokensSettings
+from nextscale.jobs.tokenize.extract.views import canvas
+from nextscale.jobs.tokenize.tokenizer.settings import CodebookSettings, Level, TokenizerEvaluationSettings
 from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.memory import GIB
 from nextscale.model.scales import ScaleSchedule

@@ -10,11 +10,11 @@ from typing import Any
 import torch
 from pydantic import BaseModel
 
-from nextscale.infra.section import Section
-from nextscale.jobs.estimate.gpu_cards import Hardware
-from nextscale.jobs.estimate.network_sizes import shapes_of, tokenizer_shapes
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.infra.config.section import Section
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.plan.estimate.gpu_cards import Hardware
+from nextscale.jobs.plan.estimate.network_sizes import shapes_of, tokenizer_shapes
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.memory import GIB
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import TokenizerConfig

@@ -10,9 +10,9 @@ from dataclasses import replace
 from typing import Any, Literal
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.models.load import load_text, transformer_config
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.tokenizer.pretrained import config_of
+from nextscale.jobs.common.models.load import load_text, transformer_config
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
 from nextscale.model.hub import PIN
 from nextscale.model.text import BUILTIN, TextTokenizer
 from nextscale.model.tokenizer import TokenizerConfig

@@ -18,13 +18,13 @@ import torch
 from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode
 
-from nextscale.jobs.diffusion.settings import BackboneSettings
-from nextscale.jobs.estimate.activations import Learner, count_parameters
-from nextscale.jobs.estimate.training_memory import count_transformer_parameters
-from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.models.load import load_text, preset_config
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.common.media.tensors import computing_on
+from nextscale.jobs.common.models.load import load_text, preset_config
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.plan.estimate.activations import Learner, count_parameters
+from nextscale.jobs.plan.estimate.training_memory import count_transformer_parameters
+from nextscale.jobs.tokenize.diffusion.settings import BackboneSettings
 from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.memory import KnownShapes
 from nextscale.model.scales import ScaleSchedule
@@ -261,7 +261,7 @@ def diffusion_pass(
     Text encoders are not counted. For a pretrained backbone, only its configuration is read.
     """
     # This import needs an optional dependency.
-    from nextscale.jobs.diffusion.backbones import CONDITION_WIDTH, build_backbone
+    from nextscale.jobs.tokenize.diffusion.backbones import CONDITION_WIDTH, build_backbone
 
     def build() -> tuple[nn.Module, Callable[[], Tensor]]:
         backbone, pictures = build_backbone(settings), max(1, learnt)

@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
-from nextscale.jobs.estimate.settings import Records
-from nextscale.jobs.media.images import DecodeError, decode_reduced, shorter_side
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord, TextRecord, VideoRecord, read
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import Source, _plugins_of, fetch_of, part_of
-from nextscale.jobs.sources.shards import Shard
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.common.media.images import DecodeError, decode_reduced, shorter_side
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.ingest.sources import AnyRecord, DialogueRecord, EditRecord, TextRecord, VideoRecord, read
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import Source, _plugins_of, fetch_of, part_of
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.plan.estimate.settings import Records
 
 if TYPE_CHECKING:
     from nextscale.model.text import TextTokenizer
@@ -47,7 +47,7 @@ def survey(recipe: Recipe, family: Family) -> Records:
     Raises:
         UserError: the source is empty, cannot be reached, or is a plug-in whose size is not stated.
     """
-    from nextscale.jobs.estimate.network_sizes import (
+    from nextscale.jobs.plan.estimate.network_sizes import (
         load_counting_tokenizer,  # This import loads torch, which `shorter_sides` does not need.
     )
 

@@ -8,27 +8,31 @@ from itertools import product
 
 from pydantic import BaseModel
 
-from nextscale.jobs.diffusion.settings import DiffusionSettings, DiffusionStage
-from nextscale.jobs.estimate import activations
-from nextscale.jobs.estimate.activations import PROMPT_TOKENS, Learner, tokenizer_inference_bytes
-from nextscale.jobs.estimate.inference_loads import image_generation_bytes, max_decode_batch, rows_per_image
-from nextscale.jobs.estimate.loads import Changes, Load, Need, Setup, halves, largest_schedule
-from nextscale.jobs.estimate.network_sizes import known_backbone
-from nextscale.jobs.estimate.networks import semantic_step
-from nextscale.jobs.estimate.training_memory import (
+from nextscale.jobs.common.models.resolve import find_export
+from nextscale.jobs.plan.estimate import activations
+from nextscale.jobs.plan.estimate.activations import PROMPT_TOKENS, Learner, tokenizer_inference_bytes
+from nextscale.jobs.plan.estimate.inference_loads import (
+    image_generation_bytes,
+    max_decode_batch,
+    rows_per_image,
+)
+from nextscale.jobs.plan.estimate.loads import Changes, Load, Need, Setup, halves, largest_schedule
+from nextscale.jobs.plan.estimate.network_sizes import known_backbone
+from nextscale.jobs.plan.estimate.networks import semantic_step
+from nextscale.jobs.plan.estimate.training_memory import (
     TokenizerTraining,
     TransformerTraining,
     count_transformer_parameters,
 )
-from nextscale.jobs.models.resolve import find_export
 from nextscale.jobs.reinforce.settings import (
     Reinforcement,
     ReinforceSettings,
     SceneEdits,
     _rewards_with_networks,
 )
-from nextscale.jobs.semantic.settings import SemanticEncoder, SemanticSettings
-from nextscale.jobs.tokenizer.settings import TokenizerSettings, TokenizerShared
+from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings, DiffusionStage
+from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder, SemanticSettings
+from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings, TokenizerShared
 from nextscale.jobs.train.run import PADDED_TO
 from nextscale.jobs.train.settings import Lora, Stage, TrainSettings
 from nextscale.model.memory import GIB

@@ -9,8 +9,8 @@ from functools import cache
 import torch
 from torch import Tensor
 
-from nextscale.jobs.estimate import activations
-from nextscale.jobs.estimate.activations import Learner, count_parameters
+from nextscale.jobs.plan.estimate import activations
+from nextscale.jobs.plan.estimate.activations import Learner, count_parameters
 from nextscale.jobs.train.deepspeed_setup import MOST_IN_BUCKET
 from nextscale.model.meta_init import init_on_meta
 from nextscale.model.scales import ScaleSchedule

@@ -13,16 +13,22 @@ from typing import Any
 
 import numpy as np
 
-from nextscale.infra import storage
-from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILY_SPECS, TEXT_ONLY
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import Family
 from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES
 from nextscale.jobs.benchmarks.settings import EditCanvas, LmmsEval, PluginBenchmark
 from nextscale.jobs.benchmarks.suite import load_suite
-from nextscale.jobs.diffusion.settings import UPSCALE, StageName
-from nextscale.jobs.estimate.network_sizes import shapes_of, tokenizer_shapes
-from nextscale.jobs.estimate.networks import (
+from nextscale.jobs.common.models.small_decoder import find_small_decoder
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.common.vlm.settings import Asked
+from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER
+from nextscale.jobs.ingest.sources.discover import raw_asset
+from nextscale.jobs.pack.mixture import wanted_tokens
+from nextscale.jobs.plan.estimate.network_sizes import shapes_of, tokenizer_shapes
+from nextscale.jobs.plan.estimate.networks import (
     Pass,
     diffusion_pass,
     encoder_pass,
@@ -33,23 +39,17 @@ from nextscale.jobs.estimate.networks import (
     transformer_step,
     vision_transformer_pass,
 )
-from nextscale.jobs.estimate.rates import Rates
-from nextscale.jobs.estimate.settings import Records
-from nextscale.jobs.estimate.sources import merged
-from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER
-from nextscale.jobs.extract.settings import StageUse
-from nextscale.jobs.extract.used_documents import share_for
-from nextscale.jobs.extract.views import canvas
-from nextscale.jobs.models.small_decoder import find_small_decoder
-from nextscale.jobs.pack.mixture import wanted_tokens
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.plan.estimate.rates import Rates
+from nextscale.jobs.plan.estimate.settings import Records
+from nextscale.jobs.plan.estimate.sources import merged
 from nextscale.jobs.reinforce.settings import CuratedCaptions, EncoderReward, LikenessReward, Reinforcement
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.scenes.prompts import fixed_prompts
-from nextscale.jobs.sources.discover import raw_asset
-from nextscale.jobs.tokenizer.fit import sample_size
+from nextscale.jobs.sample_data.scenes.prompts import fixed_prompts
+from nextscale.jobs.tokenize.diffusion.settings import UPSCALE, StageName
+from nextscale.jobs.tokenize.extract.settings import StageUse
+from nextscale.jobs.tokenize.extract.used_documents import share_for
+from nextscale.jobs.tokenize.extract.views import canvas
+from nextscale.jobs.tokenize.tokenizer.fit import sample_size
 from nextscale.jobs.train.settings import Stage
-from nextscale.jobs.vlm.settings import Asked
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
@@ -85,7 +85,12 @@ _PREVIEWS = 4
 """The number of images that a training generates at each checkpoint."""
 _SCALE_STRIPS = 2
 """The number of images that an evaluation decodes after every scale."""
-_COPY_PICTURES = ("fetch.run", "fetch.import_plugin", "curate.edit.synthetic", "curate.edit.audit")
+_COPY_PICTURES = (
+    "ingest.fetch.run",
+    "ingest.fetch.import_plugin",
+    "curate.edit.synthetic",
+    "curate.edit.audit",
+)
 _SCENE_TAGS, _SCENE_PROMPTS = 6, 100
 
 
@@ -147,19 +152,19 @@ def work_of(
         "curate.t2i.main_subject.locate": flow.locate,
         "curate.t2i.main_subject.typical": flow.typical,
         "curate.corrections.run": flow.correct,
-        "semantic.train": flow.semantic,
-        "tokenizer.train": flow.tokenizer,
-        "tokenizer.pretrained": Work,
-        "tokenizer.copy_stage": Work,
-        "tokenizer.fit": flow.codebook,
-        "tokenizer.assess": flow.assess,
-        "diffusion.train": flow.diffusion,
-        "diffusion.assess": flow.assess_diffusion,
-        "replay.run": flow.replay,
-        "extract.find_used": Work,
-        "extract.run": flow.extract,
+        "tokenize.semantic.train": flow.semantic,
+        "tokenize.tokenizer.train": flow.tokenizer,
+        "tokenize.tokenizer.pretrained": Work,
+        "tokenize.tokenizer.copy_stage": Work,
+        "tokenize.tokenizer.fit": flow.codebook,
+        "tokenize.tokenizer.assess": flow.assess,
+        "tokenize.diffusion.train": flow.diffusion,
+        "tokenize.diffusion.assess": flow.assess_diffusion,
+        "generate.replay.run": flow.replay,
+        "tokenize.extract.find_used": Work,
+        "tokenize.extract.run": flow.extract,
         "pack.run": flow.pack,
-        "data_cards.run": Work,
+        "pack.data_cards.run": Work,
         "train.run": flow.train,
         "reinforce.run": flow.reinforce,
         "reinforce.compare": flow.compare_rewards,
@@ -215,7 +220,9 @@ class _Flow:
         )
         name = embedding.encoder.model if embedding and embedding.encoder.kind == "transformers" else None
         own_code = (
-            "not included: the plug-in" if step.job in ("curate.scores.run", "fetch.import_plugin") else ""
+            "not included: the plug-in"
+            if step.job in ("curate.scores.run", "ingest.fetch.import_plugin")
+            else ""
         )
         encoder = (encoder_pass(name, self._runner) if name else None) or PUBLISHED_ENCODER
         return Work(

@@ -12,17 +12,17 @@ from pydantic import BaseModel
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.settings import TransformersModel
 from nextscale.jobs.curate.pictures.settings import EmbedSettings
 from nextscale.jobs.curate.t2i.settings import LocateSettings, TopicSettings
 from nextscale.jobs.curate.video.settings import RaftFlow, TrackSettings
-from nextscale.jobs.diffusion.settings import DiffusionSettings, Small
-from nextscale.jobs.preflight.filters import filter_checks
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.generate.replay.settings import ReplaySettings
+from nextscale.jobs.plan.preflight.filters import filter_checks
 from nextscale.jobs.reinforce.settings import CompareSettings, EncoderReward, ObjectsReward, ReinforceSettings
-from nextscale.jobs.replay.settings import ReplaySettings
-from nextscale.jobs.tokenizer.pretrained_names import ImportSettings
-from nextscale.jobs.tokenizer.settings import CodebookSettings, TokenizerSettings
-from nextscale.jobs.vlm.settings import TransformersModel
+from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings, Small
+from nextscale.jobs.tokenize.tokenizer.pretrained_names import ImportSettings
+from nextscale.jobs.tokenize.tokenizer.settings import CodebookSettings, TokenizerSettings
 from nextscale.model.scales import nearest
 
 Check = Callable[[], object]
@@ -45,7 +45,7 @@ def fit_checks(
     if runs_here and any(key.startswith(("tokenizer/", "tokens/", "evaluation/")) for key in jobs):
         yield partial(_fetch_autoencoder, recipe)
     if recipe.tokenizer.small_decoder and any(key.startswith("training/") for key in jobs):
-        from nextscale.jobs.preflight.small_decoder import check_small_decoder
+        from nextscale.jobs.plan.preflight.small_decoder import check_small_decoder
 
         yield partial(check_small_decoder, recipe.tokenizer, runs)
     for settings in jobs.values():
@@ -58,15 +58,15 @@ def fit_checks(
 def _recipe_checks(recipe: Recipe, keys: Collection[str], was_trained: bool) -> Iterator[Check]:
     areas = {key.partition("/")[0] for key in keys}
     if "packs" in areas or "tokenizer/pixel" in keys or "tokenizer/joint" in keys:
-        from nextscale.jobs.tokenizer.check import check_tokenizer
+        from nextscale.jobs.tokenize.tokenizer.check import check_tokenizer
 
         yield partial(check_tokenizer, recipe)
     if areas & {"packs", "training"}:
-        from nextscale.jobs.preflight.transformer import check_transformer
+        from nextscale.jobs.plan.preflight.transformer import check_transformer
 
         yield partial(check_transformer, recipe, was_trained)
     if "training" in areas:
-        from nextscale.jobs.preflight.start_models import check_starts
+        from nextscale.jobs.plan.preflight.start_models import check_starts
 
         yield partial(check_starts, recipe)
         if recipe.replay and recipe.replay.share and not recipe.replay.prompts:
@@ -77,23 +77,23 @@ def _recipe_checks(recipe: Recipe, keys: Collection[str], was_trained: bool) -> 
 
 def _job_checks(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterator[Check]:
     if isinstance(settings, ImportSettings):
-        from nextscale.jobs.tokenizer.pretrained import require_part
+        from nextscale.jobs.tokenize.tokenizer.pretrained import require_part
 
         yield partial(require_part, settings)
     if isinstance(settings, CodebookSettings):
         yield partial(_check_codebook, recipe, settings)
     if isinstance(settings, EmbedSettings | TopicSettings) and _is_published(settings):
-        from nextscale.jobs.semantic.check import check_encoder
+        from nextscale.jobs.tokenize.semantic.check import check_encoder
 
         yield partial(check_encoder, recipe, settings)
     if isinstance(settings, LocateSettings):
         yield partial(_check_subject_encoder, settings)
     if isinstance(settings, TokenizerSettings) and settings.pretrained:
-        from nextscale.jobs.tokenizer.start import configure
+        from nextscale.jobs.tokenize.tokenizer.start import configure
 
         yield partial(configure, settings, recipe.seed)
     for model in {value.model for _, value in settings if isinstance(value, TransformersModel)}:
-        from nextscale.jobs.vlm.transformers_model import require_supported
+        from nextscale.jobs.common.vlm.transformers_model import require_supported
 
         yield partial(require_supported, model)
     if isinstance(settings, TrackSettings) and isinstance(settings.flow, RaftFlow) and runs_here:
@@ -101,7 +101,7 @@ def _job_checks(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterato
 
         yield partial(load_raft, settings.flow)
     if isinstance(settings, ReplaySettings):
-        from nextscale.jobs.replay.run import read_prompts
+        from nextscale.jobs.generate.replay.run import read_prompts
 
         yield partial(read_prompts, settings, recipe.seed)
     if isinstance(settings, DiffusionSettings) and runs_here and not isinstance(settings.backbone, Small):
@@ -125,9 +125,9 @@ def _is_published(settings: EmbedSettings | TopicSettings) -> bool:
 
 
 def _check_subject_encoder(settings: LocateSettings) -> None:
+    from nextscale.jobs.common.models.errors import blame_setting
     from nextscale.jobs.curate.t2i.main_subject.attention import require_dinov2
     from nextscale.jobs.curate.t2i.main_subject.locate import BLAMED
-    from nextscale.jobs.models.errors import blame_setting
 
     with blame_setting(*BLAMED):
         require_dinov2(settings.encoder)
@@ -136,14 +136,14 @@ def _check_subject_encoder(settings: LocateSettings) -> None:
 def _fetch_autoencoder(recipe: Recipe) -> None:
     section = recipe.tokenizer
     if section.is_frozen:
-        from nextscale.jobs.tokenizer.pretrained import fetch_autoencoder
+        from nextscale.jobs.tokenize.tokenizer.pretrained import fetch_autoencoder
 
         fetch_autoencoder(section)
 
 
 def _check_codebook(recipe: Recipe, settings: CodebookSettings) -> None:
-    from nextscale.jobs.estimate.sources import survey
-    from nextscale.jobs.tokenizer.fit import autoencoder_config, require_images
+    from nextscale.jobs.plan.estimate.sources import survey
+    from nextscale.jobs.tokenize.tokenizer.fit import autoencoder_config, require_images
 
     config = autoencoder_config(settings.autoencoder, settings.codebook_size)
     if recipe.sources.t2i is None or recipe.may_leave_out("t2i"):  # The other families have images too.
@@ -158,8 +158,8 @@ def _check_codebook(recipe: Recipe, settings: CodebookSettings) -> None:
 def _check_diffusion_backbone(recipe: Recipe, settings: DiffusionSettings) -> None:
     import torch
 
-    from nextscale.jobs.diffusion.train import require_backbone
-    from nextscale.jobs.tokenizer.pretrained import config_of
+    from nextscale.jobs.tokenize.diffusion.train import require_backbone
+    from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
 
     device = torch.device("cuda" if recipe.device != "cpu" and torch.cuda.is_available() else "cpu")
     require_backbone(settings, config_of(recipe.tokenizer), device, settings.stage.workers)

@@ -9,8 +9,8 @@ from pydantic import BaseModel
 
 from nextscale.jobs.benchmarks.downloads import require_downloaded
 from nextscale.jobs.benchmarks.settings import CanvasPromptSettings, PromptSettings
-from nextscale.jobs.vlm.retired_models import describe_shutdown
-from nextscale.jobs.vlm.settings import OpenAiEndpoint
+from nextscale.jobs.common.vlm.retired_models import describe_shutdown
+from nextscale.jobs.common.vlm.settings import OpenAiEndpoint
 
 
 def require_benchmarks(jobs: Mapping[str, BaseModel], runs: bool = True) -> None:

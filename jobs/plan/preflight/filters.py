@@ -8,13 +8,13 @@ from functools import partial
 from pydantic import BaseModel
 
 from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.faces.detect import detector
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.scores.builtin_settings import Hashes, Licences, Overlap, _Classifier
 from nextscale.jobs.curate.scores.settings import PerRecordSettings, Score, score_name
-from nextscale.jobs.fetch.block_list import BlockList, Parse, warn_if_empty
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import FetchSettings, Mix, fetch_of
+from nextscale.jobs.ingest.fetch.block_list import BlockList, Parse, warn_if_empty
+from nextscale.jobs.ingest.sources.settings import FetchSettings, Mix, fetch_of
 
 
 def filter_checks(
@@ -58,7 +58,7 @@ def _domain_lists(settings: FetchSettings, runs_here: bool) -> Iterator[Callable
     source = settings.source
     for part in source.parts.values() if isinstance(source, Mix) else (source,):
         if (limits := fetch_of(part)) and limits.blocked_domains:
-            from nextscale.jobs.fetch.domains import domains_in
+            from nextscale.jobs.ingest.fetch.domains import domains_in
 
             yield from _list_checks(limits.blocked_domains, domains_in, runs_here)
 

@@ -13,10 +13,10 @@ from typing import TypeVar
 from pydantic import BaseModel
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.machines import Machine
-from nextscale.infra.out_of_memory import raise_unless_check_is_off
-from nextscale.jobs.estimate.gpu_cards import H100, Hardware, parse_card, weakest_card
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.hardware.machines import Machine
+from nextscale.infra.hardware.out_of_memory import raise_unless_check_is_off
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.plan.estimate.gpu_cards import H100, Hardware, parse_card, weakest_card
 
 S = TypeVar("S", bound=BaseModel)
 
@@ -64,7 +64,7 @@ def fit_job(recipe: Recipe, key: str, settings: S, hardware: Hardware) -> tuple[
         UserError: the job cannot fit. The message suggests settings with which it would.
     """
     try:
-        from nextscale.jobs.estimate.memory_fit import Fitter
+        from nextscale.jobs.plan.estimate.memory_fit import Fitter
 
         settings, fits = Fitter(recipe, hardware).fit(key, settings)
     except Exception as error:  # A cluster may have files and libraries that this machine lacks.

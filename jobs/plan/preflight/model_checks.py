@@ -11,13 +11,19 @@ from contextlib import contextmanager
 from pydantic import BaseModel
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.fingerprints.named_models import ModelReference, named_models
+from nextscale.jobs.common.fingerprints.pins import (
+    apply_pins,
+    find_pin,
+    find_usable_pin,
+    pin,
+    replace_unserved_pins,
+)
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.settings import MetricsSettings
-from nextscale.jobs.fingerprints.named_models import ModelReference, named_models
-from nextscale.jobs.fingerprints.pins import apply_pins, find_pin, find_usable_pin, pin, replace_unserved_pins
-from nextscale.jobs.fingerprints.shipped_models import find_shipped
-from nextscale.jobs.preflight.architecture_checks import fit_checks
-from nextscale.jobs.preflight.benchmarks import require_benchmarks, retired_models
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.plan.preflight.architecture_checks import fit_checks
+from nextscale.jobs.plan.preflight.benchmarks import require_benchmarks, retired_models
 from nextscale.model.hub import UnavailableError, UnreachableError, download_command
 
 

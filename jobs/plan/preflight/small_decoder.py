@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from nextscale.jobs.models.small_decoder import blame_small_decoder, find_small_decoder
-from nextscale.jobs.tokenizer.fit import blame_autoencoder
-from nextscale.jobs.tokenizer.pretrained import _blame_pretrained, _source, config_of
-from nextscale.jobs.tokenizer.pretrained_names import part_name
-from nextscale.jobs.tokenizer.settings import Tokenizer
+from nextscale.jobs.common.models.small_decoder import blame_small_decoder, find_small_decoder
+from nextscale.jobs.tokenize.tokenizer.fit import blame_autoencoder
+from nextscale.jobs.tokenize.tokenizer.pretrained import _blame_pretrained, _source, config_of
+from nextscale.jobs.tokenize.tokenizer.pretrained_names import part_name
+from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer
 from nextscale.model.meta_init import init_on_meta
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.tokenizer.autoencoder import load_networks

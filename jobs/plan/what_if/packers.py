@@ -14,10 +14,10 @@ from dataclasses import asdict
 import numpy as np
 import numpy.typing as npt
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.pack.compare import compare
 from nextscale.jobs.pack.figures import comparison
@@ -28,7 +28,7 @@ from nextscale.jobs.pack.records import NOT_SELECTED, REASONS, Cost, Records, ma
 from nextscale.jobs.pack.run import make_request
 from nextscale.jobs.pack.settings import Packing
 from nextscale.jobs.pack.show import packer_bars
-from nextscale.jobs.what_if.settings import ComparePackersSettings
+from nextscale.jobs.plan.what_if.settings import ComparePackersSettings
 
 SAMPLE = 500_000
 """The expected number of documents in the simulated sample, if the stage has more than this."""

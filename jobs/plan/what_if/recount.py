@@ -1,7 +1,7 @@
 """Run a list of jobs one after another at low priority, to preview what they would keep and reject.
 
-Usage: `python -m nextscale.jobs.what_if.recount PLAN`. The file PLAN holds a JSON list with the name and the
-spec of each job.
+Usage: `python -m nextscale.jobs.plan.what_if.recount PLAN`. The file PLAN holds a JSON list with the name and
+the spec of each job.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from nextscale.infra.section import Section
+from nextscale.infra.config.section import Section
 from nextscale.jobs.pack.settings import PackSettings
 
 

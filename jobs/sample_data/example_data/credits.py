@@ -6,9 +6,9 @@ import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.jobs.example_data.destination import MOVE_AWAY, Receipt
+from nextscale.infra.files import storage
+from nextscale.jobs.sample_data.example_data.destination import MOVE_AWAY, Receipt
 
 CREDITS = "CREDITS.md"
 

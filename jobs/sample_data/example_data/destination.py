@@ -14,9 +14,9 @@ from pathlib import Path
 
 from pydantic import BaseModel, ValidationError
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.permissions import explain_denied_writes
+from nextscale.infra.files import storage
+from nextscale.infra.files.permissions import explain_denied_writes
 
 MOVE_AWAY = "Move it away, or choose another folder"
 

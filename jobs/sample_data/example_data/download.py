@@ -6,11 +6,11 @@ import hashlib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.infra.reporter import Reporter, SilentReporter
-from nextscale.jobs.example_data.datasets import Dataset
-from nextscale.jobs.example_data.selection import MAX_FILE_BYTES
-from nextscale.jobs.fetch.files import download_file
+from nextscale.jobs.ingest.fetch.files import download_file
+from nextscale.jobs.sample_data.example_data.datasets import Dataset
+from nextscale.jobs.sample_data.example_data.selection import MAX_FILE_BYTES
 
 _CONNECTIONS = 4
 

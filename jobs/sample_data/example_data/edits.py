@@ -20,7 +20,7 @@ from PIL import Image
 
 from nextscale.jobs.curate.edit.operations.whole import Floats, expose, grayscale, sepia
 from nextscale.jobs.curate.edit.operations.wording import say
-from nextscale.jobs.example_data.datasets import PRODUCE
+from nextscale.jobs.sample_data.example_data.datasets import PRODUCE
 
 _FLOWERS = frozenset({"dandelion", "roses", "sunflowers", "tulips"})
 """The folders of flowers that may be recoloured. Of a daisy, only the yellow centre would change."""

@@ -13,12 +13,12 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources import is_text
-from nextscale.jobs.sources.names import split
-from nextscale.jobs.sources.survey.file_types import FileType, file_type
-from nextscale.jobs.sources.survey.tree import list_tree
+from nextscale.infra.files import storage
+from nextscale.jobs.ingest.sources import is_text
+from nextscale.jobs.ingest.sources.names import split
+from nextscale.jobs.ingest.sources.survey.file_types import FileType, file_type
+from nextscale.jobs.ingest.sources.survey.tree import list_tree
 
 PHOTOS, EDITS = 400, 200
 SUBJECTS, PHOTOS_PER_SUBJECT = 30, 8

@@ -12,18 +12,22 @@ from pathlib import Path
 
 from PIL import Image
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.reporter import Reporter, SilentReporter
+from nextscale.jobs.common.media.images import DecodeError, decode_reduced
 from nextscale.jobs.curate.edit.operations.made import encode
-from nextscale.jobs.example_data import selection
-from nextscale.jobs.example_data.credits import format_licence_name, require_own_credits, write_credits
-from nextscale.jobs.example_data.datasets import PUBLISHED, Dataset
-from nextscale.jobs.example_data.destination import Destination, Receipt, lock_folder
-from nextscale.jobs.example_data.download import download_dataset
-from nextscale.jobs.example_data.edits import Photo, compute_edits
-from nextscale.jobs.media.images import DecodeError, decode_reduced
-from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
+from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type
+from nextscale.jobs.sample_data.example_data import selection
+from nextscale.jobs.sample_data.example_data.credits import (
+    format_licence_name,
+    require_own_credits,
+    write_credits,
+)
+from nextscale.jobs.sample_data.example_data.datasets import PUBLISHED, Dataset
+from nextscale.jobs.sample_data.example_data.destination import Destination, Receipt, lock_folder
+from nextscale.jobs.sample_data.example_data.download import download_dataset
+from nextscale.jobs.sample_data.example_data.edits import Photo, compute_edits
 
 FAMILIES = {"photos": "t2i", "edits": "edit", "subjects": "subject", "videos": "video"}
 """The family that reads each subfolder of the example data."""

@@ -12,11 +12,19 @@ from itertools import product
 
 from pydantic import BaseModel, ConfigDict
 
-from nextscale.jobs.scenes.captions import Captions, caption
-from nextscale.jobs.scenes.draw import draw, png_bytes
-from nextscale.jobs.scenes.sample import Sample
-from nextscale.jobs.scenes.truth import Clause, Truth, truth_of
-from nextscale.jobs.scenes.world import COLORS, KINDS, SIZES, Scene, Scenes, random_for, sample_scene
+from nextscale.jobs.sample_data.scenes.captions import Captions, caption
+from nextscale.jobs.sample_data.scenes.draw import draw, png_bytes
+from nextscale.jobs.sample_data.scenes.sample import Sample
+from nextscale.jobs.sample_data.scenes.truth import Clause, Truth, truth_of
+from nextscale.jobs.sample_data.scenes.world import (
+    COLORS,
+    KINDS,
+    SIZES,
+    Scene,
+    Scenes,
+    random_for,
+    sample_scene,
+)
 
 MAX_PICTURES = 13
 """The maximum number of images in a synthetic album (a group of images that share a subject).

@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from nextscale.jobs.scenes.truth import Relation, groups_of, relation_between
-from nextscale.jobs.scenes.world import Scene, place_name, random_for
+from nextscale.jobs.sample_data.scenes.truth import Relation, groups_of, relation_between
+from nextscale.jobs.sample_data.scenes.world import Scene, place_name, random_for
 
 Captions = Callable[[Scene, int, int], str]
 """A function that returns the caption of a scene, given a seed and an index."""

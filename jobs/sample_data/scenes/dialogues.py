@@ -10,13 +10,13 @@ import random
 from collections.abc import Iterable
 from typing import Any
 
-from nextscale.jobs.scenes.captions import listed, phrase
-from nextscale.jobs.scenes.draw import draw, png_bytes
-from nextscale.jobs.scenes.editing.refer import single_targets
-from nextscale.jobs.scenes.edits import _crowded_scenes, draw_edit
-from nextscale.jobs.scenes.truth import groups_of
-from nextscale.jobs.scenes.world import Scene, Shape, is_held_out, place_name, random_for
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.ingest.sources.settings import EditTask
+from nextscale.jobs.sample_data.scenes.captions import listed, phrase
+from nextscale.jobs.sample_data.scenes.draw import draw, png_bytes
+from nextscale.jobs.sample_data.scenes.editing.refer import single_targets
+from nextscale.jobs.sample_data.scenes.edits import _crowded_scenes, draw_edit
+from nextscale.jobs.sample_data.scenes.truth import groups_of
+from nextscale.jobs.sample_data.scenes.world import Scene, Shape, is_held_out, place_name, random_for
 
 _TASKS: tuple[EditTask, ...] = ("add", "recolour", "move", "remove")
 _DESCRIBED_SHARE = 0.3

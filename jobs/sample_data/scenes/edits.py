@@ -1,8 +1,8 @@
 """Sample edits of scenes with their ground truth, including deliberately wrong edits.
 
 Every instruction is true, refers to one shape or to a group of identical shapes, and has a visible effect:
-`jobs.scenes.verify` confirms the edit's claims on the edited image and rejects them on the original. A task
-has no edit for a scene if there is no room for it, or if the result could not be verified.
+`jobs.sample_data.scenes.verify` confirms the edit's claims on the edited image and rejects them on the
+original. A task has no edit for a scene if there is no room for it, or if the result could not be verified.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
 from nextscale.jobs.curate.edit.settings import TASKS
-from nextscale.jobs.scenes.draw import draw, png_bytes
-from nextscale.jobs.scenes.editing import pictures, shapes
-from nextscale.jobs.scenes.editing.edit import SceneEdit
-from nextscale.jobs.scenes.truth import groups_of, truth_of
-from nextscale.jobs.scenes.world import Scene, Scenes, random_for, sample_scene
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.ingest.sources.settings import EditTask
+from nextscale.jobs.sample_data.scenes.draw import draw, png_bytes
+from nextscale.jobs.sample_data.scenes.editing import pictures, shapes
+from nextscale.jobs.sample_data.scenes.editing.edit import SceneEdit
+from nextscale.jobs.sample_data.scenes.truth import groups_of, truth_of
+from nextscale.jobs.sample_data.scenes.world import Scene, Scenes, random_for, sample_scene
 
 ALWAYS_WRONG = ("nothing", "scene")
 """The two kinds of deliberate mistake that can be put into any synthetic edit.

@@ -25,8 +25,8 @@ import numpy as np
 import numpy.typing as npt
 from PIL import Image, ImageDraw
 
-from nextscale.jobs.scenes.draw import place
-from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, KINDS, SIZES, nearest_color
+from nextscale.jobs.sample_data.scenes.draw import place
+from nextscale.jobs.sample_data.scenes.world import BACKGROUNDS, COLORS, KINDS, SIZES, nearest_color
 
 Array = npt.NDArray[np.float32]
 Pixels = npt.NDArray[np.uint8]

@@ -10,13 +10,13 @@ from __future__ import annotations
 import random
 
 from nextscale.jobs.curate.edit.settings import TASKS
-from nextscale.jobs.scenes.captions import FRAMES, RELATION_WORDS, listed, phrase
-from nextscale.jobs.scenes.draw import draw, png_bytes
-from nextscale.jobs.scenes.editing.edit import SceneEdit
-from nextscale.jobs.scenes.edits import USUAL, draw_edit
-from nextscale.jobs.scenes.sample import Sample
-from nextscale.jobs.scenes.truth import groups_of, relation_between, truth_of
-from nextscale.jobs.scenes.world import (
+from nextscale.jobs.sample_data.scenes.captions import FRAMES, RELATION_WORDS, listed, phrase
+from nextscale.jobs.sample_data.scenes.draw import draw, png_bytes
+from nextscale.jobs.sample_data.scenes.editing.edit import SceneEdit
+from nextscale.jobs.sample_data.scenes.edits import USUAL, draw_edit
+from nextscale.jobs.sample_data.scenes.sample import Sample
+from nextscale.jobs.sample_data.scenes.truth import groups_of, relation_between, truth_of
+from nextscale.jobs.sample_data.scenes.world import (
     BACKGROUNDS,
     CENTRES,
     COLORS,

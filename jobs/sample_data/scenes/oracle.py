@@ -14,17 +14,17 @@ from typing import Any
 from PIL import Image
 from pydantic import ValidationError
 
-from nextscale.jobs.scenes import first_generator
-from nextscale.jobs.scenes.albums import AlbumTruth
-from nextscale.jobs.scenes.captions import listed, phrase
-from nextscale.jobs.scenes.draw import MAX_SIZE, MIN_SIZE, draw, png_bytes
-from nextscale.jobs.scenes.edits import draw_edit, edit_truth
-from nextscale.jobs.scenes.riddles import riddle
-from nextscale.jobs.scenes.truth import Clause, Truth, groups_of
-from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.scenes.videos import sample_video, transition
-from nextscale.jobs.scenes.world import Scene, sample_scene
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.ingest.sources.settings import EditTask
+from nextscale.jobs.sample_data.scenes import first_generator
+from nextscale.jobs.sample_data.scenes.albums import AlbumTruth
+from nextscale.jobs.sample_data.scenes.captions import listed, phrase
+from nextscale.jobs.sample_data.scenes.draw import MAX_SIZE, MIN_SIZE, draw, png_bytes
+from nextscale.jobs.sample_data.scenes.edits import draw_edit, edit_truth
+from nextscale.jobs.sample_data.scenes.riddles import riddle
+from nextscale.jobs.sample_data.scenes.truth import Clause, Truth, groups_of
+from nextscale.jobs.sample_data.scenes.verify import verify
+from nextscale.jobs.sample_data.scenes.videos import sample_video, transition
+from nextscale.jobs.sample_data.scenes.world import Scene, sample_scene
 
 _PLACE = re.compile(r"^scenes:(-?\d+)/(\d+)#(\d+)$")
 _NUMBERS = {1: "One.", 2: "Two.", 3: "Three.", 4: "Four."}

@@ -8,9 +8,9 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from nextscale.jobs.scenes.captions import FRAMES, phrase
-from nextscale.jobs.scenes.truth import RELATIONS, Clause, Relation, Truth, holds
-from nextscale.jobs.scenes.world import (
+from nextscale.jobs.sample_data.scenes.captions import FRAMES, phrase
+from nextscale.jobs.sample_data.scenes.truth import RELATIONS, Clause, Relation, Truth, holds
+from nextscale.jobs.sample_data.scenes.world import (
     BACKGROUNDS,
     CENTRES,
     COLORS,

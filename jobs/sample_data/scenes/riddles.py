@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nextscale.jobs.scenes.captions import RELATION_WORDS, listed, phrase
-from nextscale.jobs.scenes.truth import Truth
-from nextscale.jobs.scenes.world import random_for
+from nextscale.jobs.sample_data.scenes.captions import RELATION_WORDS, listed, phrase
+from nextscale.jobs.sample_data.scenes.truth import Truth
+from nextscale.jobs.sample_data.scenes.world import random_for
 
 MARKS = {
     "circle": ("without corners", "as round as a wheel"),

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from nextscale.jobs.scenes.captions import caption
-from nextscale.jobs.scenes.draw import draw, png_bytes
-from nextscale.jobs.scenes.truth import truth_of
-from nextscale.jobs.scenes.world import sample_scene
+from nextscale.jobs.sample_data.scenes.captions import caption
+from nextscale.jobs.sample_data.scenes.draw import draw, png_bytes
+from nextscale.jobs.sample_data.scenes.truth import truth_of
+from nextscale.jobs.sample_data.scenes.world import sample_scene
 
 
 @dataclass(frozen=True)

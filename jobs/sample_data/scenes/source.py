@@ -11,11 +11,10 @@ from dataclasses import replace
 from itertools import count
 from typing import Any
 
-from nextscale.infra.manifest import digest
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.scenes.world import Scenes
-from nextscale.jobs.sources import EditRecord, Record, TextRecord, VideoRecord
-from nextscale.jobs.sources.settings import (
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.ingest.sources import EditRecord, Record, TextRecord, VideoRecord
+from nextscale.jobs.ingest.sources.settings import (
     DrawnForTests,
     SceneAlbumsSource,
     SceneEditsSource,
@@ -23,8 +22,9 @@ from nextscale.jobs.sources.settings import (
     SceneTextsSource,
     SceneVideosSource,
 )
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.values import canonical
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.tabular.values import canonical
+from nextscale.jobs.sample_data.scenes.world import Scenes
 
 WANTED = "scenes"
 
@@ -76,12 +76,12 @@ def read(
     The `group` of an album image is its album.
     """
     # These imports are deferred, because discovery lists records without rendering any.
-    from nextscale.jobs.scenes import first_generator
-    from nextscale.jobs.scenes.albums import make_album_sample
-    from nextscale.jobs.scenes.captions import caption
-    from nextscale.jobs.scenes.sample import make_sample
-    from nextscale.jobs.scenes.texts import write_text
-    from nextscale.jobs.scenes.world import sample_scene
+    from nextscale.jobs.sample_data.scenes import first_generator
+    from nextscale.jobs.sample_data.scenes.albums import make_album_sample
+    from nextscale.jobs.sample_data.scenes.captions import caption
+    from nextscale.jobs.sample_data.scenes.sample import make_sample
+    from nextscale.jobs.sample_data.scenes.texts import write_text
+    from nextscale.jobs.sample_data.scenes.world import sample_scene
 
     is_first = source.generator == 1
     scenes = first_generator.sample_scene if is_first else sample_scene
@@ -132,7 +132,7 @@ def dialogues(
     A dialogue describes a scene, or asks about positions and edits. With `listing`, the only question is
     where each shape is.
     """
-    from nextscale.jobs.scenes.dialogues import dialogue
+    from nextscale.jobs.sample_data.scenes.dialogues import dialogue
 
     return (dialogue(seed, index, size, listing) for index in range(shard, count, shards))
 
@@ -148,9 +148,9 @@ def wrong_shares(wrong: float) -> tuple[float, float]:
 
 def _draw_edit(place: str, index: int, source: SceneEditsSource, scenes: Scenes) -> EditRecord:
     from nextscale.jobs.curate.edit.settings import TASKS
-    from nextscale.jobs.scenes import first_generator
-    from nextscale.jobs.scenes.edits import make_edit, sample_edit
-    from nextscale.jobs.scenes.world import random_for
+    from nextscale.jobs.sample_data.scenes import first_generator
+    from nextscale.jobs.sample_data.scenes.edits import make_edit, sample_edit
+    from nextscale.jobs.sample_data.scenes.world import random_for
 
     rng = random_for("careless", source.seed, index)
     careless = rng.random() < _CARELESS_SHARE
@@ -174,8 +174,8 @@ def _draw_edit(place: str, index: int, source: SceneEditsSource, scenes: Scenes)
 
 
 def _draw_video(place: str, index: int, source: SceneVideosSource) -> VideoRecord:
-    from nextscale.jobs.media.videos import encode
-    from nextscale.jobs.scenes.videos import FPS, frames, sample_video
+    from nextscale.jobs.common.media.videos import encode
+    from nextscale.jobs.sample_data.scenes.videos import FPS, frames, sample_video
 
     seed = _seed(source, index)
     video = sample_video(seed, index, source.only)
@@ -189,9 +189,9 @@ def _seed(source: ScenesSource | SceneEditsSource | SceneVideosSource, index: in
 
     This is the source's seed or, with `hold_out`, the first candidate seed that shows nothing held out.
     """
-    from nextscale.jobs.scenes.edits import sample_edit
-    from nextscale.jobs.scenes.videos import FPS, sample_video
-    from nextscale.jobs.scenes.world import Shape, is_held_out, sample_scene
+    from nextscale.jobs.sample_data.scenes.edits import sample_edit
+    from nextscale.jobs.sample_data.scenes.videos import FPS, sample_video
+    from nextscale.jobs.sample_data.scenes.world import Shape, is_held_out, sample_scene
 
     def shown(seed: int) -> Iterable[Iterable[Shape]]:
         if isinstance(source, ScenesSource):

@@ -11,9 +11,9 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Literal, get_args
 
-from nextscale.jobs.scenes.captions import RELATION_WORDS, listed, phrase
-from nextscale.jobs.scenes.truth import RELATIONS, groups_of, holds
-from nextscale.jobs.scenes.world import Scene, Scenes, random_for, sample_scene
+from nextscale.jobs.sample_data.scenes.captions import RELATION_WORDS, listed, phrase
+from nextscale.jobs.sample_data.scenes.truth import RELATIONS, groups_of, holds
+from nextscale.jobs.sample_data.scenes.world import Scene, Scenes, random_for, sample_scene
 
 Flaw = Literal["repeated", "rewritten", "short", "symbols", "repeated_lines", "numbers"]
 FLAWS: tuple[Flaw, ...] = get_args(Flaw)

@@ -17,7 +17,7 @@ from typing import Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from nextscale.jobs.scenes.world import Scene, Shape
+from nextscale.jobs.sample_data.scenes.world import Scene, Shape
 
 Relation = Literal["left of", "right of", "above", "below"]
 

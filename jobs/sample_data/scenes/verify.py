@@ -6,10 +6,10 @@ from dataclasses import dataclass
 
 from PIL import Image
 
-from nextscale.jobs.scenes.captions import phrase
-from nextscale.jobs.scenes.find import Found, Region, find_shapes
-from nextscale.jobs.scenes.truth import Clause, Truth, holds
-from nextscale.jobs.scenes.world import place_name
+from nextscale.jobs.sample_data.scenes.captions import phrase
+from nextscale.jobs.sample_data.scenes.find import Found, Region, find_shapes
+from nextscale.jobs.sample_data.scenes.truth import Clause, Truth, holds
+from nextscale.jobs.sample_data.scenes.world import place_name
 
 
 @dataclass(frozen=True)

@@ -15,11 +15,11 @@ import numpy as np
 import numpy.typing as npt
 from PIL import Image, ImageDraw
 
-from nextscale.jobs.media.videos import Frame
-from nextscale.jobs.scenes.captions import listed, phrase
-from nextscale.jobs.scenes.draw import place
-from nextscale.jobs.scenes.truth import RELATIONS, groups_of, offsets
-from nextscale.jobs.scenes.world import (
+from nextscale.jobs.common.media.videos import Frame
+from nextscale.jobs.sample_data.scenes.captions import listed, phrase
+from nextscale.jobs.sample_data.scenes.draw import place
+from nextscale.jobs.sample_data.scenes.truth import RELATIONS, groups_of, offsets
+from nextscale.jobs.sample_data.scenes.world import (
     BACKGROUNDS,
     COLORS,
     MAX_SHAPES,

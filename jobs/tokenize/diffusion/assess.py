@@ -22,28 +22,33 @@ from PIL import Image
 from scipy.ndimage import laplace
 from torch import Tensor, nn
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.sheets import reconstruction_grid
-from nextscale.jobs.charts.style import encode_png
+from nextscale.jobs.common.charts.sheets import reconstruction_grid
+from nextscale.jobs.common.charts.style import encode_png
+from nextscale.jobs.common.media.images import fit_to
+from nextscale.jobs.common.media.tensors import computing_on, to_images, to_tensor
+from nextscale.jobs.common.models.load import explain_not_finite, load_tokenizer
+from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.curate.understanding.read import Recogniser
-from nextscale.jobs.diffusion.decoder import DiffusionDecoder
-from nextscale.jobs.diffusion.pictures import caption_of, enlarged, is_large_enough
-from nextscale.jobs.diffusion.settings import UPSCALE, Denoising, DiffusionEvaluationSettings, StageName
-from nextscale.jobs.media.images import fit_to
-from nextscale.jobs.media.tensors import computing_on, to_images, to_tensor
-from nextscale.jobs.models.load import explain_not_finite, load_tokenizer
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.scenes.truth import Truth
-from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.tokenizer.dataset import Pictures, find_documents, hold_out_images
-from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges
-from nextscale.jobs.tokenizer.perceptual import Lpips
+from nextscale.jobs.sample_data.scenes.truth import Truth
+from nextscale.jobs.sample_data.scenes.verify import verify
+from nextscale.jobs.tokenize.diffusion.decoder import DiffusionDecoder
+from nextscale.jobs.tokenize.diffusion.pictures import caption_of, enlarged, is_large_enough
+from nextscale.jobs.tokenize.diffusion.settings import (
+    UPSCALE,
+    Denoising,
+    DiffusionEvaluationSettings,
+    StageName,
+)
+from nextscale.jobs.tokenize.tokenizer.dataset import Pictures, find_documents, hold_out_images
+from nextscale.jobs.tokenize.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges
+from nextscale.jobs.tokenize.tokenizer.perceptual import Lpips
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.tokenizer.tokenizer import resize

@@ -21,8 +21,8 @@ from torch import Tensor, nn
 from torch.nn import functional
 from transformers import CLIPTextConfig, CLIPTextModel, T5EncoderModel
 
-from nextscale.jobs.diffusion.published import Published, diffusers, peft
-from nextscale.jobs.diffusion.settings import BackboneSettings, Flux, Small
+from nextscale.jobs.tokenize.diffusion.published import Published, diffusers, peft
+from nextscale.jobs.tokenize.diffusion.settings import BackboneSettings, Flux, Small
 from nextscale.model.semantic import CONTEXT, text_ids
 from nextscale.model.text import load_text_tokenizer
 

@@ -21,12 +21,12 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.out_of_memory import raise_unless_check_is_off
-from nextscale.jobs.diffusion.backbones import CONDITION_WIDTH, build_backbone
-from nextscale.jobs.diffusion.published import WHERE
-from nextscale.jobs.diffusion.settings import BackboneSettings, Denoising
-from nextscale.jobs.media.tensors import compute_dtype, mixed_precision
-from nextscale.jobs.models.load import published_folder
+from nextscale.infra.hardware.out_of_memory import raise_unless_check_is_off
+from nextscale.jobs.common.media.tensors import compute_dtype, mixed_precision
+from nextscale.jobs.common.models.load import published_folder
+from nextscale.jobs.tokenize.diffusion.backbones import CONDITION_WIDTH, build_backbone
+from nextscale.jobs.tokenize.diffusion.published import WHERE
+from nextscale.jobs.tokenize.diffusion.settings import BackboneSettings, Denoising
 from nextscale.model.git_lfs import explain_lfs_pointers
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.checkpoint import WEIGHTS_FILE

@@ -13,10 +13,10 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import Document, TextSegment, format_id
-from nextscale.jobs.diffusion.settings import UPSCALE, DiffusionSettings
-from nextscale.jobs.tokenizer.dataset import (
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import Document, TextSegment, format_id
+from nextscale.jobs.tokenize.diffusion.settings import UPSCALE, DiffusionSettings
+from nextscale.jobs.tokenize.tokenizer.dataset import (
     BatchOrder,
     PictureRef,
     Pictures,

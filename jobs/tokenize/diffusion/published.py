@@ -17,9 +17,9 @@ from safetensors import SafetensorError, safe_open
 from transformers import AutoTokenizer
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.git_lfs import refuse_pointers
-from nextscale.infra.storage import file_info
-from nextscale.jobs.diffusion.settings import Flux, Unet
+from nextscale.infra.files.git_lfs import refuse_pointers
+from nextscale.infra.files.storage import file_info
+from nextscale.jobs.tokenize.diffusion.settings import Flux, Unet
 from nextscale.model.hub import PIN, split_name
 from nextscale.model.pretrained import load_published, quiet
 

@@ -8,8 +8,8 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section, Weights
-from nextscale.jobs.tokenizer.settings import Level, TokenizerEvaluation
+from nextscale.infra.config.section import Section, Weights
+from nextscale.jobs.tokenize.tokenizer.settings import Level, TokenizerEvaluation
 
 StageName = Literal["base", "upsampling"]
 

@@ -19,18 +19,18 @@ from safetensors.torch import load_file
 from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.diffusion.decoder import DecoderConfig, DiffusionDecoder, outline, require_memory
-from nextscale.jobs.diffusion.pictures import TrainingPictures, shrunk
-from nextscale.jobs.diffusion.published import Published
-from nextscale.jobs.diffusion.settings import UPSCALE, DiffusionSettings, Small
-from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.models.load import load_tokenizer, model_folder, tokenizer_config
-from nextscale.jobs.tokenizer.dataset import (
+from nextscale.jobs.common.media.tensors import computing_on
+from nextscale.jobs.common.models.load import load_tokenizer, model_folder, tokenizer_config
+from nextscale.jobs.tokenize.diffusion.decoder import DecoderConfig, DiffusionDecoder, outline, require_memory
+from nextscale.jobs.tokenize.diffusion.pictures import TrainingPictures, shrunk
+from nextscale.jobs.tokenize.diffusion.published import Published
+from nextscale.jobs.tokenize.diffusion.settings import UPSCALE, DiffusionSettings, Small
+from nextscale.jobs.tokenize.tokenizer.dataset import (
     Batch,
     decoding_workers,
 )

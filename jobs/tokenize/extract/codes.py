@@ -22,11 +22,11 @@ import torch
 from torch import Tensor
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.extract.prepare import Picture
-from nextscale.jobs.extract.settings import Device, Views
-from nextscale.jobs.extract.views import encode_views
-from nextscale.jobs.runtime.attempts import die
-from nextscale.jobs.runtime.batch_runner import Network, Runner
+from nextscale.jobs.common.runtime.attempts import die
+from nextscale.jobs.common.runtime.batch_runner import Network, Runner
+from nextscale.jobs.tokenize.extract.prepare import Picture
+from nextscale.jobs.tokenize.extract.settings import Device, Views
+from nextscale.jobs.tokenize.extract.views import encode_views
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 

@@ -15,24 +15,24 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from nextscale.infra.document import Document, TextSegment, parse_id
-from nextscale.infra.splits import SPLIT
-from nextscale.jobs.extract.codes import Codes, PictureEncoder, bucketed
-from nextscale.jobs.extract.prepare import Picture, Prepared, Refusal, load, prepare
-from nextscale.jobs.extract.settings import Views
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.formats.schemas import (
+from nextscale.infra.outputs.document import Document, TextSegment, parse_id
+from nextscale.infra.outputs.splits import SPLIT
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.formats.schemas import (
     DocumentTokens,
     SegmentTokens,
     choose_tokens_schema,
     from_row,
     to_row,
 )
-from nextscale.jobs.formats.sequences import LINE_BREAK, as_dialogue, to_parts
-from nextscale.jobs.runtime.ahead import ahead
-from nextscale.jobs.runtime.attempts import die
-from nextscale.jobs.runtime.decoding import decoding_threads
-from nextscale.jobs.runtime.unit_progress import advance_to
+from nextscale.jobs.common.formats.sequences import LINE_BREAK, as_dialogue, to_parts
+from nextscale.jobs.common.runtime.ahead import ahead
+from nextscale.jobs.common.runtime.attempts import die
+from nextscale.jobs.common.runtime.decoding import decoding_threads
+from nextscale.jobs.common.runtime.unit_progress import advance_to
+from nextscale.jobs.tokenize.extract.codes import Codes, PictureEncoder, bucketed
+from nextscale.jobs.tokenize.extract.prepare import Picture, Prepared, Refusal, load, prepare
+from nextscale.jobs.tokenize.extract.settings import Views
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import TextTokenizer
 from nextscale.model.transformer.config import ContextMode

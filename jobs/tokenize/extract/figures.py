@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from nextscale.infra.manifest import Receipt
+from nextscale.infra.outputs.manifest import Receipt
 from nextscale.model.scales import ScaleSchedule
 
 Rows = Sequence[dict[str, Any]]

@@ -14,19 +14,19 @@ from itertools import islice
 
 import numpy as np
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import Document, ImageSegment
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output, Receipt, read_manifest
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import Document, ImageSegment
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.extract.plan import Tar, iter_span, shortened
-from nextscale.jobs.extract.settings import StageUse, UsedSettings
-from nextscale.jobs.extract.used_documents import FILE, Share, Used, as_table, is_read, share_for
-from nextscale.jobs.media.images import MAX_ENLARGEMENT
+from nextscale.jobs.common.media.images import MAX_ENLARGEMENT
+from nextscale.jobs.common.runtime.attempts import Span
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.pack.portions import Mixture
 from nextscale.jobs.pack.settings import Portion
-from nextscale.jobs.runtime.attempts import Span
-from nextscale.jobs.runtime.units import Unit, run_units
+from nextscale.jobs.tokenize.extract.plan import Tar, iter_span, shortened
+from nextscale.jobs.tokenize.extract.settings import StageUse, UsedSettings
+from nextscale.jobs.tokenize.extract.used_documents import FILE, Share, Used, as_table, is_read, share_for
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.config import ContextMode
 from nextscale.model.transformer.layout import ImagePart, position_count

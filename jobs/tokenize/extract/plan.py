@@ -9,17 +9,17 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Any
 
-from nextscale.infra import storage
-from nextscale.infra.document import Document, ImageSegment
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
-from nextscale.infra.inference import Inference
-from nextscale.infra.manifest import FileEntry, Output, read_manifest
-from nextscale.jobs.extract.settings import TokensSettings
-from nextscale.jobs.extract.used_documents import Share, is_used
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.formats.curated_tars import Media, iter_unit
-from nextscale.jobs.runtime.attempts import Span
-from nextscale.jobs.runtime.units import Unit
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import Document, ImageSegment
+from nextscale.infra.outputs.manifest import FileEntry, Output, read_manifest
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.common.runtime.attempts import Span
+from nextscale.jobs.common.runtime.units import Unit
+from nextscale.jobs.tokenize.extract.settings import TokensSettings
+from nextscale.jobs.tokenize.extract.used_documents import Share, is_used
 from nextscale.model.scales import ScaleSchedule
 
 
@@ -37,7 +37,7 @@ class Plan:
     settings: TokensSettings
     seed: int
     session: str
-    """The id of this run of the job, under which attempts are counted; see `jobs.runtime.attempts`."""
+    """The id of this run of the job, under which attempts are counted; see `jobs.common.runtime.attempts`."""
     inference: Inference = Inference()  # noqa: RUF009  (frozen)
     shares: tuple[Share, ...] | None = None
     """The subsets of documents to encode with `tokens.only_used`, or None to encode all documents."""

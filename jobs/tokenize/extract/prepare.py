@@ -13,13 +13,13 @@ from typing import Any, Literal
 import numpy as np
 import numpy.typing as npt
 
-from nextscale.infra.document import Document, ImageSegment, format_id
-from nextscale.jobs.extract.settings import Views
-from nextscale.jobs.extract.views import canvas, views_of
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.media.images import DecodeError, decode, fit_to, require_size
-from nextscale.jobs.runtime.ahead import Load
-from nextscale.jobs.runtime.attempts import UNEXPECTED, die
+from nextscale.infra.outputs.document import Document, ImageSegment, format_id
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.media.images import DecodeError, decode, fit_to, require_size
+from nextscale.jobs.common.runtime.ahead import Load
+from nextscale.jobs.common.runtime.attempts import UNEXPECTED, die
+from nextscale.jobs.tokenize.extract.settings import Views
+from nextscale.jobs.tokenize.extract.views import canvas, views_of
 from nextscale.model.scales import ScaleSchedule, nearest
 
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nextscale.infra import storage
-from nextscale.infra.document import Document, TextSegment
-from nextscale.infra.manifest import Output, digest
-from nextscale.jobs.extract.views import names_a_side
-from nextscale.jobs.runtime.earlier import Earlier, Row, key_of, rows_by
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.infra.outputs.manifest import Output, digest
+from nextscale.jobs.common.runtime.earlier import Earlier, Row, key_of, rows_by
+from nextscale.jobs.tokenize.extract.views import names_a_side
 
 KEYS = "contents"
 """The key in a receipt's metadata that holds the content hashes of the unit's documents."""

@@ -12,24 +12,24 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, Counts
-from nextscale.infra.document import format_id, parse_id
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output, Receipt, read_manifest
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, Counts
+from nextscale.infra.outputs.document import format_id, parse_id
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.encoders.memory import worker_bytes
-from nextscale.jobs.extract.figures import total_figures
-from nextscale.jobs.extract.plan import Plan, Tar, tar_units
-from nextscale.jobs.extract.reuse import earlier_tokens
-from nextscale.jobs.extract.settings import TokensSettings
-from nextscale.jobs.extract.show import decoded_back
-from nextscale.jobs.extract.unit import Extractor
-from nextscale.jobs.extract.used_documents import Share, is_read, read_used
-from nextscale.jobs.models.load import load_text, tokenizer_config
-from nextscale.jobs.runtime.attempts import close_attempts, new_session
-from nextscale.jobs.runtime.units import TRIES_IF_COUNTED, Unit, run_units
-from nextscale.jobs.tokenizer.check import require_codebook, require_level
+from nextscale.jobs.common.encoders.memory import worker_bytes
+from nextscale.jobs.common.models.load import load_text, tokenizer_config
+from nextscale.jobs.common.runtime.attempts import close_attempts, new_session
+from nextscale.jobs.common.runtime.units import TRIES_IF_COUNTED, Unit, run_units
+from nextscale.jobs.tokenize.extract.figures import total_figures
+from nextscale.jobs.tokenize.extract.plan import Plan, Tar, tar_units
+from nextscale.jobs.tokenize.extract.reuse import earlier_tokens
+from nextscale.jobs.tokenize.extract.settings import TokensSettings
+from nextscale.jobs.tokenize.extract.show import decoded_back
+from nextscale.jobs.tokenize.extract.unit import Extractor
+from nextscale.jobs.tokenize.extract.used_documents import Share, is_read, read_used
+from nextscale.jobs.tokenize.tokenizer.check import require_codebook, require_level
 
 TOKENIZER = "tokenizer/joint"
 _USED = "used/"

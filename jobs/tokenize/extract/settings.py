@@ -8,11 +8,11 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from nextscale.infra.document import Family
-from nextscale.infra.section import Section, Weights, is_none
-from nextscale.jobs.models.settings import ContextMode
+from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.common.models.settings import ContextMode
 from nextscale.jobs.pack.settings import Portion
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.jobs.train.settings import Stage
 
 

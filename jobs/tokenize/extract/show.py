@@ -12,22 +12,22 @@ import pyarrow.parquet as pq
 import torch
 from PIL import Image
 
-from nextscale.infra import storage
-from nextscale.infra.document import ImageSegment
-from nextscale.infra.inference import Inference
-from nextscale.infra.manifest import Receipt
+from nextscale.infra.config.inference import Inference
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import ImageSegment
+from nextscale.infra.outputs.manifest import Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.sheets import reconstruction_grid
-from nextscale.jobs.extract.plan import Plan, Tar
-from nextscale.jobs.extract.views import canvas, first_view
-from nextscale.jobs.formats.schemas import SegmentTokens, from_row
-from nextscale.jobs.media.images import decode, fit_to
-from nextscale.jobs.media.tensors import computing_on, to_images
-from nextscale.jobs.models.load import explain_not_finite, load_tokenizer
-from nextscale.jobs.runtime.attempts import Span
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.runtime.prefetch import spare_cores
-from nextscale.jobs.runtime.units import Unit
+from nextscale.jobs.common.charts.sheets import reconstruction_grid
+from nextscale.jobs.common.formats.schemas import SegmentTokens, from_row
+from nextscale.jobs.common.media.images import decode, fit_to
+from nextscale.jobs.common.media.tensors import computing_on, to_images
+from nextscale.jobs.common.models.load import explain_not_finite, load_tokenizer
+from nextscale.jobs.common.runtime.attempts import Span
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.common.runtime.prefetch import spare_cores
+from nextscale.jobs.common.runtime.units import Unit
+from nextscale.jobs.tokenize.extract.plan import Plan, Tar
+from nextscale.jobs.tokenize.extract.views import canvas, first_view
 
 SAMPLES = 8
 """The number of images in the preview."""

@@ -7,25 +7,32 @@ from collections.abc import Iterator
 import pyarrow as pa
 import torch
 
-from nextscale.infra.catalogue import count
-from nextscale.infra.document import Document
-from nextscale.infra.manifest import Receipt
-from nextscale.jobs.extract.codes import PictureEncoder
-from nextscale.jobs.extract.encode import Encoder, Piece, join, with_selection_columns
-from nextscale.jobs.extract.figures import unit_figures
-from nextscale.jobs.extract.plan import Plan, Tar, iter_span
-from nextscale.jobs.extract.prepare import Refusal
-from nextscale.jobs.extract.reuse import IMAGE_KEYS, KEYS, content_key, image_key
-from nextscale.jobs.extract.used_documents import UNUSED
-from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.formats.schemas import choose_tokens_schema, with_metadata
-from nextscale.jobs.models.load import load_text, load_tokenizer
-from nextscale.jobs.runtime.attempts import DEATHS_OF_ONE, WORKER_DIED, Attempts, Parts, Span, check_deaths
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.runtime.earlier import Earlier, Row, key_of
-from nextscale.jobs.runtime.unit_progress import count_reused
-from nextscale.jobs.runtime.units import Unit
-from nextscale.jobs.tokenizer.latents import cache_latents
+from nextscale.infra.outputs.catalogue import count
+from nextscale.infra.outputs.document import Document
+from nextscale.infra.outputs.manifest import Receipt
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.formats.schemas import choose_tokens_schema, with_metadata
+from nextscale.jobs.common.models.load import load_text, load_tokenizer
+from nextscale.jobs.common.runtime.attempts import (
+    DEATHS_OF_ONE,
+    WORKER_DIED,
+    Attempts,
+    Parts,
+    Span,
+    check_deaths,
+)
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.common.runtime.earlier import Earlier, Row, key_of
+from nextscale.jobs.common.runtime.unit_progress import count_reused
+from nextscale.jobs.common.runtime.units import Unit
+from nextscale.jobs.tokenize.extract.codes import PictureEncoder
+from nextscale.jobs.tokenize.extract.encode import Encoder, Piece, join, with_selection_columns
+from nextscale.jobs.tokenize.extract.figures import unit_figures
+from nextscale.jobs.tokenize.extract.plan import Plan, Tar, iter_span
+from nextscale.jobs.tokenize.extract.prepare import Refusal
+from nextscale.jobs.tokenize.extract.reuse import IMAGE_KEYS, KEYS, content_key, image_key
+from nextscale.jobs.tokenize.extract.used_documents import UNUSED
+from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
 from nextscale.model.tokenizer import Correction
 
 GROUP_DOCUMENTS = 256

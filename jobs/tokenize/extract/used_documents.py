@@ -13,10 +13,10 @@ from collections.abc import Sequence
 import numpy as np
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.document import Document
-from nextscale.infra.formats import require_json_format
-from nextscale.infra.section import Section
+from nextscale.infra.config.section import Section
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import Document
+from nextscale.infra.outputs.formats import require_json_format
 from nextscale.jobs.pack.portions import _belongs
 from nextscale.jobs.pack.records import make_salt, shuffle_keys
 from nextscale.jobs.pack.settings import Portion

@@ -19,8 +19,8 @@ import torch
 from PIL import Image
 from torch import Tensor
 
-from nextscale.infra.document import Document, ImageSegment, TextSegment
-from nextscale.jobs.extract.settings import Views
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
+from nextscale.jobs.tokenize.extract.settings import Views
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 from nextscale.model.tokenizer.tokenizer import draw_ranks

@@ -18,12 +18,12 @@ import pyarrow.compute as pc
 import torch
 from torch import Tensor
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import read_table
-from nextscale.infra.splits import SPLIT
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import read_table
+from nextscale.infra.outputs.splits import SPLIT
+from nextscale.jobs.common.media.images import fit
 from nextscale.jobs.curate.catalogue import CATALOGUE, kept_rows
 from nextscale.jobs.curate.pictures.thumbnails import read_thumbnails
-from nextscale.jobs.media.images import fit
 from nextscale.model.semantic import text_ids
 from nextscale.model.text import TextTokenizer
 

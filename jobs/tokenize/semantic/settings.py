@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import Field
 
-from nextscale.infra.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights, is_none
 from nextscale.jobs.curate.redaction.settings import Redacting
 
 

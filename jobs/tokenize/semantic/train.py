@@ -18,22 +18,29 @@ from open_clip.loss import SigLipLoss
 from torch import Tensor, nn
 from transformers import Siglip2Model
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.splits import SPLIT
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.splits import SPLIT
-from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.encoders.encoder import TrainedOn
+from nextscale.jobs.common.media.tensors import computing_on, mixed_precision, to_images
+from nextscale.jobs.common.models.load import load_text, preset_config, published_folder
 from nextscale.jobs.curate.catalogue import set_column
 from nextscale.jobs.curate.redaction.apply import redact
-from nextscale.jobs.encoders.encoder import TrainedOn
-from nextscale.jobs.media.tensors import computing_on, mixed_precision, to_images
-from nextscale.jobs.models.load import load_text, preset_config, published_folder
-from nextscale.jobs.semantic.dataset import Captioned, Drop, Pairs, batches, find_captioned, read_pairs
-from nextscale.jobs.semantic.settings import SemanticSettings
-from nextscale.jobs.tokenizer.dataset import hold_out
+from nextscale.jobs.tokenize.semantic.dataset import (
+    Captioned,
+    Drop,
+    Pairs,
+    batches,
+    find_captioned,
+    read_pairs,
+)
+from nextscale.jobs.tokenize.semantic.settings import SemanticSettings
+from nextscale.jobs.tokenize.tokenizer.dataset import hold_out
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, is_sound, learning_rate, task_of, train_to_end

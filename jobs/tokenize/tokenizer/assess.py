@@ -18,23 +18,28 @@ import pyarrow as pa
 from PIL import Image
 from torch import nn
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.bars import bar_chart
-from nextscale.jobs.charts.sheets import reconstruction_grid
-from nextscale.jobs.charts.style import encode_png
-from nextscale.jobs.media.tensors import to_images
-from nextscale.jobs.models.load import load_tokenizer
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.tokenizer.dataset import Pictures, find_pictures, hold_out_images, list_curated_folders
-from nextscale.jobs.tokenizer.garbling import is_garbled
-from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges, reconstruct
-from nextscale.jobs.tokenizer.perceptual import Lpips
-from nextscale.jobs.tokenizer.settings import TokenizerEvaluationSettings
+from nextscale.jobs.common.charts.bars import bar_chart
+from nextscale.jobs.common.charts.sheets import reconstruction_grid
+from nextscale.jobs.common.charts.style import encode_png
+from nextscale.jobs.common.media.tensors import to_images
+from nextscale.jobs.common.models.load import load_tokenizer
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.tokenize.tokenizer.dataset import (
+    Pictures,
+    find_pictures,
+    hold_out_images,
+    list_curated_folders,
+)
+from nextscale.jobs.tokenize.tokenizer.garbling import is_garbled
+from nextscale.jobs.tokenize.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges, reconstruct
+from nextscale.jobs.tokenize.tokenizer.perceptual import Lpips
+from nextscale.jobs.tokenize.tokenizer.settings import TokenizerEvaluationSettings
 
 STAGES = ("pixel", "joint", "decoder")
 """The names of the tokenizer's training stages, in order."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
-from nextscale.jobs.models.load import preset_config
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.tokenizer.pretrained import config_of
-from nextscale.jobs.tokenizer.settings import Level, Tokenizer
+from nextscale.jobs.common.models.load import preset_config
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
+from nextscale.jobs.tokenize.tokenizer.settings import Level, Tokenizer
 from nextscale.model.scales import var
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.tokenizer.dictionary import SCALES

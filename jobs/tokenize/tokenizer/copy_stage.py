@@ -5,12 +5,12 @@ Later jobs can therefore read `tokenizer/joint` and `tokenizer/decoder`, whichev
 
 from __future__ import annotations
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.models.load import model_folder
-from nextscale.jobs.tokenizer.pretrained_names import CopySettings
+from nextscale.jobs.common.models.load import model_folder
+from nextscale.jobs.tokenize.tokenizer.pretrained_names import CopySettings
 
 
 def run(spec: JobSpec[CopySettings], _report: Reporter) -> Manifest:

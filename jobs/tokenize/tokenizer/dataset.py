@@ -19,15 +19,15 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
-from nextscale.infra import storage
-from nextscale.infra.document import Document
 from nextscale.infra.errors import UserError
-from nextscale.infra.splits import TRAIN, VALIDATION
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.document import Document
+from nextscale.infra.outputs.splits import TRAIN, VALIDATION
+from nextscale.jobs.common.media.images import DecodeError, decode, fit_to
+from nextscale.jobs.common.media.tensors import to_floats
+from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.curate.t2i.tar_offsets import PictureRef as PictureRef
 from nextscale.jobs.curate.t2i.tar_offsets import documents_in, images_in
-from nextscale.jobs.media.images import DecodeError, decode, fit_to
-from nextscale.jobs.media.tensors import to_floats
-from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
 from nextscale.model.scales import ScaleSchedule, nearest
 
 T = TypeVar("T")

@@ -10,12 +10,12 @@ from typing import Any
 
 from torch import Tensor
 
-from nextscale.infra.manifest import Output
-from nextscale.jobs.charts.bars import bar_chart
-from nextscale.jobs.charts.sheets import reconstruction_grid
-from nextscale.jobs.media.tensors import to_images
-from nextscale.jobs.tokenizer.dataset import Pictures
-from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, reconstruct
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.charts.bars import bar_chart
+from nextscale.jobs.common.charts.sheets import reconstruction_grid
+from nextscale.jobs.common.media.tensors import to_images
+from nextscale.jobs.tokenize.tokenizer.dataset import Pictures
+from nextscale.jobs.tokenize.tokenizer.metrics import ALL, ReconstructionMetrics, reconstruct
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer
 

@@ -23,21 +23,21 @@ import pyarrow.compute as pc
 from cv2.data import haarcascades
 from PIL import Image, ImageDraw
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts, count
-from nextscale.infra.document import ImageSegment
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
+from nextscale.infra.hardware.out_of_memory import explain_out_of_memory
 from nextscale.infra.job import JobSpec, Resources, commit
-from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
-from nextscale.infra.out_of_memory import explain_out_of_memory
+from nextscale.infra.outputs.catalogue import Counts, count
+from nextscale.infra.outputs.document import ImageSegment
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.sheets import contact_sheet
-from nextscale.jobs.charts.style import ORANGE
-from nextscale.jobs.formats.curated_tars import iter_unit
-from nextscale.jobs.media.images import DecodeError, decode
-from nextscale.jobs.runtime.unit_progress import track
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.tokenizer.settings import FaceSettings
+from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.charts.style import ORANGE
+from nextscale.jobs.common.formats.curated_tars import iter_unit
+from nextscale.jobs.common.media.images import DecodeError, decode
+from nextscale.jobs.common.runtime.unit_progress import track
+from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.tokenize.tokenizer.settings import FaceSettings
 
 SUFFIX = ".faces.parquet"
 SHEET_PICTURES = 24

@@ -13,24 +13,24 @@ from pathlib import Path
 import torch
 from torch import Tensor, nn
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.tokenizer.dataset import (
+from nextscale.jobs.common.media.tensors import computing_on
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.tokenize.tokenizer.dataset import (
     Batch,
     Pictures,
     find_pictures,
     hold_out_images,
     list_curated_folders,
 )
-from nextscale.jobs.tokenizer.latents import cache_latents
-from nextscale.jobs.tokenizer.settings import CodebookSettings
+from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
+from nextscale.jobs.tokenize.tokenizer.settings import CodebookSettings
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.autoencoder import CODES, config_for, load_networks

@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING
 from PIL import Image
 from safetensors import SafetensorError
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.jobs.charts.sheets import reconstruction_sheet
-from nextscale.jobs.media.images import DecodeError, decode, fit
-from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.jobs.models.load import require_model_format
-from nextscale.jobs.sources.names import DATA, split
-from nextscale.jobs.tokenizer.assess import SHOWN
-from nextscale.jobs.tokenizer.metrics import ALL, Figures, ReconstructionMetrics, reconstruct
+from nextscale.infra.files import storage
+from nextscale.jobs.common.charts.sheets import reconstruction_sheet
+from nextscale.jobs.common.media.images import DecodeError, decode, fit
+from nextscale.jobs.common.media.tensors import to_images, to_tensor
+from nextscale.jobs.common.models.load import require_model_format
+from nextscale.jobs.ingest.sources.names import DATA, split
+from nextscale.jobs.tokenize.tokenizer.assess import SHOWN
+from nextscale.jobs.tokenize.tokenizer.metrics import ALL, Figures, ReconstructionMetrics, reconstruct
 from nextscale.model.scales import TABLE_14_STEPS, ScaleSchedule, nearest, square, table14, tokenflow, var
 from nextscale.model.tokenizer import ImageTokenizer
 

@@ -12,7 +12,7 @@ import torch
 from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel
 
-from nextscale.jobs.media.tensors import mixed_precision
+from nextscale.jobs.common.media.tensors import mixed_precision
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer.losses import PatchDiscriminator, TokenizerLoss, adversarial_loss
 

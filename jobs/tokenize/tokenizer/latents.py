@@ -19,9 +19,9 @@ import torch
 from safetensors.torch import load, save
 from torch import Tensor, nn
 
-from nextscale.infra import storage
-from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
-from nextscale.jobs.tokenizer.settings import GPU_LATENTS, LATENTS
+from nextscale.infra.files import storage
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.tokenize.tokenizer.settings import GPU_LATENTS, LATENTS
 from nextscale.model.tokenizer import ImageTokenizer
 
 _CHECKSUM = 32

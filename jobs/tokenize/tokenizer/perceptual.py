@@ -11,9 +11,9 @@ from torch import Tensor, nn
 from torchmetrics.functional.image.lpips import _NoTrainLpips
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.models.state_dicts import StateDict as StateDict
-from nextscale.jobs.models.state_dicts import load_weights as load_weights
-from nextscale.jobs.tokenizer.no_init import NoInit
+from nextscale.jobs.common.models.state_dicts import StateDict as StateDict
+from nextscale.jobs.common.models.state_dicts import load_weights as load_weights
+from nextscale.jobs.tokenize.tokenizer.no_init import NoInit
 
 LEAST_SIDE = 16
 """The minimum image side for LPIPS, in pixels. VGG-16's four poolings reduce it to one pixel."""

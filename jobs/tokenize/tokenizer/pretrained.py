@@ -10,22 +10,22 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Literal
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.encoders.encoder_kind import FIX, SEMANTIC_SETTING
-from nextscale.jobs.fingerprints.shipped_models import export_part, find_shipped
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.models.exported import LORA_CONFIG
-from nextscale.jobs.models.load import load_tokenizer, model_folder, published_folder
-from nextscale.jobs.models.resolve import Export, resolve
-from nextscale.jobs.tokenizer.fit import autoencoder_config, blame_autoencoder
-from nextscale.jobs.tokenizer.pretrained_names import ImportSettings, is_file, part_name
-from nextscale.jobs.tokenizer.settings import Tokenizer
-from nextscale.jobs.tokenizer.sizes import sized_preset
+from nextscale.jobs.common.encoders.encoder_kind import FIX, SEMANTIC_SETTING
+from nextscale.jobs.common.fingerprints.shipped_models import export_part, find_shipped
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.models.exported import LORA_CONFIG
+from nextscale.jobs.common.models.load import load_tokenizer, model_folder, published_folder
+from nextscale.jobs.common.models.resolve import Export, resolve
+from nextscale.jobs.tokenize.tokenizer.fit import autoencoder_config, blame_autoencoder
+from nextscale.jobs.tokenize.tokenizer.pretrained_names import ImportSettings, is_file, part_name
+from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer
+from nextscale.jobs.tokenize.tokenizer.sizes import sized_preset
 from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.folder_format import read_config
 from nextscale.model.hub import UnavailableError, is_hub_name, local_file, local_folder

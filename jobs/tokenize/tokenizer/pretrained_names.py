@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from typing import Annotated, Literal
 
-from nextscale.infra.section import Section, Weights
-from nextscale.jobs.fingerprints.places import find_weights
-from nextscale.jobs.fingerprints.shipped_models import find_shipped, is_shipped_model
+from nextscale.infra.config.section import Section, Weights
+from nextscale.jobs.common.fingerprints.places import find_weights
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped, is_shipped_model
 
 Part = Literal["semantic", "joint", "decoder"]
 

@@ -10,9 +10,9 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section, Weights, is_none
-from nextscale.jobs.models.settings import SmallDecoderName
-from nextscale.jobs.semantic.settings import SemanticEncoder
+from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.jobs.common.models.settings import SmallDecoderName
+from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder
 from nextscale.model.scales import ScaleSchedule, level_schedules
 
 LATENTS = "latents-1"

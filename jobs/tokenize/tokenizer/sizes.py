@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.models.load import preset_config
-from nextscale.jobs.tokenizer.settings import TokenizerShared
+from nextscale.jobs.common.models.load import preset_config
+from nextscale.jobs.tokenize.tokenizer.settings import TokenizerShared
 from nextscale.model.tokenizer import TokenizerConfig
 
 

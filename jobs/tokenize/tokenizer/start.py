@@ -10,11 +10,11 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.encoders.encoder_kind import FIX, SEMANTIC_SETTING
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.models.load import load_tokenizer, published_folder
-from nextscale.jobs.tokenizer.settings import TokenizerSettings
-from nextscale.jobs.tokenizer.sizes import sized_preset
+from nextscale.jobs.common.encoders.encoder_kind import FIX, SEMANTIC_SETTING
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.models.load import load_tokenizer, published_folder
+from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings
+from nextscale.jobs.tokenize.tokenizer.sizes import sized_preset
 from nextscale.jobs.train.loop import Task
 from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.scales import ScaleSchedule
@@ -72,7 +72,7 @@ def build(task: Task[TokenizerSettings], device: torch.device) -> TokenizerLoss:
     perceptual: Perceptual | None = None
     if weights.perceptual:
         # The import takes seconds, so it happens only when needed.
-        from nextscale.jobs.tokenizer.perceptual import Lpips
+        from nextscale.jobs.tokenize.tokenizer.perceptual import Lpips
 
         perceptual = Lpips.load(settings.tokenizer.vgg16).to(device)
     alone = settings.stage_name == "decoder"

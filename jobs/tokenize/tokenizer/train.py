@@ -15,16 +15,16 @@ from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim.swa_utils import AveragedModel, get_ema_multi_avg_fn
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output, read_manifest
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.formats.curated_tars import LARGEST_SQUARE
-from nextscale.jobs.media.images import MAX_ENLARGEMENT
-from nextscale.jobs.media.tensors import computing_on, mixed_precision
-from nextscale.jobs.tokenizer.dataset import (
+from nextscale.jobs.common.formats.curated_tars import LARGEST_SQUARE
+from nextscale.jobs.common.media.images import MAX_ENLARGEMENT
+from nextscale.jobs.common.media.tensors import computing_on, mixed_precision
+from nextscale.jobs.tokenize.tokenizer.dataset import (
     Batch,
     BatchOrder,
     Bucket,
@@ -34,10 +34,10 @@ from nextscale.jobs.tokenizer.dataset import (
     hold_out_images,
     to_buckets,
 )
-from nextscale.jobs.tokenizer.faces import faces_by_member
-from nextscale.jobs.tokenizer.gradient import GradientAccumulator
-from nextscale.jobs.tokenizer.settings import TokenizerSettings
-from nextscale.jobs.tokenizer.start import build, configure, require_start, start
+from nextscale.jobs.tokenize.tokenizer.faces import faces_by_member
+from nextscale.jobs.tokenize.tokenizer.gradient import GradientAccumulator
+from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings
+from nextscale.jobs.tokenize.tokenizer.start import build, configure, require_start, start
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, is_sound, learning_rate, task_of, train_to_end
@@ -320,7 +320,7 @@ class _Trainer:
         """Evaluate the final weights (or their EMA) on rank 0, and publish them followed by the receipt."""
         if self._world.rank == 0:
             # Evaluation needs libraries that take seconds to import, and the other workers do not need them.
-            from nextscale.jobs.tokenizer.evaluate import evaluate
+            from nextscale.jobs.tokenize.tokenizer.evaluate import evaluate
 
             output, held_out = Output(self._task.output), len(self._held_out)
             tokenizer = self._tokenizer if self._average is None else self._average.module

@@ -17,9 +17,9 @@ from rich.progress import Progress, TaskID
 from rich.spinner import Spinner
 from rich.text import Text
 
-from nextscale.infra.job_progress import JobProgress, ProgressSnapshot, format_duration
+from nextscale.infra.launching.job_progress import JobProgress, ProgressSnapshot, format_duration
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.terminal_text import printable
+from nextscale.infra.system.terminal_text import printable
 from nextscale.pipelines.api.console import title
 from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.views.downloads import show_downloads

@@ -8,7 +8,7 @@ import time
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Self
 
-from nextscale.infra.job_progress import JobProgress, format_duration
+from nextscale.infra.launching.job_progress import JobProgress, format_duration
 from nextscale.infra.reporter import Reporter
 from nextscale.pipelines.api.console import title
 from nextscale.pipelines.api.result_lines import done_line

@@ -28,15 +28,24 @@ from nextscale.assets.checks import (
     Published,
     thresholds_hold,
 )
-from nextscale.assets.evaluation import SAMPLES
-from nextscale.assets.packing import BALANCE, HELD_OUT_APART, LIMITS, MIXTURE, NOTHING_LOST
-from nextscale.assets.t2i import CAPTIONS, MEANINGS, QUOTAS, SCORES, TOPIC_SHARE, TOPICS
-from nextscale.assets.tokenizer import CODEBOOK_USE, LEARNT, NO_REGRESSION, PSNR
-from nextscale.assets.tokens import CONSERVATION as TOKENS_CONSERVATION
-from nextscale.assets.tokens import DECODED_BACK, FEW_ERRORS, IDS_IN_RANGE, LENGTHS
-from nextscale.assets.training import COARSE_LOSS, COARSE_LOSS_KEPT, FINITE, RESUMABLE
-from nextscale.infra.catalogue import BASE_FIELDS, Counts
-from nextscale.infra.manifest import FileEntry, Manifest, Output
+from nextscale.assets.curate.t2i import CAPTIONS, MEANINGS, QUOTAS, SCORES, TOPIC_SHARE, TOPICS
+from nextscale.assets.evaluate.evaluation import SAMPLES
+from nextscale.assets.pack.packing import BALANCE, HELD_OUT_APART, LIMITS, MIXTURE, NOTHING_LOST
+from nextscale.assets.tokenize.tokenizer import CODEBOOK_USE, LEARNT, NO_REGRESSION, PSNR
+from nextscale.assets.tokenize.tokens import CONSERVATION as TOKENS_CONSERVATION
+from nextscale.assets.tokenize.tokens import DECODED_BACK, FEW_ERRORS, IDS_IN_RANGE, LENGTHS
+from nextscale.assets.train.training import COARSE_LOSS, COARSE_LOSS_KEPT, FINITE, RESUMABLE
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
+from nextscale.jobs.common.formats.schemas import (
+    PACKS_SCHEMA,
+    TOKENS_SCHEMA,
+    DocumentTokens,
+    SegmentTokens,
+    to_row,
+    with_metadata,
+)
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.curate.pictures.rules import RULES
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates, Filters, ScoreSettings, Topics
 from nextscale.jobs.curate.rules import Rule
@@ -51,20 +60,16 @@ from nextscale.jobs.curate.t2i.settings import (
     TopicSettings,
 )
 from nextscale.jobs.evaluate.settings import EvaluateSettings, Evaluation
-from nextscale.jobs.extract.settings import Tokens, TokensSettings
-from nextscale.jobs.formats.schemas import (
-    PACKS_SCHEMA,
-    TOKENS_SCHEMA,
-    DocumentTokens,
-    SegmentTokens,
-    to_row,
-    with_metadata,
-)
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.ingest.sources.settings import ScenesSource
 from nextscale.jobs.pack.catalogue import SCHEMA as PACKS_CATALOGUE
 from nextscale.jobs.pack.settings import Packing, PackSettings
-from nextscale.jobs.sources.settings import ScenesSource
-from nextscale.jobs.tokenizer.settings import Level, TokenizerSettings, TokenizerShared, TokenizerStage
+from nextscale.jobs.tokenize.extract.settings import Tokens, TokensSettings
+from nextscale.jobs.tokenize.tokenizer.settings import (
+    Level,
+    TokenizerSettings,
+    TokenizerShared,
+    TokenizerStage,
+)
 from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.model.scales import ScaleSchedule
 

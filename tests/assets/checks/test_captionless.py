@@ -8,7 +8,7 @@ from PIL import Image
 
 from nextscale.assets.checks.missing_captions import require_captions
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources.discover import discover
+from nextscale.jobs.ingest.sources.discover import discover
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 FOLDER = DEMO_RECIPE.replace("demo.yaml", "folder.yaml")

@@ -2,11 +2,11 @@
 
 import pytest
 from stage_outputs import folder_recipe, output_of, verdict_of
-from tests.jobs.sources.split_layouts import tar
+from tests.jobs.ingest.sources.split_layouts import tar
 
-from nextscale.jobs.sources.discover import discover, raw_outputs
-from nextscale.jobs.sources.read import read_pictures, read_texts, read_videos
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.sources.discover import discover, raw_outputs
+from nextscale.jobs.ingest.sources.read import read_pictures, read_texts, read_videos
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 
 def first_stage(tmp_path, family, source, files, read, lose=lambda name: False):

@@ -7,9 +7,9 @@ import pytest
 
 from nextscale.assets.checks import Published
 from nextscale.assets.checks.held_out_captions import HELD_OUT_CAPTIONS
-from nextscale.infra.catalogue import CATALOGUE, Counts
-from nextscale.infra.manifest import Manifest, Output
-from nextscale.infra.splits import SPLIT
+from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.splits import SPLIT
 from nextscale.jobs.curate.pictures.settings import Captions
 
 

@@ -7,7 +7,7 @@ import pytest
 from PIL import Image
 from stage_outputs import folder_recipe, output_of, verdict_of
 
-from nextscale.jobs.media.images import DecodeError, require_size
+from nextscale.jobs.common.media.images import DecodeError, require_size
 from nextscale.model.scales import nearest
 
 SIZES = np.random.default_rng(0).integers(64, 200, (200, 2)).tolist()

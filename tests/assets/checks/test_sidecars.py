@@ -2,14 +2,14 @@
 
 import pyarrow as pa
 import pytest
-from sources.listed_files import put, read_all
+from ingest.sources.listed_files import put, read_all
 
 from nextscale.assets.checks import Published
 from nextscale.assets.checks.sidecars import SIDECARS_READ
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest, Output
-from nextscale.jobs.sources.read import read_pictures
-from nextscale.jobs.sources.settings import FolderSource
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.jobs.ingest.sources.read import read_pictures
+from nextscale.jobs.ingest.sources.settings import FolderSource
 
 
 @pytest.mark.parametrize(

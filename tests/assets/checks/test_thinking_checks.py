@@ -8,13 +8,13 @@ import pytest
 from support import commit
 
 from nextscale.assets.checks import Published
+from nextscale.assets.curate.thinking import ORDER
 from nextscale.assets.graph import job_assets
-from nextscale.assets.thinking import ORDER
-from nextscale.infra.document import Document, Segment, TextSegment
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output, read_manifest
+from nextscale.infra.outputs.document import Document, Segment, TextSegment
+from nextscale.infra.outputs.manifest import Output, read_manifest
+from nextscale.jobs.common.formats.curated_tars import tar_bytes
 from nextscale.jobs.curate.documents import drawing_document
-from nextscale.jobs.formats.curated_tars import tar_bytes
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 GIVEN, THOUGHT = TextSegment(text="a riddle", loss=False), TextSegment(text="its solution")

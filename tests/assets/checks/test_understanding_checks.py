@@ -10,14 +10,14 @@ import pytest
 from pydantic import TypeAdapter
 
 from nextscale.assets.checks import Published, thresholds_hold
-from nextscale.assets.understanding import TASKS
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.assets.curate.understanding import TASKS
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.understanding.rules import RULES
 from nextscale.jobs.curate.understanding.settings import Dialogues, DialoguesSettings, WriteSettings
 from nextscale.jobs.curate.understanding.tasks import choose_task
-from nextscale.jobs.sources.settings import LlavaOneVisionSource
-from nextscale.jobs.vlm.settings import VlmSettings
+from nextscale.jobs.ingest.sources.settings import LlavaOneVisionSource
 
 Row = dict[str, Any]
 

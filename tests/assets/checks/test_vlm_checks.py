@@ -8,17 +8,17 @@ import pytest
 
 from nextscale.assets.checks import ANSWERED, Published, Verdict
 from nextscale.assets.graph import job_assets
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.answers import Caption
+from nextscale.jobs.common.vlm.open import SourceVlm
+from nextscale.jobs.common.vlm.question import Question
+from nextscale.jobs.common.vlm.settings import OpenAiEndpoint, SourceText, VlmSettings
+from nextscale.jobs.common.vlm.transcript import Transcript
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import FolderSource
-from nextscale.jobs.vlm.answers import Caption
-from nextscale.jobs.vlm.open import SourceVlm
-from nextscale.jobs.vlm.question import Question
-from nextscale.jobs.vlm.settings import OpenAiEndpoint, SourceText, VlmSettings
-from nextscale.jobs.vlm.transcript import Transcript
+from nextscale.jobs.ingest.sources.settings import FolderSource
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 ASKING = ["t2i/captioned", "understanding/written", "thinking/written", "edit/judged", "subject/confirmed"]

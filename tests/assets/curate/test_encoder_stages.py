@@ -4,9 +4,9 @@ import pytest
 
 from nextscale.assets.checks import Published
 from nextscale.assets.graph import job_assets
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest
-from nextscale.jobs.recipe import read_recipe
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
 
 SIGLIP = "siglip/768x12/16/224/32000"

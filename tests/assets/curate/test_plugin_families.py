@@ -11,7 +11,7 @@ import pytest
 from made_videos import moving
 
 from nextscale.assets.planner.plan import materialize_stale
-from nextscale.jobs.media.videos import Frame, encode
+from nextscale.jobs.common.media.videos import Frame, encode
 from nextscale.pipelines.workspace.drafting import begin
 
 pytestmark = pytest.mark.chaos

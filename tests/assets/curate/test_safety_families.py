@@ -16,10 +16,10 @@ from PIL import Image
 from redness import redness
 
 from nextscale.assets.planner.plan import materialize_stale
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
+from nextscale.jobs.common.media.videos import Frame, encode
 from nextscale.jobs.curate.t2i.tar_offsets import documents_in
-from nextscale.jobs.media.videos import Frame, encode
 from nextscale.pipelines.workspace.drafting import begin
 
 pytestmark = pytest.mark.integration

@@ -15,9 +15,9 @@ from nextscale.assets.home.locate import Locator, NotReadyError, Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.plan import StageResult, materialize_stale
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest, Output
-from nextscale.jobs.sources.discover import discover
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.jobs.ingest.sources.discover import discover
 
 Curated = tuple[Project, dg.DagsterInstance, list[StageResult]]
 

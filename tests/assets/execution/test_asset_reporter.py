@@ -13,10 +13,10 @@ from PIL import Image
 
 from nextscale.assets.execution.metadata import picture_markdown, reasons_table
 from nextscale.assets.execution.reporter import DagsterReporter
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.charts.style import encode_picture
+from nextscale.jobs.common.charts.style import encode_picture
 
 PARTITIONS = dg.StaticPartitionsDefinition(["a"])
 

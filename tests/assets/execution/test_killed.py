@@ -14,7 +14,7 @@ import yaml
 from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line
 
 from nextscale.assets.execution.killed import end_killed_runs
-from nextscale.infra.settings import prepare_dagster_home
+from nextscale.infra.config.settings import prepare_dagster_home
 
 SCRIPT = Path(__file__).with_name("endless_run.py")
 

@@ -15,8 +15,8 @@ from small_project import small_recipe
 from nextscale.assets.home.locate import Locator, NotReadyError, Place, locate
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import materialize_stale
-from nextscale.infra.manifest import input_hashes
-from nextscale.jobs.sources.discover import discover
+from nextscale.infra.outputs.manifest import input_hashes
+from nextscale.jobs.ingest.sources.discover import discover
 
 
 @pytest.mark.chaos

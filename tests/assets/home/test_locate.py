@@ -11,10 +11,10 @@ from small_project import small_recipe
 from nextscale.assets.home.locate import NotReadyError, all_places, current_drops, locate
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import StageResult
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 
 Curated = tuple[Project, dg.DagsterInstance, list[StageResult]]
 

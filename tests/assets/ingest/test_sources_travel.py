@@ -8,7 +8,7 @@ import pytest
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.job import JobSpec, load_job, spec_type
-from nextscale.jobs.sources import settings as kinds
+from nextscale.jobs.ingest.sources import settings as kinds
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 FAMILIES = {

@@ -11,14 +11,14 @@ import pytest
 from small_project import small_recipe
 
 from nextscale.assets.checks import Published
+from nextscale.assets.curate.t2i import EARLIER_COPIES
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.forget import Copy, find_copies
 from nextscale.assets.lineage.home import Home
 from nextscale.assets.lineage.trace import trace_records
-from nextscale.assets.t2i import EARLIER_COPIES
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.jobs.curate.catalogue import set_column
 
 SCHEMA = pa.schema(

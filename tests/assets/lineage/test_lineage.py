@@ -24,12 +24,12 @@ from nextscale.assets.lineage.home import Home
 from nextscale.assets.lineage.identify import find_samples
 from nextscale.assets.lineage.match import Among, Condition, Ending, Within, matching
 from nextscale.assets.lineage.trace import CheckpointTrace, DocumentTrace, PackTrace, RecordTrace, trace
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Manifest, Output
-from nextscale.infra.storage import list_files, publish_bytes, remove
-from nextscale.jobs.sources.settings import FolderSource
+from nextscale.infra.files.storage import list_files, publish_bytes, remove
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.jobs.ingest.sources.settings import FolderSource
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 Built = tuple[Project, dg.DagsterInstance, Home]

@@ -16,16 +16,16 @@ from small_project import small_recipe
 from stage_outputs import folder_recipe
 from support import commit, iter_documents
 
-from nextscale.assets.data_cards import card_asset
 from nextscale.assets.graph import job_assets, select
+from nextscale.assets.pack.data_cards import card_asset
 from nextscale.assets.planner.plan import materialize_stale
-from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output
-from nextscale.jobs.data_cards.card import make_card, read_card
-from nextscale.jobs.data_cards.markdown import as_markdown
-from nextscale.jobs.media.videos import Frame, encode
-from nextscale.jobs.models.load import load_text
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.media.videos import Frame, encode
+from nextscale.jobs.common.models.load import load_text
+from nextscale.jobs.pack.data_cards.card import make_card, read_card
+from nextscale.jobs.pack.data_cards.markdown import as_markdown
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.data_cards import card_of
 from nextscale.pipelines.workspace.drafting import begin

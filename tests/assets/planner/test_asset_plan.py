@@ -20,9 +20,9 @@ from nextscale.assets.execution.sources import raw_key, report_drops
 from nextscale.assets.home.locate import current_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import StageResult, materialize_stale, statuses
+from nextscale.infra.config.settings import prepare_dagster_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import SilentReporter
-from nextscale.infra.settings import prepare_dagster_home
 
 Curated = tuple[Project, dg.DagsterInstance, list[StageResult]]
 STAGES = ["scored", "filtered", "topics", "balanced", "deduplicated", "captioned"]
@@ -228,7 +228,7 @@ import sys
 import dagster as dg
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.assets.home.project import Project
-from nextscale.infra.settings import prepare_dagster_home
+from nextscale.infra.config.settings import prepare_dagster_home
 sys.path.insert(0, sys.argv[2])
 from small_project import small_recipe
 with dg.DagsterInstance.from_config(prepare_dagster_home(sys.argv[1])) as instance:

@@ -24,13 +24,13 @@ from nextscale.assets.home.locate import NotReadyError, all_places, current_drop
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import FAMILIES
 from nextscale.assets.planner.plan import StageResult, materialize_stale
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest, Output, Receipt, digest, find_manifest
-from nextscale.jobs.sources.discover import discover
-from nextscale.jobs.sources.readers import jsonl
-from nextscale.jobs.sources.settings import JsonlSource
-from nextscale.jobs.sources.shards import Shard
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, digest, find_manifest
+from nextscale.jobs.ingest.sources.discover import discover
+from nextscale.jobs.ingest.sources.readers import jsonl
+from nextscale.jobs.ingest.sources.settings import JsonlSource
+from nextscale.jobs.ingest.sources.shards import Shard
 
 APART = "curation.t2i.across_drops=false"
 

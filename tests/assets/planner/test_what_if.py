@@ -11,7 +11,7 @@ from transformers import Qwen2Config
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.what_if import compare_packers
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.models.settings import Model
 
 
 @pytest.mark.usefixtures("ray_session")

@@ -7,10 +7,10 @@ from small_project import small_recipe
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.tokens import tokens_read
+from nextscale.assets.tokenize.tokens import tokens_read
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.common.recipe import Recipe
 
 
 def asset(recipe: Recipe, key: str) -> JobAsset:

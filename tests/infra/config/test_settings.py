@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from nextscale.infra.config.settings import dagster_home, prepare_dagster_home, resolve_home
 from nextscale.infra.errors import UserError
-from nextscale.infra.settings import dagster_home, prepare_dagster_home, resolve_home
 
 
 @pytest.fixture(autouse=True)

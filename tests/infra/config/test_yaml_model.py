@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
+from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.errors import UserError
-from nextscale.infra.yaml_model import load_yaml_model
 
 
 class Strict(BaseModel):

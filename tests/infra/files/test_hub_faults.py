@@ -9,8 +9,8 @@ from huggingface_hub import constants
 from safetensors.numpy import save
 from tests.stand_in_stores import stand_in_stores
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.model.hub import UnavailableError, UnreachableError, local_folder
 
 FAULTS = [408, 429, 500, 502, 503, 504, "timeout", "hang up", "cut"]

@@ -19,8 +19,8 @@ from hypothesis import strategies as st
 from s3fs import S3FileSystem
 from tests.waiting import child_process, wait_until
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 
 
 @pytest.fixture(params=["local", "s3"])
@@ -278,7 +278,7 @@ def test_a_full_disk_says_so_and_leaves_nothing(full_disk: Path) -> None:
 def test_a_killed_publish_is_never_seen(tmp_path: Path) -> None:
     """Kill a writer again and again: readers find whole files or none."""
     script = (
-        "from nextscale.infra import storage\n"
+        "from nextscale.infra.files import storage\n"
         "import itertools, sys\n"
         "for i in itertools.count():\n"
         "    storage.publish_bytes(f'{sys.argv[1]}/{i % 3}', bytes([i % 251]) * 3_000_000)\n"

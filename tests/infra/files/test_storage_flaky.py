@@ -8,8 +8,8 @@ import pytest
 from s3fs import S3FileSystem
 from tests.flaky_s3 import FAULTS, flaky
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 
 
 @pytest.mark.chaos

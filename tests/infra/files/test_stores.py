@@ -6,10 +6,10 @@ from unittest.mock import Mock
 import pytest
 from tests.stand_in_stores import ROOTS, stand_in_stores
 
-from nextscale.infra import storage
+from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
-from nextscale.infra.object_stores import connect
-from nextscale.infra.settings import resolve_home
+from nextscale.infra.files import storage
+from nextscale.infra.files.object_stores import connect
 
 FILES = {"set/a b+é.txt": b"a cat", "set/deep/b.bin": bytes(range(256)) * 8, "set/empty.txt": b""}
 

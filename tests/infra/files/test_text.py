@@ -2,7 +2,7 @@ import random
 
 import pytest
 
-from nextscale.infra.text import decode_file, decode_text, split_lines
+from nextscale.infra.files.text import decode_file, decode_text, split_lines
 
 WESTERN = [
     "a child’s café table",

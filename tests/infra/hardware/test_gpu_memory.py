@@ -11,7 +11,7 @@ import torch
 from tests.model.pretend_gpu import pretend_gpu
 from tests.waiting import DEADLINE_SECONDS
 
-from nextscale.infra.launch import InProcessLauncher
+from nextscale.infra.launching.launch import InProcessLauncher
 
 
 @pytest.fixture
@@ -94,7 +94,7 @@ def test_cuda_is_not_initialised_for_a_job_that_did_not_use_it(launch, monkeypat
 def test_torch_is_not_imported():
     program = """
 import sys
-from nextscale.infra.gpu_memory import call_and_release_gpu_memory
+from nextscale.infra.hardware.gpu_memory import call_and_release_gpu_memory
 call_and_release_gpu_memory(int)
 sys.exit("torch" in sys.modules)
 """

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 import pytest
 import torch
 
-from nextscale.infra import machines, nccl
-from nextscale.infra.gpu_checks import describe_missing_bf16, describe_mixed_gpus, transport_report
-from nextscale.infra.launch import InProcessLauncher
-from nextscale.infra.machines import Gpu, Machine
-from nextscale.infra.nccl import Transport, nccl_transport
+from nextscale.infra.hardware import machines, nccl
+from nextscale.infra.hardware.gpu_checks import describe_missing_bf16, describe_mixed_gpus, transport_report
+from nextscale.infra.hardware.machines import Gpu, Machine
+from nextscale.infra.hardware.nccl import Transport, nccl_transport
+from nextscale.infra.launching.launch import InProcessLauncher
 
 H100 = Gpu(name="NVIDIA H100", gib=79.1, capability=(9, 0))
 T4 = Gpu(name="Tesla T4", gib=14.6, capability=(7, 5))

@@ -20,22 +20,22 @@ from tests.forked_workers import warm_python
 from tests.waiting import child_process, wait_for_process, wait_until
 
 from nextscale.assets.graph import job_assets
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, load_job, spec_type
-from nextscale.infra.job_server import connect
-from nextscale.infra.launch import InProcessLauncher, RayJobsLauncher, submission_id
-from nextscale.infra.manifest import find_manifest
-from nextscale.infra.messages import deliver
+from nextscale.infra.launching.job_server import connect
+from nextscale.infra.launching.launch import InProcessLauncher, RayJobsLauncher, submission_id
+from nextscale.infra.launching.messages import deliver
+from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.pictures.settings import Filters, ScoreSettings
+from nextscale.jobs.ingest.sources.discover import discover, raw_output
+from nextscale.jobs.ingest.sources.settings import ScenesSource
 from nextscale.jobs.main import main
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.discover import discover, raw_output
-from nextscale.jobs.sources.settings import ScenesSource
 from nextscale.pipelines.project import load_recipe
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 SCORE = "nextscale.jobs.curate.t2i.score:run"
 
 
@@ -219,7 +219,7 @@ def test_no_job_server_is_one_line() -> None:
 LAUNCH = """
 import sys
 from nextscale.infra.job import JobSpec
-from nextscale.infra.launch import RayJobsLauncher
+from nextscale.infra.launching.launch import RayJobsLauncher
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 spec = JobSpec[ScoreSettings].model_validate_json(open(sys.argv[2]).read())

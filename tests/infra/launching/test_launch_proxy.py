@@ -8,14 +8,14 @@ import pytest
 from aiohttp import web
 from tests.waiting import DEADLINE_SECONDS, wait_for_thread
 
-from nextscale.infra import job_server
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.config.section import Section
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.launch import RayJobsLauncher
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.launching import job_server
+from nextscale.infra.launching.launch import RayJobsLauncher
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.infra.section import Section
 
 LOG = "first line\nthe last line"
 
@@ -128,7 +128,7 @@ def test_a_cancelled_job_is_not_waited_for_for_ever(cluster, tmp_path, monkeypat
         cluster.fails = lambda number, path: path.endswith("/stop") and not refused and not refused.append(1)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("nextscale.infra.launch.deliver", cancel)
+    monkeypatch.setattr("nextscale.infra.launching.launch.deliver", cancel)
     monkeypatch.setattr(SilentReporter, "log", lambda _, line: said.append(line))
     with pytest.raises(KeyboardInterrupt):
         launch(cluster, tmp_path)

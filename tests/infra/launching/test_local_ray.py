@@ -44,14 +44,14 @@ def test_it_listens_on_loopback_only(ray_session: None) -> None:
 def test_workers_import_the_module_that_speeds_up_their_imports(ray_session: None) -> None:
     import ray
 
-    is_imported = ray.remote(lambda: "nextscale.infra.worker_start" in sys.modules)
+    is_imported = ray.remote(lambda: "nextscale.infra.launching.worker_start" in sys.modules)
     assert ray.get(is_imported.remote(), timeout=DEADLINE_SECONDS)
 
 
 COLLECT_GARBAGE = """
 import gc, threading
 usual = gc.get_threshold()
-import nextscale.infra.worker_start
+import nextscale.infra.launching.worker_start
 (timer,) = (one for one in threading.enumerate() if isinstance(one, threading.Timer))
 print(gc.get_threshold()[0])
 timer.function(*timer.args)
@@ -74,7 +74,7 @@ def test_ray_has_the_module_by_which_its_bytecode_is_judged() -> None:
 def test_a_ray_that_does_not_answer_is_one_line() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         address = f"127.0.0.1:{server.getsockname()[1]}"
-    code = "from nextscale.infra.local_ray import ensure_ray; ensure_ray()"
+    code = "from nextscale.infra.launching.local_ray import ensure_ray; ensure_ray()"
     environment = os.environ | {"RAY_ADDRESS": address}
     done = subprocess.run([sys.executable, "-c", code], env=environment, capture_output=True, text=True)
     message = done.stderr.splitlines()[-1]
@@ -83,7 +83,7 @@ def test_a_ray_that_does_not_answer_is_one_line() -> None:
 
 TERMINATED = """
 import signal
-from nextscale.infra.local_ray import ensure_ray
+from nextscale.infra.launching.local_ray import ensure_ray
 
 signal.signal(signal.SIGTERM, lambda *_: print("our handler"))
 ensure_ray()
@@ -101,7 +101,7 @@ def test_starting_ray_keeps_the_handler_of_sigterm() -> None:
 FAILING_STARTS = """
 import itertools, psutil, ray, shutil, sys
 from unittest.mock import patch
-from nextscale.infra.local_ray import ensure_ray
+from nextscale.infra.launching.local_ray import ensure_ray
 
 real, attempts = ray.init, itertools.count()
 
@@ -143,7 +143,7 @@ def test_a_failed_start_names_bytecode_that_cannot_be_stored() -> None:
 
 START_WITHOUT_BYTECODE = """
 import pathlib, ray, sys
-from nextscale.infra.local_ray import ensure_ray
+from nextscale.infra.launching.local_ray import ensure_ray
 
 def list_compiled():
     return set(pathlib.Path(sys.pycache_prefix).rglob("ray/dashboard/**/*.pyc"))

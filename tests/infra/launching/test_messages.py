@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nextscale.infra.errors import StoppedError, UserError
-from nextscale.infra.messages import MessageReporter, deliver
+from nextscale.infra.launching.messages import MessageReporter, deliver
 from nextscale.infra.reporter import SilentReporter
 
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
-from nextscale.infra.catalogue import count
+from nextscale.infra.outputs.catalogue import count
 
 outcome = st.one_of(
     st.just(("kept", None)),

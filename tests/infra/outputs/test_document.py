@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.infra.document import (
+from nextscale.infra.outputs.document import (
     Document,
     Family,
     ImageSegment,

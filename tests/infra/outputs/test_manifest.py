@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import (
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import (
     FileEntry,
     Manifest,
     Output,

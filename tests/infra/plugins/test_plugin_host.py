@@ -211,7 +211,7 @@ def f(items):
 
 
 def test_memory_that_runs_out_halves_the_lists_and_blames_no_record(tmp_path, monkeypatch):
-    monkeypatch.setattr("nextscale.infra.out_of_memory._VMSTAT", tmp_path / "vmstat")
+    monkeypatch.setattr("nextscale.infra.hardware.out_of_memory._VMSTAT", tmp_path / "vmstat")
     with Host(plugin(tmp_path, CROWDED, gpus=0.5)) as host:
         assert host.each(list("abcdefghi"), check=number) == [2] * 8 + [1]
         for record, line in (("huge", 8), ("killed", 3)):

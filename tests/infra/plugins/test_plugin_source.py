@@ -7,11 +7,11 @@ import sys
 
 import pytest
 
+from nextscale.infra.config.safe_yaml import dump
+from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.errors import UserError
 from nextscale.infra.plugins.settings import Plugin
-from nextscale.infra.safe_yaml import dump
-from nextscale.infra.yaml_model import load_yaml_model
-from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.common.fingerprints.places import as_compared
 
 MINE = """\
 import math

@@ -13,12 +13,12 @@ from pathlib import Path
 import pytest
 from tests.waiting import child_process, wait_for_line, wait_for_process
 
-from nextscale.infra.alive import SILENCE_SECONDS, TakenError, find_dead, in_turn, show_life
+from nextscale.infra.system.alive import SILENCE_SECONDS, TakenError, find_dead, in_turn, show_life
 
 HOLD = """
 import sys, time
 from pathlib import Path
-from nextscale.infra.alive import show_life
+from nextscale.infra.system.alive import show_life
 with show_life(Path(sys.argv[1]), "at home"):
     print("here", flush=True)
     time.sleep(600)

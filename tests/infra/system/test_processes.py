@@ -11,7 +11,7 @@ import psutil
 import pytest
 from tests.waiting import child_process, wait_for_exit, wait_for_line, wait_for_process, wait_until
 
-from nextscale.infra.processes import Child
+from nextscale.infra.system.processes import Child
 
 FAMILY = "trap {!r} TERM; sleep 3600 & echo $$ $!; wait"
 """A shell that names itself and its child. With an empty trap, both ignore SIGTERM."""
@@ -38,7 +38,7 @@ def test_a_signal_is_described_on_macos_as_on_linux(monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_a_stubborn_child_ends_however_its_parent_does(number: int) -> None:
-    code = "import signal, sys; from nextscale.infra.processes import Child; "
+    code = "import signal, sys; from nextscale.infra.system.processes import Child; "
     code += "signal.signal(signal.SIGINT, signal.default_int_handler); "
     code += "child = Child(['sh', '-c', sys.argv[1]], 0.1, stdout=None); child.process.wait()"
     with child_process([sys.executable, "-c", code, FAMILY.format("")], stdout=subprocess.PIPE) as parent:

@@ -6,7 +6,7 @@ import pytest
 from fastapi import FastAPI, Request, WebSocket, WebSocketDisconnect
 from fastapi.testclient import TestClient
 
-from nextscale.infra.web import MAX_BODY_BYTES, Guard
+from nextscale.infra.system.web import MAX_BODY_BYTES, Guard
 
 TOKEN = "a-token-that-is-long"
 app = FastAPI()

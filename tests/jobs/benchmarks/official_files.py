@@ -9,7 +9,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from nextscale.jobs.scenes.sample import make_sample
+from nextscale.jobs.sample_data.scenes.sample import make_sample
 
 TRACKS = ("imagination", "entity", "text_rendering", "style", "affection", "composition", "long_text")
 

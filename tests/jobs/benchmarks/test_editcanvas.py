@@ -17,11 +17,11 @@ from pydantic import TypeAdapter, ValidationError
 from tests.jobs.benchmarks import canvas_files
 from tests.jobs.benchmarks.canvas_files import photo, writer
 from tests.jobs.benchmarks.test_harness import Harness, of
-from tests.jobs.vlm.server import Message, VlmServer
+from tests.jobs.common.vlm.server import Message, VlmServer
 
-from nextscale.assets.benchmarks import _prompt_settings
+from nextscale.assets.evaluate.benchmarks import _prompt_settings
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks import draw, prompts
 from nextscale.jobs.benchmarks.editcanvas import make

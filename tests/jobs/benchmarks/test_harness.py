@@ -23,22 +23,22 @@ import pytest
 from PIL import Image
 from tests.forked_workers import descendants
 from tests.jobs.benchmarks import official_files
-from tests.jobs.vlm.server import Body, Message, Reset, Seen, Stall, Status, VlmServer
+from tests.jobs.common.vlm.server import Body, Message, Reset, Seen, Stall, Status, VlmServer
 from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, wait_for_process, wait_until
 
-from nextscale.assets.benchmarks import SCORED
 from nextscale.assets.checks import Published
-from nextscale.infra.catalogue import Counts
+from nextscale.assets.evaluate.benchmarks import SCORED
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources, commit
-from nextscale.infra.manifest import Output, read_manifest
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks import draw, lmms, prompts, score
 from nextscale.jobs.benchmarks.settings import DrawSettings, LmmsSettings, PromptSettings, ScoreSettings
 from nextscale.jobs.benchmarks.summary import Summary, read_summary, tabulate
-from nextscale.jobs.models.exported import read_exported
-from nextscale.jobs.models.resolve import find_exported
-from nextscale.jobs.scenes.sample import make_sample
+from nextscale.jobs.common.models.exported import read_exported
+from nextscale.jobs.common.models.resolve import find_exported
+from nextscale.jobs.sample_data.scenes.sample import make_sample
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

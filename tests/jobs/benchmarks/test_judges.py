@@ -7,15 +7,15 @@ from PIL import Image
 from pydantic import ValidationError
 from tests.jobs.benchmarks import official_files
 from tests.jobs.benchmarks.test_harness import Harness
-from tests.jobs.vlm.server import VlmServer
+from tests.jobs.common.vlm.server import VlmServer
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.benchmarks.prompts import read_prompts
 from nextscale.jobs.benchmarks.scorers import Query
 from nextscale.jobs.benchmarks.settings import Benchmark
-from nextscale.jobs.vlm.answers import Caption
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question
+from nextscale.jobs.common.vlm.answers import Caption
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import Question
 
 
 def test_a_server_that_no_longer_has_a_retired_model_is_explained():

@@ -11,7 +11,7 @@ from PIL import Image, ImageOps
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import read_table
+from nextscale.infra.outputs.manifest import read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks.decontamination import index
 from nextscale.jobs.benchmarks.decontamination.image_cells import images_in
@@ -23,9 +23,9 @@ from nextscale.jobs.benchmarks.decontamination.images import (
 from nextscale.jobs.benchmarks.decontamination.settings import Dataset, IndexSettings
 from nextscale.jobs.benchmarks.decontamination.texts import PromptIndex
 from nextscale.jobs.benchmarks.settings import Benchmark, LmmsEval
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.scores.builtin_settings import Overlap
-from nextscale.jobs.recipe import read_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
 LONG = "An old lighthouse stands on a cliff while three gulls circle above the grey sea below"

@@ -5,12 +5,12 @@ from pathlib import Path
 import pyarrow.parquet as pq
 import pytest
 
-from nextscale.assets import benchmarks
+from nextscale.assets.evaluate import benchmarks
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources, load_job, spec_type
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks.summary import read_summary, tabulate
-from nextscale.jobs.models.resolve import find_exported
+from nextscale.jobs.common.models.resolve import find_exported
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 pytestmark = pytest.mark.usefixtures("ray_session")

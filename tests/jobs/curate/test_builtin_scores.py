@@ -19,19 +19,19 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.infra.plugins.host import Host
 from nextscale.infra.plugins.trust import is_trusted
+from nextscale.jobs.common.fingerprints.named_models import named_models
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.scores.blocked_hashes import BlockedHashes, perceptual_hash
 from nextscale.jobs.curate.scores.builtin_settings import Licences
 from nextscale.jobs.curate.scores.classifier import Classifier
 from nextscale.jobs.curate.scores.licence_settings import normalise_licence
 from nextscale.jobs.curate.scores.licences import Unlicensed, is_among, read_stated_licence
 from nextscale.jobs.curate.scores.settings import Score
-from nextscale.jobs.data_cards.licences import publishable_licence
-from nextscale.jobs.fingerprints.named_models import named_models
+from nextscale.jobs.pack.data_cards.licences import publishable_licence
 from nextscale.jobs.pack.plugin_scores import with_scores
 from nextscale.jobs.pack.portions import NONE, Mixture
 from nextscale.jobs.pack.settings import Portion
-from nextscale.jobs.preflight.filters import filter_checks
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.plan.preflight.filters import filter_checks
 
 UNSAFE = "curation.t2i.scores.unsafe.target=builtin:unsafe"
 RED, BLUE = (Image.new("RGB", (32, 32), colour) for colour in ("red", "blue"))
@@ -273,7 +273,7 @@ def test_a_subject_pair_is_selected_only_if_both_licences_fit(tmp_path):
     ],
 )
 def test_a_filter_that_subject_pairs_lack_is_warned_of(score, warns, monkeypatch):
-    monkeypatch.setattr("nextscale.jobs.preflight.filters.warn", (notices := []).append)
+    monkeypatch.setattr("nextscale.jobs.plan.preflight.filters.warn", (notices := []).append)
     monkeypatch.setattr("nextscale.jobs.curate.scores.classifier.forbidden_positions", lambda *_: [])
     scores = UNSAFE.replace("t2i", "subject"), f"curation.t2i.scores.mine={score}"
     recipe = small_recipe("sources.subject=t2i", *scores)
@@ -287,7 +287,7 @@ def test_a_filter_that_subject_pairs_lack_is_warned_of(score, warns, monkeypatch
     ("content", "warnings"), [("", 4), ("# none yet\n\n", 4), (None, 4), ("#\n" + "a" * 32, 0)]
 )
 def test_a_block_list_without_entries_is_warned_of(tmp_path, monkeypatch, content, warnings):
-    monkeypatch.setattr("nextscale.jobs.fetch.block_list.warn", (notices := []).append)
+    monkeypatch.setattr("nextscale.jobs.ingest.fetch.block_list.warn", (notices := []).append)
     path = tmp_path / "list"
     path.mkdir() if content is None else path.write_text(content)
     recipe = small_recipe(

@@ -10,7 +10,9 @@ import pytest
 import yaml
 from pydantic import TypeAdapter
 
-from nextscale.infra.section import Section
+from nextscale.infra.config.section import Section
+from nextscale.jobs.common.recipe import Curation
+from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.edit import rules as edit
 from nextscale.jobs.curate.edit.settings import EditFilters
 from nextscale.jobs.curate.pictures import rules as pictures
@@ -34,9 +36,7 @@ from nextscale.jobs.curate.video.settings import (
     SourceScores,
     VideoFilters,
 )
-from nextscale.jobs.recipe import Curation
-from nextscale.jobs.sources.settings import Sources
-from nextscale.jobs.vlm.settings import VlmSettings
+from nextscale.jobs.ingest.sources.settings import Sources
 
 PAGE = (Path(__file__).parents[3] / "docs" / "curation.md").read_text(encoding="utf-8")
 SECTIONS = {"sources": Sources, "curation": Curation, "vlm": VlmSettings}

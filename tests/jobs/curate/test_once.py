@@ -7,15 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Output, Receipt
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Output, Receipt
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.curate.once import once
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
-from nextscale.jobs.runtime.units import Unit
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import FolderSource, JsonlSource, Mix, Source
-from nextscale.jobs.sources.shards import Shard, contents
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import FolderSource, JsonlSource, Mix, Source
+from nextscale.jobs.ingest.sources.shards import Shard, contents
 
 
 @pytest.fixture

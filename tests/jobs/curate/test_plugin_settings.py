@@ -16,7 +16,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.pictures.settings import Filters
 from nextscale.jobs.curate.rules import Rule, judge
 from nextscale.jobs.curate.scores.settings import Bounds, Score, _check_scores
-from nextscale.jobs.sources.readers.plugin_records import BadValueError, as_record
+from nextscale.jobs.ingest.sources.readers.plugin_records import BadValueError, as_record
 
 BLUE = "curation.t2i.scores.blue={target: 'mine.py:blue', max: 0.5}"
 

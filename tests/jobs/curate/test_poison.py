@@ -14,18 +14,18 @@ import pyarrow as pa
 import pytest
 from ray import cloudpickle
 
-from nextscale.infra.catalogue import Counts, count_rows
+from nextscale.infra.config.section import Section
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources, commit
-from nextscale.infra.manifest import Output, read_table
+from nextscale.infra.outputs.catalogue import Counts, count_rows
+from nextscale.infra.outputs.manifest import Output, read_table
 from nextscale.infra.reporter import SilentReporter
-from nextscale.infra.section import Section
+from nextscale.jobs.common.runtime.attempts import Attempts, Parts, Span
 from nextscale.jobs.curate.stages import SUFFIX, Measures, measure
-from nextscale.jobs.runtime.attempts import Attempts, Parts, Span
-from nextscale.jobs.scenes.source import list_shards
-from nextscale.jobs.sources import TextRecord
-from nextscale.jobs.sources.settings import SceneTextsSource
-from nextscale.jobs.sources.shards import Shard, publish_shards
+from nextscale.jobs.ingest.sources import TextRecord
+from nextscale.jobs.ingest.sources.settings import SceneTextsSource
+from nextscale.jobs.ingest.sources.shards import Shard, publish_shards
+from nextscale.jobs.sample_data.scenes.source import list_shards
 
 # Workers cannot import test modules by name.
 cloudpickle.register_pickle_by_value(sys.modules[__name__])

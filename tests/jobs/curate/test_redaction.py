@@ -6,10 +6,10 @@ from hypothesis import strategies as st
 from pydantic import ValidationError
 
 from nextscale.assets.graph import job_assets
-from nextscale.infra.document import Document, TextSegment
+from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.redaction.apply import count_personal, redact, redact_documents
 from nextscale.jobs.curate.redaction.settings import PHONE_CORRECTION, REGIONS, Redaction
-from nextscale.jobs.recipe import read_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
 EMAILS = [

@@ -8,7 +8,7 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from nextscale.infra.section import Section
+from nextscale.infra.config.section import Section
 from nextscale.jobs.curate.edit import rules as edit
 from nextscale.jobs.curate.edit.settings import EditFilters
 from nextscale.jobs.curate.pictures import rules as pictures

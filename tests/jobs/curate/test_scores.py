@@ -11,9 +11,9 @@ import numpy as np
 import pytest
 from PIL import Image, ImageDraw
 
+from nextscale.jobs.common.media.images import decode, decode_reduced
 from nextscale.jobs.curate.pictures.frames import frame_share
 from nextscale.jobs.curate.pictures.measures import SCORE_SIDE, measure
-from nextscale.jobs.media.images import decode, decode_reduced
 
 
 def picture(seed: int, width: int = 120, height: int = 90) -> Image.Image:

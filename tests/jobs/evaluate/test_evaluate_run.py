@@ -15,19 +15,19 @@ import torch
 from PIL import Image
 from tests.jobs.support import LEVEL, NARROW_MODEL, publish_tokenizer, publish_transformer
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, read_table
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, read_table
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.evaluate.run import figures, run, score
 from nextscale.jobs.evaluate.settings import EvaluateSettings, Evaluation
-from nextscale.jobs.models.load import load_transformer
-from nextscale.jobs.scenes.draw import draw
-from nextscale.jobs.scenes.prompts import chance_level, fixed_prompts
-from nextscale.jobs.scenes.sample import make_sample
-from nextscale.jobs.scenes.truth import Truth
-from nextscale.jobs.scenes.world import sample_scene
+from nextscale.jobs.sample_data.scenes.draw import draw
+from nextscale.jobs.sample_data.scenes.prompts import chance_level, fixed_prompts
+from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.jobs.sample_data.scenes.truth import Truth
+from nextscale.jobs.sample_data.scenes.world import sample_scene
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.world import ALONE
 

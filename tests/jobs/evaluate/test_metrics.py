@@ -19,20 +19,20 @@ from tests.jobs.support import (
 from tests.model.pretend_cuda import pretend_cuda
 from tiny_encoders import publish_encoder
 
-from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import UNAVAILABLE, Output, read_manifest, read_table
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import UNAVAILABLE, Output, read_manifest, read_table
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.formats.curated_tars import tar_bytes
 from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.evaluate import image_sets, metrics_job
 from nextscale.jobs.evaluate.judges import EncoderJudge, load_judge
 from nextscale.jobs.evaluate.metrics_table import as_markdown
 from nextscale.jobs.evaluate.real_images import read_split
 from nextscale.jobs.evaluate.settings import Metrics, MetricsSettings, Sampling
-from nextscale.jobs.formats.curated_tars import tar_bytes
 from nextscale.jobs.pack.inputs import _held_out_reasons
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 
 LEAST, SCENES = 8, 40
 
@@ -41,7 +41,9 @@ LEAST, SCENES = 8, 40
 def cheap(monkeypatch):
     for module in (metrics_job, image_sets):
         monkeypatch.setattr(module, "LEAST_IMAGES", LEAST)
-    monkeypatch.setattr("nextscale.jobs.charts.sheets.encode_picture", lambda sheet: sheet.tobytes()[:99])
+    monkeypatch.setattr(
+        "nextscale.jobs.common.charts.sheets.encode_picture", lambda sheet: sheet.tobytes()[:99]
+    )
 
 
 @pytest.fixture(scope="module")

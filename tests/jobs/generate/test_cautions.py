@@ -7,10 +7,10 @@ import pytest
 from PIL import Image
 
 import nextscale
-from nextscale.jobs.encoders.int8 import probe_images
-from nextscale.jobs.generation.cautions import GarbledImage, check_prompt_words
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.scenes.sample import make_sample
+from nextscale.jobs.common.encoders.int8 import probe_images
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.generate.cautions import GarbledImage, check_prompt_words
+from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.pipelines.workspace.trained import find_trained
 
 PHOTO = probe_images()[0]

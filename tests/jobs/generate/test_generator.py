@@ -17,10 +17,10 @@ from safetensors.torch import load_file, save_file
 from tests.jobs.support import LEVEL, commit, publish_tokenizer, publish_transformer
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output, read_manifest
+from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generation.generator import Ask, Generator, generate, sample_seeds
-from nextscale.jobs.generation.output_files import (
+from nextscale.jobs.generate.generator import Ask, Generator, generate, sample_seeds
+from nextscale.jobs.generate.output_files import (
     PNG_KEY,
     Generation,
     images,
@@ -28,7 +28,7 @@ from nextscale.jobs.generation.output_files import (
     sheet_png,
     texts,
 )
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.text import Markers, load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 

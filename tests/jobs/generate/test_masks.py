@@ -8,9 +8,9 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
-from nextscale.jobs.generation.inputs import read_image, read_mask
-from nextscale.jobs.generation.mask_prompts import guess_kind
-from nextscale.jobs.generation.output_files import with_pictures
+from nextscale.jobs.generate.inputs import read_image, read_mask
+from nextscale.jobs.generate.mask_prompts import guess_kind
+from nextscale.jobs.generate.output_files import with_pictures
 
 PHOTO = Image.fromarray(np.random.default_rng(0).integers(0, 256, (32, 48, 3), np.uint8))
 WANTED = np.zeros((32, 48), bool)

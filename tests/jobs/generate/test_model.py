@@ -10,15 +10,15 @@ from PIL import Image, ImageDraw
 
 import nextscale
 from nextscale import UserError
-from nextscale.infra import storage
-from nextscale.infra.alive import show_life
+from nextscale.infra.files import storage
 from nextscale.infra.notices import Notice
-from nextscale.jobs.generation.generator import Ask, Generator, sample_seeds
-from nextscale.jobs.generation.output_files import images
-from nextscale.jobs.scenes.draw import draw
-from nextscale.jobs.scenes.truth import Clause, Truth
-from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.scenes.world import Scene, Shape
+from nextscale.infra.system.alive import show_life
+from nextscale.jobs.generate.generator import Ask, Generator, sample_seeds
+from nextscale.jobs.generate.output_files import images
+from nextscale.jobs.sample_data.scenes.draw import draw
+from nextscale.jobs.sample_data.scenes.truth import Clause, Truth
+from nextscale.jobs.sample_data.scenes.verify import verify
+from nextscale.jobs.sample_data.scenes.world import Scene, Shape
 from nextscale.pipelines.cli.generate import generate as command
 
 CIRCLE = Shape("circle", "red", "medium", 0.25, 0.5, 0.34)
@@ -63,7 +63,7 @@ def test_a_repeated_prompt_gets_new_samples(model):
 
 
 def test_many_samples_come_in_several_batches(model, monkeypatch):
-    monkeypatch.setattr("nextscale.jobs.generation.model._BATCH", 2)
+    monkeypatch.setattr("nextscale.jobs.generate.model._BATCH", 2)
     told = []
     found = model.generate("a star", n=3, level="small", progress=lambda *at: told.append(at))
     assert len(set(pixels(found))) == 3

@@ -13,13 +13,13 @@ from tests.jobs.support import LEVEL, NARROW_MODEL, publish_tokenizer, publish_t
 from tests.model.pretend_cuda import pretend_cuda
 
 import nextscale
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
+from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.extract.codes import Codes, PictureEncoder
-from nextscale.jobs.extract.prepare import Picture
-from nextscale.jobs.generation.generator import Ask, Generator
-from nextscale.jobs.generation.output_files import images
-from nextscale.jobs.runtime.batch_runner import Runner
+from nextscale.jobs.generate.generator import Ask, Generator
+from nextscale.jobs.generate.output_files import images
+from nextscale.jobs.tokenize.extract.codes import Codes, PictureEncoder
+from nextscale.jobs.tokenize.extract.prepare import Picture
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig
 
 (SCHEDULE,) = LEVEL.schedules()

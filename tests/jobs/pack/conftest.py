@@ -11,9 +11,15 @@ import pyarrow as pa
 import pytest
 from support import publish_tokenizer
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest, Output
-from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.jobs.common.formats.schemas import (
+    TOKENS_SCHEMA,
+    DocumentTokens,
+    SegmentTokens,
+    to_row,
+    with_metadata,
+)
 from nextscale.model.scales import square
 
 SCHEDULE = square([1, 2], 8)

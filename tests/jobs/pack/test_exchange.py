@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.pack.exchange import publish_chunks, read_chunks, read_records, to_chunks
 from nextscale.jobs.pack.records import PLACE
 

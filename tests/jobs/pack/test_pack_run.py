@@ -15,30 +15,30 @@ import pytest
 from support import KilledError
 from tests.jobs.pack.conftest import LONG, SCHEDULE, WriteTokens, document, pairs_of
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Manifest, Output, Receipt, read_table
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter, SilentReporter
-from nextscale.jobs.formats.schemas import (
+from nextscale.jobs.common.formats.schemas import (
     DOCUMENT_SCHEMA,
     FORMAT_KEY,
     from_row,
     read_provenance,
     read_schedules,
 )
-from nextscale.jobs.formats.token_readers import PackReader
-from nextscale.jobs.models.load import load_text, transformer_config
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.common.models.load import load_text, transformer_config
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack import plan, steps, write
 from nextscale.jobs.pack.assign import pack_window
 from nextscale.jobs.pack.packers import PACKERS, Limits
 from nextscale.jobs.pack.records import Columns, make_salt
 from nextscale.jobs.pack.run import run
 from nextscale.jobs.pack.settings import Packing, PackSettings, Portion
-from nextscale.jobs.runtime.units import Unit
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.cost import flops_per_pair, flops_per_position
 

@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.formats.token_readers import PackReader
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.pack.run import run
 from nextscale.jobs.pack.settings import Packing, PackSettings
 

@@ -8,14 +8,14 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from nextscale.infra.manifest import Output
-from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, with_metadata
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.formats.schemas import TOKENS_SCHEMA, with_metadata
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack.exchange import publish_chunks, read_chunks
 from nextscale.jobs.pack.inputs import TokenFile
 from nextscale.jobs.pack.records import PLACE, Cost
 from nextscale.jobs.pack.split import FIRST_PACKS, decode_rows, split
 from nextscale.jobs.pack.steps import Context
-from nextscale.jobs.runtime.units import Unit
 
 ROWS, ROW_BYTES = 60, 50_000
 

@@ -13,11 +13,11 @@ from tests.jobs.reinforce.reward_server import Judge
 from tests.jobs.support import LEVEL, NARROW_MODEL, publish_tokenizer, publish_transformer
 from tests.waiting import wait_for_thread
 
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Manifest
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.reinforce.run import run
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings, ServedReward
 

@@ -20,17 +20,17 @@ from tests.model.pretend_cuda import pretend_cuda
 from tests.waiting import wait_for_exit
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Manifest, read_table
-from nextscale.jobs.generation.generator import Generator, of_images
-from nextscale.jobs.models.settings import Model
+from nextscale.infra.outputs.manifest import Manifest, read_table
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.generate.generator import Generator, of_images
 from nextscale.jobs.reinforce.actors import Actors, publish
 from nextscale.jobs.reinforce.groups import Group, draw, order_of
 from nextscale.jobs.reinforce.policy import checksums, snapshot, start_generator, trained, with_weights
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rollouts import Rollouts
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings
-from nextscale.jobs.scenes.prompts import fixed_prompts
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.sample_data.scenes.prompts import fixed_prompts
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.jobs.train.loop import Task
 from nextscale.jobs.train.world import ALONE
 from nextscale.model.transformer import layout

@@ -15,15 +15,17 @@ from tests.jobs.support import LEVEL, commit
 from tests.model.pretend_cuda import pretend_cuda
 from tiny_encoders import publish_encoder
 
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output
-from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
-from nextscale.jobs.fingerprints.named_models import named_models
-from nextscale.jobs.formats.curated_tars import tar_bytes
-from nextscale.jobs.generation.output_files import png_bytes
-from nextscale.jobs.models.settings import Model
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
+from nextscale.jobs.common.fingerprints.named_models import named_models
+from nextscale.jobs.common.formats.curated_tars import tar_bytes
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.common.vlm.settings import SourceText
+from nextscale.jobs.generate.output_files import png_bytes
 from nextscale.jobs.reinforce.prompts import Prompt, read_prompts
 from nextscale.jobs.reinforce.reward_encoders import RewardEncoders
 from nextscale.jobs.reinforce.rewards import list_training_rewards, open_judge, score
@@ -35,8 +37,6 @@ from nextscale.jobs.reinforce.settings import (
     Reinforcement,
     ReinforceSettings,
 )
-from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
-from nextscale.jobs.vlm.settings import SourceText
 
 SECTION = {"level": "tiny", "steps": 1, "learning_rate": 1}
 

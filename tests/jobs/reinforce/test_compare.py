@@ -15,13 +15,13 @@ from tests.jobs.reinforce.reward_server import Judge, brightness, scores
 from tests.jobs.support import LEVEL, KilledError
 
 from nextscale.assets.checks import Published
-from nextscale.assets.reinforcement import NOT_WORSE
 from nextscale.assets.stage_result import StageResult
+from nextscale.assets.train.reinforcement import NOT_WORSE
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import UNAVAILABLE, Manifest, read_table
+from nextscale.infra.outputs.manifest import UNAVAILABLE, Manifest, read_table
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.generation.generator import sample_seeds
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.generate.generator import sample_seeds
 from nextscale.jobs.reinforce.compare import SCORES, measure_change, run
 from nextscale.jobs.reinforce.settings import COMPARISON, CompareSettings, Reinforcement, ReinforceSettings
 from nextscale.pipelines.api.build import RunResult

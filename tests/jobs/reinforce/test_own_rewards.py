@@ -13,10 +13,10 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history.judges import describe_judges
 from nextscale.assets.home.project import Project
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.vlm.settings import SourceText
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rewards import open_judge, score, try_judge
 from nextscale.jobs.reinforce.settings import PluginReward, ServedReward
-from nextscale.jobs.vlm.settings import SourceText
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 MINE = f"""\

@@ -5,7 +5,7 @@ from tests.published import DETR
 
 from nextscale.jobs.reinforce.detector import Detector, require_detector
 from nextscale.jobs.reinforce.settings import ObjectsReward
-from nextscale.jobs.scenes.truth import Truth
+from nextscale.jobs.sample_data.scenes.truth import Truth
 
 
 @pytest.mark.filterwarnings("error::UserWarning")

@@ -6,7 +6,7 @@ import pytest
 import torch
 import torch.distributed as dist
 
-from nextscale.jobs.models.load import load_transformer
+from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.reinforce import run
 from nextscale.jobs.train.engine import start_engine
 from nextscale.model.tokenizer import ImageTokenizer

@@ -9,11 +9,11 @@ import pytest
 from tests.jobs.support import LEVEL
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture, read_prompts
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings
-from nextscale.jobs.scenes.prompts import evaluated_prompts
-from nextscale.jobs.scenes.verify import verify
+from nextscale.jobs.sample_data.scenes.prompts import evaluated_prompts
+from nextscale.jobs.sample_data.scenes.verify import verify
 
 
 def read(prompts: Any, **more: Any) -> list[Prompt]:

@@ -12,11 +12,12 @@ import pytest
 import torch
 from PIL import Image
 from safetensors.torch import save_file
+from tests.jobs.common.vlm.server import Seen, VlmServer
 from tests.jobs.curate.t2i.published import CONFIG, publish_clip
 from tests.jobs.reinforce.reward_server import Answer, Judge, brightness, hang, scores
-from tests.jobs.vlm.server import Seen, VlmServer
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.vlm.settings import SourceText
 from nextscale.jobs.curate.pictures.embedders import OpenClip
 from nextscale.jobs.reinforce.detector import COLOURS
 from nextscale.jobs.reinforce.flow_grpo_server import make_server
@@ -31,10 +32,9 @@ from nextscale.jobs.reinforce.settings import (
     TextReward,
     VlmReward,
 )
-from nextscale.jobs.scenes.draw import draw, png_bytes
-from nextscale.jobs.scenes.truth import Clause, Truth, truth_of
-from nextscale.jobs.scenes.world import sample_scene
-from nextscale.jobs.vlm.settings import SourceText
+from nextscale.jobs.sample_data.scenes.draw import draw, png_bytes
+from nextscale.jobs.sample_data.scenes.truth import Clause, Truth, truth_of
+from nextscale.jobs.sample_data.scenes.world import sample_scene
 
 PICTURES = [Image.new("RGB", (64, 32), color) for color in ("white", "blue")]
 CAT = Prompt("a cat")

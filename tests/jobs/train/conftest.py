@@ -20,11 +20,17 @@ from tests.forked_workers import warm_python
 from tests.jobs.support import NARROW_MODEL
 from tests.waiting import JOB_DEADLINE_SECONDS, child_process
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import FileEntry, Manifest, Output
-from nextscale.jobs.formats.schemas import PACKS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
-from nextscale.jobs.models.settings import Model
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
+from nextscale.jobs.common.formats.schemas import (
+    PACKS_SCHEMA,
+    DocumentTokens,
+    SegmentTokens,
+    to_row,
+    with_metadata,
+)
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.pack.settings import Packing
 from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.settings import Stage, TrainSettings

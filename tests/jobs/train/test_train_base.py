@@ -13,10 +13,10 @@ from tokenizers import Tokenizer, models
 from transformers import PreTrainedTokenizerFast
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output
-from nextscale.jobs.fingerprints.places import find_weights
-from nextscale.jobs.models.load import load_tokenizer, load_transformer
-from nextscale.jobs.models.settings import Model
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.fingerprints.places import find_weights
+from nextscale.jobs.common.models.load import load_tokenizer, load_transformer
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.run import train

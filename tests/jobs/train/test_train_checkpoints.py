@@ -11,9 +11,9 @@ import pytest
 import torch
 from botocore.exceptions import ConnectionClosedError
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.train import checkpoints
 from nextscale.jobs.train.checkpoints import Checkpoints, Saved, read_checkpoint
 from nextscale.jobs.train.world import World, alone

@@ -14,7 +14,7 @@ import wandb
 from PIL import Image
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.jobs.train import curves as module
 from nextscale.jobs.train.curves import FOLDER, curves
 from nextscale.jobs.train.settings import Lora

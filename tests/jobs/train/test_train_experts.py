@@ -15,11 +15,11 @@ from tests.jobs.train.conftest import CODES, SCHEDULES, run_two
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Output, read_table
-from nextscale.jobs.fingerprints.places import as_compared, find_weights
-from nextscale.jobs.models.configuration import with_experts_of
-from nextscale.jobs.models.load import load_text, load_transformer, transformer_config
-from nextscale.jobs.models.settings import Model
+from nextscale.infra.outputs.manifest import Output, read_table
+from nextscale.jobs.common.fingerprints.places import as_compared, find_weights
+from nextscale.jobs.common.models.configuration import with_experts_of
+from nextscale.jobs.common.models.load import load_text, load_transformer, transformer_config
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.publish import METRICS, publish_folder
 from nextscale.jobs.train.run import train

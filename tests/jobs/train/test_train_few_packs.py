@@ -1,7 +1,7 @@
 """A training whose data fills fewer packs than it has workers says so, and still finishes."""
 
 import pytest
-from tests.infra.test_launch import Recorder
+from tests.infra.launching.test_launch import Recorder
 from tests.jobs.support import TINY_MODEL
 from tests.jobs.train.conftest import write_packs
 

@@ -10,9 +10,9 @@ import pytest
 import torch
 from tests.model.pretend_gpu import CUDA, pretend_gpu
 
-from nextscale.assets.training import assets
-from nextscale.jobs.formats.token_readers import PackReader
-from nextscale.jobs.recipe import read_recipe
+from nextscale.assets.train.training import assets
+from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.train import run
 from nextscale.jobs.train.engine import zero_config
 from nextscale.jobs.train.harness import place_workers

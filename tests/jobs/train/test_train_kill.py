@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 from tests.forked_workers import descendants, warm_python
-from tests.infra.test_launch import Recorder, ray_jobs
+from tests.infra.launching.test_launch import Recorder, ray_jobs
 from tests.jobs.support import TINY_MODEL
 from tests.jobs.train.conftest import job
 from tests.waiting import JOB_DEADLINE_SECONDS, child_process, wait_for_exit, wait_for_process, wait_until
 
 from nextscale.infra.job import JobSpec
-from nextscale.infra.launch import RayJobsLauncher
-from nextscale.infra.manifest import Manifest, read_manifest, read_table
+from nextscale.infra.launching.launch import RayJobsLauncher
+from nextscale.infra.outputs.manifest import Manifest, read_manifest, read_table
 from nextscale.jobs.train.publish import METRICS
 from nextscale.jobs.train.settings import TrainSettings
 
@@ -25,7 +25,7 @@ TRAIN = "nextscale.jobs.train.run:run"
 LAUNCH = f"""
 import sys
 from nextscale.infra.job import JobSpec
-from nextscale.infra.launch import RayJobsLauncher
+from nextscale.infra.launching.launch import RayJobsLauncher
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.train.settings import TrainSettings
 spec = JobSpec[TrainSettings].model_validate_json(open(sys.argv[2]).read())

@@ -12,11 +12,11 @@ from support import commit
 from tests.jobs.train.conftest import publish_small_model, write_packs
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output, read_table
-from nextscale.jobs.formats.sequences import to_parts
-from nextscale.jobs.formats.token_readers import PackReader
-from nextscale.jobs.models.load import load_transformer
-from nextscale.jobs.models.settings import Model
+from nextscale.infra.outputs.manifest import Output, read_table
+from nextscale.jobs.common.formats.sequences import to_parts
+from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.common.models.load import load_transformer
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.train.checkpoints import read_checkpoint
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.publish import METRICS, UNIT

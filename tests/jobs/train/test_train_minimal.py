@@ -17,9 +17,9 @@ from tests.model.pretend_cuda import pretend_cuda
 from tests.model.pretend_gpu import pretend_gpu
 
 import nextscale
-from nextscale.jobs.formats.token_readers import PackReader
-from nextscale.jobs.models.load import load_tokenizer
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.common.models.load import load_tokenizer
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.train.loader import PackLoader, PackOrder
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.publish import METRICS

@@ -8,9 +8,9 @@ from tests.jobs.train.conftest import publish_small_model
 from tests.jobs.train.test_train_lora import changed, trained, weights
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_table
+from nextscale.infra.outputs.manifest import read_table
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.train.checkpoints import read_checkpoint
 from nextscale.jobs.train.run import run
 from nextscale.jobs.train.start import start_stage

@@ -13,7 +13,7 @@ from tests.jobs.train.conftest import run_two
 from tests.model.pretend_gpu import pretend_gpu
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from nextscale.jobs.media.tensors import mixed_precision
+from nextscale.jobs.common.media.tensors import mixed_precision
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.loop import learning_rate
 from nextscale.jobs.train.run import how_to_compute

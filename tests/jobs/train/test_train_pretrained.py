@@ -14,8 +14,8 @@ from transformers import PreTrainedTokenizerFast, Qwen2Config, Qwen2ForCausalLM
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.jobs.models.load import load_text, transformer_config
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.models.load import load_text, transformer_config
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import TrainSettings

@@ -15,8 +15,8 @@ import pytest
 from tests.pipelines.cli.test_cli_read_only import only_reading
 from tests.waiting import child_process, wait_until
 
-from nextscale.infra import storage
-from nextscale.infra.alive import SILENCE_SECONDS
+from nextscale.infra.files import storage
+from nextscale.infra.system.alive import SILENCE_SECONDS
 from nextscale.jobs.train import progress
 from nextscale.jobs.train.progress import (
     FILE,

@@ -5,8 +5,8 @@ import torch
 from tests.published import SMOLLM, SMOLVLM
 from transformers import AutoModelForCausalLM, AutoModelForImageTextToText
 
-from nextscale.jobs.models.load import load_text, load_tokenizer, new_transformer
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.models.load import load_text, load_tokenizer, new_transformer
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.world import alone

@@ -15,12 +15,12 @@ import torch
 from safetensors.torch import load_file
 from torch import nn
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output, digest, read_table, table_bytes
-from nextscale.jobs.formats.schemas import (
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output, digest, read_table, table_bytes
+from nextscale.jobs.common.formats.schemas import (
     FORMAT_KEY,
     PACKS_SCHEMA,
     DocumentTokens,
@@ -28,7 +28,7 @@ from nextscale.jobs.formats.schemas import (
     to_row,
     with_metadata,
 )
-from nextscale.jobs.models.load import load_transformer, require_match
+from nextscale.jobs.common.models.load import load_transformer, require_match
 from nextscale.jobs.train.checkpoints import Checkpoints, finished_steps, read_checkpoint
 from nextscale.jobs.train.loop import shared_checkpoints, sharing_task, task_of
 from nextscale.jobs.train.moments import moments

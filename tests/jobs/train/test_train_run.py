@@ -11,7 +11,7 @@ from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import find_manifest, read_manifest, read_table
+from nextscale.infra.outputs.manifest import find_manifest, read_manifest, read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.train.run import run
 from nextscale.jobs.train.settings import Change, TrainSettings

@@ -9,8 +9,8 @@ import torch
 from tests.jobs.short_of_memory import advised, run_out_and_resume
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
 from nextscale.infra.job import Resources
-from nextscale.infra.out_of_memory import OutOfMemoryError
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.train import harness
 from nextscale.jobs.train.out_of_memory import Shortage, for_batches, for_stage

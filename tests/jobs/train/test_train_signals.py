@@ -22,8 +22,8 @@ pytestmark = [pytest.mark.chaos, pytest.mark.usefixtures("forked_python")]
 TRAIN = """
 import os, signal, sys
 from nextscale.infra.job import JobSpec
-from nextscale.infra.launch import InProcessLauncher
-from nextscale.infra.processes import kill_descendants
+from nextscale.infra.launching.launch import InProcessLauncher
+from nextscale.infra.system.processes import kill_descendants
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.train.settings import TrainSettings
 

@@ -13,10 +13,10 @@ import torch
 from safetensors.numpy import load_file as read_numpy
 from safetensors.torch import load_file
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
-from nextscale.jobs.models.load import load_transformer
+from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.train.checkpoints import read_checkpoint, read_checkpoints
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.run import train

@@ -4,9 +4,9 @@ import pytest
 import torch
 from tests.jobs.support import KillAt, KilledError
 
-from nextscale.infra.inference import Inference
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.models.load import load_transformer
+from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.train import loader
 from nextscale.jobs.train.muon import orthogonal
 from nextscale.jobs.train.run import run

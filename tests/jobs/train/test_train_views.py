@@ -4,7 +4,7 @@ import numpy as np
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.jobs.formats.schemas import DocumentTokens, SegmentTokens
+from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens
 from nextscale.jobs.train.loader import choose_view
 
 

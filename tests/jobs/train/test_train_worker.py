@@ -14,9 +14,9 @@ from tests.jobs.train.conftest import write_packs
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Output, read_table
-from nextscale.jobs.formats.sequences import to_parts
-from nextscale.jobs.formats.token_readers import PackReader
+from nextscale.infra.outputs.manifest import Output, read_table
+from nextscale.jobs.common.formats.sequences import to_parts
+from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.train import loop
 from nextscale.jobs.train.checkpoints import read_checkpoint
 from nextscale.jobs.train.loop import task_of

@@ -38,7 +38,7 @@ import json, sys
 import pyarrow as pa
 import torch
 import torch.distributed as dist
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.jobs.train.checkpoints import Checkpoints, read_checkpoint
 from nextscale.jobs.train.world import World
 

@@ -22,8 +22,8 @@ from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process
 from torch import Tensor
 
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Output, read_table
-from nextscale.jobs.models.settings import Model
+from nextscale.infra.outputs.manifest import Output, read_table
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.pack.settings import Packing
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.publish import METRICS, UNIT, publish_folder

@@ -17,7 +17,7 @@ import numpy as np
 import torch
 from fake_gpu import CARDS, fake_gpu, move_to_gpu
 
-from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import square
 from nextscale.model.transformer.attention import pack_attention

@@ -10,7 +10,7 @@ import torch
 from compiled_step import CONFIG, make_pack
 from fake_gpu import CARDS, fake_gpu, move_to_gpu
 
-from nextscale.jobs.estimate.activations import Learner, transformer_step
+from nextscale.jobs.plan.estimate.activations import Learner, transformer_step
 from nextscale.model.memory import GIB, MemoryCounter
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.transformer.model import NextScaleTransformer

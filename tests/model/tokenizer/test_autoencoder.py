@@ -10,10 +10,10 @@ from safetensors.torch import load_file, save_file
 from tests.autoencoders import KINDS, save_autoencoder
 from tests.published import SD_VAE
 
-from nextscale.jobs.encoders.int8 import probe_images
-from nextscale.jobs.media.images import fit
-from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.tokenizer.garbling import is_garbled
+from nextscale.jobs.common.encoders.int8 import probe_images
+from nextscale.jobs.common.media.images import fit
+from nextscale.jobs.common.media.tensors import to_tensor
+from nextscale.jobs.tokenize.tokenizer.garbling import is_garbled
 from nextscale.model.scales import square, table14
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 from nextscale.model.tokenizer.autoencoder import config_for, load_networks

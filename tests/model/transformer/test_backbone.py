@@ -25,7 +25,7 @@ from transformers import (
     Qwen2ForCausalLM,
 )
 
-from nextscale.jobs.fingerprints.places import find_weights
+from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.model.flops import level_schedule
 from nextscale.model.transformer.backbone import backbone_config, check_backbone, load_backbone
 from nextscale.model.transformer.config import TransformerConfig

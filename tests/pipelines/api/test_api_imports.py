@@ -8,7 +8,15 @@ from PIL import Image
 
 import nextscale
 
-SLOW = ("transformers", "torch._dynamo", "sympy", "matplotlib", "dagster", "ray", "nextscale.jobs.recipe")
+SLOW = (
+    "transformers",
+    "torch._dynamo",
+    "sympy",
+    "matplotlib",
+    "dagster",
+    "ray",
+    "nextscale.jobs.common.recipe",
+)
 
 PROGRAM = f"""
 import sys
@@ -21,7 +29,7 @@ loaded("torch", "pydantic", "numpy")
 nextscale.load
 loaded("torch", "nextscale.pipelines.cli")
 
-from nextscale.jobs.fingerprints.shipped_models import shipped_models
+from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
 from nextscale.pipelines.cli.main import main
 
 names = [name for name in shipped_models() if not name.startswith(("emoji", "flowers", "unified"))]
@@ -29,7 +37,7 @@ for model in [[], *(["--model", name] for name in names)]:
     sys.argv[1:] = ["generate", "a", "-i", "in.png", "--mask", "in.png", "--prompt-kind=instruction", *model]
     assert main() == 0
 loaded()
-import nextscale.jobs.recipe
+import nextscale.jobs.common.recipe
 loaded()
 """
 
@@ -41,7 +49,7 @@ def test_generating_with_a_shipped_model_loads_no_slow_library(tmp_path, monkeyp
     monkeypatch.setenv("NEXTSCALE_HOME", str(tmp_path / "home"))
     done = subprocess.run([sys.executable, "-c", PROGRAM], cwd=tmp_path, capture_output=True, text=True)
     found = [line for line in done.stdout.splitlines() if line.startswith("loaded:")]
-    assert found == [*["loaded:"] * 3, "loaded: nextscale.jobs.recipe"], done.stderr
+    assert found == [*["loaded:"] * 3, "loaded: nextscale.jobs.common.recipe"], done.stderr
 
 
 def test_every_public_name_resolves_and_is_listed():

@@ -16,8 +16,8 @@ from torch.utils.data import DataLoader
 
 import nextscale
 from nextscale import UserError
-from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.models.load import load_transformer
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.models.load import load_transformer
 from nextscale.pipelines.api import host_process
 from nextscale.pipelines.api.host_process import protect_host_process
 

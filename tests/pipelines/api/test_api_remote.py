@@ -5,7 +5,7 @@ import subprocess
 import pytest
 from tests.examples_installed import PACKAGE
 from tests.forked_workers import warm_python
-from tests.infra.test_launch import ray_jobs as ray_jobs
+from tests.infra.launching.test_launch import ray_jobs as ray_jobs
 from tests.waiting import DEADLINE_SECONDS
 from torch.utils.data import DataLoader
 

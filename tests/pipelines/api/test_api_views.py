@@ -12,8 +12,8 @@ from rich.console import Console
 from tests.waiting import wait_until
 
 from nextscale.assets.stage_result import StageResult
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.model.download_progress import track_download
 from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.views import lines
@@ -29,7 +29,7 @@ RESULT = StageResult("t2i/filtered", "t2i-0000", COUNTS, 1.25, False, "f")
 def clock(monkeypatch):
     """The clock of the jobs' rates. It stands still unless a test sets `now`."""
     clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
-    monkeypatch.setattr("nextscale.infra.job_progress.time", clock)
+    monkeypatch.setattr("nextscale.infra.launching.job_progress.time", clock)
     return clock
 
 

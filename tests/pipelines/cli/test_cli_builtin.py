@@ -11,12 +11,12 @@ from subprocess import CompletedProcess
 import pytest
 from PIL import Image
 
-from nextscale.jobs.fingerprints.places import find_weights
-from nextscale.jobs.generation.generator import Generator
-from nextscale.jobs.models.exported import read_exported
-from nextscale.jobs.models.resolve import find_exported
-from nextscale.jobs.scenes.prompts import Prompt, random_prompts
-from nextscale.jobs.scenes.verify import verify
+from nextscale.jobs.common.fingerprints.places import find_weights
+from nextscale.jobs.common.models.exported import read_exported
+from nextscale.jobs.common.models.resolve import find_exported
+from nextscale.jobs.generate.generator import Generator
+from nextscale.jobs.sample_data.scenes.prompts import Prompt, random_prompts
+from nextscale.jobs.sample_data.scenes.verify import verify
 
 pytestmark = pytest.mark.integration
 

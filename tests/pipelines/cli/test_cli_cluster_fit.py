@@ -10,8 +10,8 @@ from tests.ports import find_free_port
 from tests.ray_clusters import LOOPBACK, loopback_cluster, name_unreachable_cluster
 
 import nextscale
-from nextscale.infra import job_server
 from nextscale.infra.errors import UserError
+from nextscale.infra.launching import job_server
 from nextscale.pipelines.project import project_from_environment
 from nextscale.pipelines.workspace.drafting import SHIPPED
 from nextscale.pipelines.workspace.fit import draft_with_fit

@@ -8,10 +8,10 @@ import pytest
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest, Output
-from nextscale.infra.yaml_model import load_yaml_model
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.config.yaml_model import load_yaml_model
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.cli.run import broken_links
 from nextscale.pipelines.workspace.drafting import SHIPPED
 

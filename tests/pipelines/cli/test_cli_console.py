@@ -9,7 +9,7 @@ import pytest
 from rich.console import Console
 
 from nextscale.assets.planner.plan import StageResult
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.outputs.catalogue import Counts
 from nextscale.pipelines.api.console import stage_table, stdout_to_stderr
 
 RESULT = StageResult(

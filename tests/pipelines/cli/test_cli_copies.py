@@ -12,7 +12,7 @@ from curate.t2i.hostile import photo
 from curate.t2i.test_altered_copies import COPIES, PORTRAIT, scene
 from PIL import Image, ImageOps
 
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.pipelines.cli.main import main
 

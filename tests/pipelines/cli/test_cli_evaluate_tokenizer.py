@@ -13,8 +13,8 @@ import pytest
 from PIL import Image
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.scenes.sample import make_sample
-from nextscale.jobs.tokenizer.folder import schedules_of_size
+from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.jobs.tokenize.tokenizer.folder import schedules_of_size
 from nextscale.model.scales import square, table14, tokenflow
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.pipelines.cli.main import main

@@ -1,15 +1,15 @@
 """`nextscale example-data` with the user's own folders, so that nothing is downloaded."""
 
 import pytest
-from tests.jobs.example_data.test_example_data import flower, read_files
-from tests.jobs.example_data.test_example_data import server as server
+from tests.jobs.sample_data.example_data.test_example_data import flower, read_files
+from tests.jobs.sample_data.example_data.test_example_data import server as server
 from tests.pipelines.cli.test_cli_inspect import write
 from tests.pipelines.cli.test_cli_inspect_collection import resolve
 
-from nextscale.jobs.example_data.datasets import PUBLISHED
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_edits
-from nextscale.jobs.sources.settings import PairsSource
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_edits
+from nextscale.jobs.ingest.sources.settings import PairsSource
+from nextscale.jobs.sample_data.example_data.datasets import PUBLISHED
 
 
 @pytest.fixture

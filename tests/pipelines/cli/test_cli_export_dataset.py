@@ -11,10 +11,10 @@ from PIL import Image
 
 import nextscale
 from nextscale.assets.home.forgotten import Forgotten, add_forgotten
-from nextscale.infra.checked_tars import END_MARKER
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_pictures
-from nextscale.jobs.sources.settings import FolderSource
+from nextscale.infra.files.checked_tars import END_MARKER
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_pictures
+from nextscale.jobs.ingest.sources.settings import FolderSource
 from nextscale.pipelines.cli.main import main
 
 

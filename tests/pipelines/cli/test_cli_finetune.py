@@ -7,8 +7,8 @@ import pyarrow.parquet as pq
 import pytest
 from PIL import Image, ImageDraw
 
-from nextscale.jobs.fingerprints.places import find_weights
-from nextscale.jobs.models.exported import read_exported
+from nextscale.jobs.common.fingerprints.places import find_weights
+from nextscale.jobs.common.models.exported import read_exported
 from nextscale.pipelines.cli.export import export
 from nextscale.pipelines.cli.generate import generate
 from nextscale.pipelines.cli.run import run

@@ -20,10 +20,10 @@ import yaml
 
 from nextscale.assets.home.forgotten import LIST, add_forgotten, read_forgotten
 from nextscale.assets.lineage.forget import plan_forgetting, to_forget
-from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.cli.main import main
 
 Say = Callable[..., tuple[int, str, str]]

@@ -143,7 +143,7 @@ def test_a_run_that_could_not_record_its_failure_does_not_block_clean(disk):
 READ_LOG = """
 import sys
 from pathlib import Path
-from nextscale.infra.sqlite_reading import connect_for_reading
+from nextscale.infra.files.sqlite_reading import connect_for_reading
 database = connect_for_reading(Path(sys.argv[1]))
 print(database.execute("SELECT status FROM runs WHERE pipeline_name = 'my_job'").fetchall())
 """

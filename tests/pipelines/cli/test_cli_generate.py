@@ -10,7 +10,7 @@ from rich.console import Console
 from tests.jobs.support import LEVEL, publish_tokenizer, publish_transformer
 
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generation.generator import Ask, generate
+from nextscale.jobs.generate.generator import Ask, generate
 from nextscale.pipelines.api.views import View
 from nextscale.pipelines.api.views.bars import BarView
 from nextscale.pipelines.api.views.lines import LineView

@@ -19,10 +19,10 @@ import yaml
 from PIL import Image
 
 from nextscale.assets.graph import families_read, job_assets, select
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import FolderSource, JsonlSource, PairsSource, Sources
+from nextscale.infra.files import storage
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import FolderSource, JsonlSource, PairsSource, Sources
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.cli.run import with_upstream
 from nextscale.pipelines.workspace.drafting import draft

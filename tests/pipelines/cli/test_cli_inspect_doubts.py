@@ -6,9 +6,9 @@ import shlex
 import time
 
 import pytest
-from tests.jobs.sources.listed_files import lines, put
-from tests.jobs.sources.split_layouts import card, image, parquet, table
-from tests.jobs.sources.test_splits import images
+from tests.jobs.ingest.sources.listed_files import lines, put
+from tests.jobs.ingest.sources.split_layouts import card, image, parquet, table
+from tests.jobs.ingest.sources.test_splits import images
 from tests.stand_in_stores import COMMIT, stand_in_stores
 
 ORDER = "add a red ball"

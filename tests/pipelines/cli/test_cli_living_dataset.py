@@ -18,7 +18,7 @@ from PIL import Image
 from tests.jobs.curate.t2i.clean import jpeg, texture
 
 import nextscale
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

@@ -25,7 +25,7 @@ def test_from_nothing_kept_to_a_warning(ray_session, tmp_path, monkeypatch, caps
         (tmp_path / f"pictures/{number}.txt").write_text("Noise.")
     home = str(tmp_path / "home")
     # The run's estimate would try out each of the recipe's networks.
-    monkeypatch.setattr("nextscale.jobs.estimate.networks.MOST_TIMED_FLOPS", 0)
+    monkeypatch.setattr("nextscale.jobs.plan.estimate.networks.MOST_TIMED_FLOPS", 0)
 
     def run(*arguments):
         monkeypatch.setattr(sys, "argv", ["nextscale", "run", *arguments, "--home", home])

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 import yaml
 from tests.examples_installed import PACKAGE, install
-from tests.infra.test_launch import ray_jobs as ray_jobs
+from tests.infra.launching.test_launch import ray_jobs as ray_jobs
 from tests.jobs.reinforce.conftest import judge as judge
 
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.pipelines.cli.main import main
 
 pytestmark = [pytest.mark.chaos, pytest.mark.usefixtures("ray_session")]

@@ -19,8 +19,8 @@ from tests.waiting import JOB_DEADLINE_SECONDS, child_process, wait_until
 
 import nextscale
 from nextscale.infra.notices import Notice
-from nextscale.jobs.estimate.rates import Rates
-from nextscale.jobs.formats.schemas import read_format
+from nextscale.jobs.common.formats.schemas import read_format
+from nextscale.jobs.plan.estimate.rates import Rates
 from nextscale.model.hub import commit_of
 from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace

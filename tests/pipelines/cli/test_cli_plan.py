@@ -13,13 +13,13 @@ from tests.published import DINOV2
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.estimate.gpu_cards import parse_card
-from nextscale.jobs.estimate.hours import Cluster, assume_tflops, estimate
-from nextscale.jobs.estimate.networks import Pass, counted, encoder_pass
-from nextscale.jobs.estimate.rates import Rate, Rates
-from nextscale.jobs.estimate.settings import Records
-from nextscale.jobs.estimate.sources import survey
-from nextscale.jobs.estimate.work import Step, Work
+from nextscale.jobs.plan.estimate.gpu_cards import parse_card
+from nextscale.jobs.plan.estimate.hours import Cluster, assume_tflops, estimate
+from nextscale.jobs.plan.estimate.networks import Pass, counted, encoder_pass
+from nextscale.jobs.plan.estimate.rates import Rate, Rates
+from nextscale.jobs.plan.estimate.settings import Records
+from nextscale.jobs.plan.estimate.sources import survey
+from nextscale.jobs.plan.estimate.work import Step, Work
 from nextscale.pipelines.cli.plan import PAPER_TOKENS, plan, recipe_work
 from nextscale.pipelines.workspace.drafting import draft
 

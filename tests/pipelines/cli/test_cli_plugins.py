@@ -19,14 +19,14 @@ import uvicorn
 from PIL import Image
 from tests.examples_installed import PACKAGE, install
 from tests.forked_workers import kill_group
-from tests.infra.test_launch import ray_jobs as ray_jobs
+from tests.infra.launching.test_launch import ray_jobs as ray_jobs
 from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import sees
 from tests.pipelines.pages.test_pages import visit
 from tests.ports import find_free_port
 from tests.waiting import child_process, wait_until
 
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.plugins import trust
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.workspace.home import resume

@@ -8,7 +8,7 @@ from PIL import Image
 from tests.published import SMOLLM
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
-from nextscale.jobs.models.load import load_transformer
+from nextscale.jobs.common.models.load import load_transformer
 from nextscale.model.hub import local_folder
 from nextscale.model.transformer.layout import TextPart, pack
 

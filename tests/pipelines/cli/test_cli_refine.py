@@ -9,9 +9,9 @@ from subprocess import CompletedProcess
 
 import pytest
 from PIL import Image
-from tests.jobs.diffusion.published_backbones import tiny_flux
+from tests.jobs.tokenize.diffusion.published_backbones import tiny_flux
 
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
 
 Run = Callable[..., CompletedProcess[str]]
 

@@ -11,8 +11,8 @@ from PIL import Image
 from tests.pipelines.cli.test_cli_inspect import CAT, LAYOUTS, parquet, write
 from tests.pipelines.cli.test_cli_inspect_collection import DATA, VIDEOS, below
 
-from nextscale.infra import storage
-from nextscale.jobs.sources.places import roots
+from nextscale.infra.files import storage
+from nextscale.jobs.ingest.sources.places import roots
 from nextscale.pipelines.api.build import RunResult
 from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import resume
@@ -36,7 +36,7 @@ def run(in_process, monkeypatch, tmp_path):
         return RunResult(workspace.home, workspace.recipe, [], [], [])
 
     monkeypatch.setattr("nextscale.pipelines.api.build.build", store)
-    monkeypatch.setattr("nextscale.infra.torch_weights.can_get_weights", lambda _: False)
+    monkeypatch.setattr("nextscale.infra.files.torch_weights.can_get_weights", lambda _: False)
 
     def run(*words, home="home"):
         done = in_process("run", *map(str, words), "--home", str(tmp_path / home), "--select", "*")

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from made_videos import make_video, moving
 
 from nextscale.assets.graph import families_read, job_assets, select
+from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.errors import UserError
-from nextscale.infra.yaml_model import load_yaml_model
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.cli.run import with_upstream
 from nextscale.pipelines.workspace.drafting import SHIPPED

@@ -14,8 +14,8 @@ from tests.pipelines.cli.command_batch import run_commands
 from tests.pipelines.cli.conftest import COMMAND
 from tests.waiting import JOB_DEADLINE_SECONDS, child_process, wait_until
 
-from nextscale.infra import storage
-from nextscale.infra.alive import show_life
+from nextscale.infra.files import storage
+from nextscale.infra.system.alive import show_life
 
 GROUP, OWNER, COLLEAGUE = 61000, 61001, 61002
 

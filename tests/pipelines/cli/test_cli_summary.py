@@ -6,7 +6,7 @@ import pytest
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.stage_result import StageResult
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.outputs.catalogue import Counts
 from nextscale.pipelines.api.build import RunResult
 from nextscale.pipelines.cli.summary import print_summary
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import dagster as dg
 import pytest
-from tests.infra.test_launch import ray_jobs as ray_jobs
+from tests.infra.launching.test_launch import ray_jobs as ray_jobs
 from tests.pipelines.cli.conftest import COMMAND
 from tests.terminal import run_on_terminal
 from tests.waiting import JOB_DEADLINE_SECONDS, wait_until

@@ -13,7 +13,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from tests.pipelines.pages.test_pages import addresses, visit
 
 import nextscale
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.jobs.train.progress import shown_progress
 from nextscale.jobs.train.so_far import measurements, name_of, sampled_steps, samples_at
 from nextscale.pipelines.build_definitions import build_definitions

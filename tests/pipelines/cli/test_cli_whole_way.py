@@ -23,11 +23,11 @@ import pytest
 from fastapi.testclient import TestClient
 from PIL import Image
 from tests.jobs.benchmarks import official_files
-from tests.jobs.vlm.server import VlmServer
+from tests.jobs.common.vlm.server import VlmServer
 from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line
 
-from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.scenes.sample import make_sample
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.jobs.train.progress import shown_progress
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.pages.app import create_app, open_site
@@ -167,7 +167,7 @@ def test_status_reads_the_same_counts(first: CompletedProcess[str], home: Path) 
 def test_the_plan_is_shown_beside_what_the_run_took(
     first: CompletedProcess[str], home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nextscale.jobs.estimate.networks.TIMED_SECONDS", 0)
+    monkeypatch.setattr("nextscale.jobs.plan.estimate.networks.TIMED_SECONDS", 0)
     made = {one["asset"]: one for one in json.loads(first.stdout)["assets"]}
     other = call_in(home, "plan", "--set", "stages.pretrain_256.steps=99", "--json")
     rows = {one["asset"]: one for one in json.loads(other.stdout)["assets"]}

@@ -7,7 +7,7 @@ from typer.testing import CliRunner
 
 import nextscale
 from nextscale.infra.errors import UserError
-from nextscale.jobs.estimate.sources import survey
+from nextscale.jobs.plan.estimate.sources import survey
 from nextscale.pipelines.cli import plan as planning
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.drafting import draft

@@ -10,7 +10,7 @@ from fastapi import FastAPI
 from fastapi.testclient import TestClient
 from PIL import Image
 
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.t2i.topics import _show_subtopics
 from nextscale.pipelines.pages import composition

@@ -25,7 +25,7 @@ from tests.waiting import wait_until
 
 from nextscale.assets.home.forgotten import read_forgotten
 from nextscale.assets.planner.plan import materialize_stale
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.pipelines.pages import running_command
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.catalogues import Search

@@ -7,7 +7,7 @@ import re
 import pytest
 from small_project import small_recipe
 from tests.jobs.benchmarks import canvas_files
-from tests.jobs.vlm.server import VlmServer
+from tests.jobs.common.vlm.server import VlmServer
 from tests.pipelines.pages.test_pages import addresses, visit
 
 from nextscale.assets.home.reviews import REVIEWS, read_decisions, store_decision

@@ -3,7 +3,7 @@
 import dagster as dg
 import pytest
 
-from nextscale.infra.alive import TakenError, show_life
+from nextscale.infra.system.alive import TakenError, show_life
 from nextscale.pipelines.pages import server
 
 

@@ -6,8 +6,8 @@ from PIL import Image
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.tokenizer.check import check_tokenizer
+from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.tokenize.tokenizer.check import check_tokenizer
 from nextscale.model import hub
 from nextscale.pipelines.api.first_samples import split_samples_first
 from nextscale.pipelines.api.project import _keep_semantic_if_selected

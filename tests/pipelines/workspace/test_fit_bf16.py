@@ -8,10 +8,10 @@ from tests.ray_clusters import name_unreachable_cluster
 
 import nextscale
 from nextscale.assets.execution.cpu_check import check_cpu_precision
-from nextscale.infra import precision
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.hardware import precision
 from nextscale.infra.notices import Notice
-from nextscale.jobs.generation.device import choose_dtype
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.generate.device import choose_dtype
 from nextscale.pipelines.workspace.fit import draft_with_fit
 
 AMX, ZEN_4, SKYLAKE = "avx512f amx_bf16 avx512_bf16", "avx512f avx512_bf16", "avx512f avx512bw"

@@ -7,7 +7,7 @@ import torch
 
 import nextscale
 from nextscale.assets.graph import job_assets
-from nextscale.jobs.preflight.gpu_use import describe_gpu_use
+from nextscale.jobs.plan.preflight.gpu_use import describe_gpu_use
 from nextscale.jobs.train.loader import PackOrder
 from nextscale.model import hub
 from nextscale.pipelines.workspace.fit import draft_with_fit

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pyarrow as pa
 
 from nextscale.assets.graph import job_assets
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.tally import Tally
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.tally import Tally
 from nextscale.jobs.curate.show import count_funnel
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 from nextscale.pipelines.workspace.flows import Flow, describe_forgotten, find_flows

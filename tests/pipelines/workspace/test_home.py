@@ -9,19 +9,19 @@ from typing import get_args
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.assets.test_sources_travel import build_section
+from tests.assets.ingest.test_sources_travel import build_section
 
 from nextscale.assets.home.locate import current_drops
+from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import list_files, publish_bytes, read_bytes
-from nextscale.infra.yaml_model import load_yaml_model
-from nextscale.jobs.fingerprints.places import content_of
-from nextscale.jobs.models.exported import read_exported
-from nextscale.jobs.models.exporting import write_exported
-from nextscale.jobs.models.resolve import find_exported
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.discover import discover
-from nextscale.jobs.sources.settings import (
+from nextscale.infra.files.storage import list_files, publish_bytes, read_bytes
+from nextscale.jobs.common.fingerprints.places import content_of
+from nextscale.jobs.common.models.exported import read_exported
+from nextscale.jobs.common.models.exporting import write_exported
+from nextscale.jobs.common.models.resolve import find_exported
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.ingest.sources.discover import discover
+from nextscale.jobs.ingest.sources.settings import (
     FolderSource,
     OneEdit,
     OneSubject,

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import NewerFormatError
+from nextscale.infra.outputs.formats import NewerFormatError
 from nextscale.pipelines.workspace.labels import FILE, Label, change_label, find_named_run, read_labels
 from nextscale.pipelines.workspace.resolve import expand_name, find_model
 

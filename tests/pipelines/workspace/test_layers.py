@@ -13,13 +13,13 @@ from tests.shipped_recipes import list_required_settings
 
 import nextscale
 from nextscale.assets.graph import job_assets
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.notices import Notice
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.plugins.trust import is_trusted
-from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.recipe.merge import flatten, get_value
+from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.common.recipe.merge import flatten, get_value
 from nextscale.model import hub
 from nextscale.pipelines.api.announcements import describe_unused_sources
 from nextscale.pipelines.project import project_from_environment
@@ -390,7 +390,7 @@ def test_an_edit_of_the_stored_recipe_is_kept(tmp_path):
 
 
 def test_a_home_whose_base_model_is_gone_still_takes_settings(tmp_path):
-    shutil.copytree(SHIPPED.parents[1] / "jobs/models/flowers-v2", "base")
+    shutil.copytree(SHIPPED.parents[1] / "model/weights/flowers-v2", "base")
     before = run("finetune", IMAGES, "model.pretrained=./base")
     shutil.rmtree("base")
     assert list_changes(before, run(None, "seed=1")) == {"seed": 1}

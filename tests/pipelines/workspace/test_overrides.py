@@ -14,7 +14,7 @@ from tests.unified_inputs import write_unified_inputs
 import nextscale
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
-from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.model import hub
 from nextscale.pipelines.workspace.drafting import SHIPPED, shipped_recipes
 from nextscale.pipelines.workspace.fit import draft_with_fit

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
+from nextscale.jobs.common.media.images import fit
 from nextscale.jobs.curate.edit.operations import colours
 from nextscale.jobs.curate.edit.operations.compose import (
     COLORS,
@@ -29,8 +30,7 @@ from nextscale.jobs.curate.edit.operations.material import Material
 from nextscale.jobs.curate.edit.operations.names import NAMELESS
 from nextscale.jobs.curate.edit.operations.wording import say
 from nextscale.jobs.curate.edit.settings import SyntheticSettings
-from nextscale.jobs.media.images import fit
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.ingest.sources.settings import EditTask
 
 Edit = tuple[Shot, Shot, str]
 """An edit before rendering: the composition before, the composition after, and the instruction."""

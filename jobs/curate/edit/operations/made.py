@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from PIL import Image
 
-from nextscale.jobs.media.encoding import encode_image
+from nextscale.jobs.common.media.encoding import encode_image
 
 _QUALITY = 95
 

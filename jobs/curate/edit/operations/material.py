@@ -11,12 +11,12 @@ from typing import Any, Literal
 
 from PIL import Image
 
-from nextscale.infra.document import Document, ImageSegment, TextSegment
-from nextscale.infra.splits import SPLIT
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
+from nextscale.infra.outputs.splits import SPLIT
+from nextscale.jobs.common.formats.curated_tars import iter_unit
+from nextscale.jobs.common.media.images import DecodeError, decode, decode_rgba, picture_format
 from nextscale.jobs.curate.edit.operations.names import Name, name_of
 from nextscale.jobs.curate.oracle import oracle
-from nextscale.jobs.formats.curated_tars import iter_unit
-from nextscale.jobs.media.images import DecodeError, decode, decode_rgba, picture_format
 
 Kind = Literal["scene", "cutout", "picture"]
 
@@ -45,7 +45,7 @@ class Material:
     Curation does not inspect it, and only passes it to the oracle that edits such images exactly.
     """
     split: str | None = None
-    """The `split` of the image's document; see `infra.splits`."""
+    """The `split` of the image's document; see `infra.outputs.splits`."""
 
     def picture(self, max_pixels: int) -> Image.Image:
         """Decode the image as RGB, with white behind any transparency. Raises DecodeError."""

@@ -11,14 +11,14 @@ import random
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from nextscale.infra.document import format_id
+from nextscale.infra.outputs.document import format_id
 from nextscale.jobs.curate.edit.operations.cutouts import CUTOUT_TASKS
 from nextscale.jobs.curate.edit.operations.material import Kind, Material
 from nextscale.jobs.curate.edit.operations.whole import WHOLE_TASKS
 from nextscale.jobs.curate.edit.settings import TASKS
 from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.quotas import lot, share_out
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.ingest.sources.settings import EditTask
 
 
 @dataclass(frozen=True)

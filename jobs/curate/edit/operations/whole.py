@@ -16,6 +16,7 @@ import numpy as np
 import numpy.typing as npt
 from PIL import Image, ImageOps
 
+from nextscale.jobs.common.media.images import picture_format
 from nextscale.jobs.curate.edit.operations.compose import Box, closer
 from nextscale.jobs.curate.edit.operations.lettering import write
 from nextscale.jobs.curate.edit.operations.made import Made, encode
@@ -23,8 +24,7 @@ from nextscale.jobs.curate.edit.operations.material import Material
 from nextscale.jobs.curate.edit.operations.names import Name
 from nextscale.jobs.curate.edit.operations.wording import say
 from nextscale.jobs.curate.edit.settings import SyntheticSettings
-from nextscale.jobs.media.images import picture_format
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.ingest.sources.settings import EditTask
 
 Floats = npt.NDArray[np.float32]
 Bytes = npt.NDArray[np.uint8]

@@ -17,10 +17,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
-from nextscale.infra.alive import in_turn
-from nextscale.infra.manifest import digest, read_manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import digest, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.system.alive import in_turn
 from nextscale.jobs.curate.pictures.looks import _as_matrix
 from nextscale.jobs.curate.t2i.index.rows import Rows, publish_rows, read_rows
 from nextscale.jobs.curate.t2i.index.runs import Arrays, Run, Runs, Words

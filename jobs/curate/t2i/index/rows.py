@@ -14,8 +14,8 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 
 Rows = npt.NDArray[Any]
 """A numpy structured array with one element per row."""

@@ -31,7 +31,7 @@ from pathlib import Path
 import numpy as np
 import numpy.typing as npt
 
-from nextscale.infra import storage
+from nextscale.infra.files import storage
 from nextscale.infra.lazy import LazyMapping
 
 Words = npt.NDArray[np.uint64]

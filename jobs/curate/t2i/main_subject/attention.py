@@ -16,8 +16,8 @@ from PIL import Image
 from torch import Tensor
 from torch.nn import functional
 
-from nextscale.jobs.runtime.batch_runner import Network, Runner, require_finite
-from nextscale.jobs.runtime.decoding import AnyImage
+from nextscale.jobs.common.runtime.batch_runner import Network, Runner, require_finite
+from nextscale.jobs.common.runtime.decoding import AnyImage
 from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.pretrained import load_published
 

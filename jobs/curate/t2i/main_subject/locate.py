@@ -16,10 +16,18 @@ import pyarrow as pa
 import torch
 from torch import Tensor
 
-from nextscale.infra.catalogue import CATALOGUE, Counts, count_rows
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.catalogue import CATALOGUE, Counts, count_rows
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.encoders.memory import worker_bytes
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.common.runtime.decoding import LazyImage
+from nextscale.jobs.common.runtime.earlier import Earlier, earlier_rows
+from nextscale.jobs.common.runtime.unit_progress import count_reused, track
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import kept_rows, mark_changed, quantiles, read_catalogue, read_parts
 from nextscale.jobs.curate.originals import (
     Row,
@@ -32,15 +40,7 @@ from nextscale.jobs.curate.originals import (
 from nextscale.jobs.curate.t2i.main_subject.attention import SETTING, Square, SubjectFinder
 from nextscale.jobs.curate.t2i.main_subject.columns import EMBEDDING, MEASURES, PROMINENCE, SCHEMA, SUFFIX
 from nextscale.jobs.curate.t2i.settings import LocateSettings
-from nextscale.jobs.encoders.memory import worker_bytes
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.models.errors import blame_setting
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.runtime.decoding import LazyImage
-from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
-from nextscale.jobs.runtime.unit_progress import count_reused, track
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 BLAMED = (SETTING, "Use a DINOv2, such as facebook/dinov2-small")
 """The recipe key and the advice to show in the error message if the DINOv2 model cannot be loaded."""

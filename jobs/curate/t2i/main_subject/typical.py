@@ -18,9 +18,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import Manifest, Output, read_manifest
+from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.curate.catalogue import (
     kept_rows,
     mark_changed,

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable
 
-from nextscale.infra.git_lfs import POINTER
-from nextscale.infra.text import decode_file
-from nextscale.jobs.sources import MAX_CAPTION_BYTES
-from nextscale.jobs.sources.names import CAPTIONS, PICTURES, VIDEOS, split
+from nextscale.infra.files.git_lfs import POINTER
+from nextscale.infra.files.text import decode_file
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES
+from nextscale.jobs.ingest.sources.names import CAPTIONS, PICTURES, VIDEOS, split
 
 _NUMBER = re.compile(r"[-+]?(\d+(\.\d*)?|\.\d+)([eE][-+]?\d+)?")
 _BOX_HEADER = re.compile(r"(imagesource|gsd):.*")

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nextscale.infra import storage
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.layouts.caption_files import named_after
-from nextscale.jobs.sources.layouts.groups import Group, folder_of, groups_of
-from nextscale.jobs.sources.layouts.kohya import folder_caption
-from nextscale.jobs.sources.layouts.list_rows import may_be_list
-from nextscale.jobs.sources.layouts.lists import Lists
-from nextscale.jobs.sources.layouts.paths import Tree
-from nextscale.jobs.sources.layouts.zip_folders import with_members
-from nextscale.jobs.sources.listings.entries import facts_of, with_facts
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.names import VIDEOS, split
-from nextscale.jobs.sources.settings import FolderSource
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.layouts.caption_files import named_after
+from nextscale.jobs.ingest.sources.layouts.groups import Group, folder_of, groups_of
+from nextscale.jobs.ingest.sources.layouts.kohya import folder_caption
+from nextscale.jobs.ingest.sources.layouts.list_rows import may_be_list
+from nextscale.jobs.ingest.sources.layouts.lists import Lists
+from nextscale.jobs.ingest.sources.layouts.paths import Tree
+from nextscale.jobs.ingest.sources.layouts.zip_folders import with_members
+from nextscale.jobs.ingest.sources.listings.entries import facts_of, with_facts
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.names import VIDEOS, split
+from nextscale.jobs.ingest.sources.settings import FolderSource
 
 
 def recognise(

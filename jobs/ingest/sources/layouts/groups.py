@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from itertools import groupby
 from operator import itemgetter
 
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.layouts.caption_files import caption_for, named_after
-from nextscale.jobs.sources.layouts.zips import name_in_archive
-from nextscale.jobs.sources.names import CAPTIONS, VIDEOS, of_kind, split
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.layouts.caption_files import caption_for, named_after
+from nextscale.jobs.ingest.sources.layouts.zips import name_in_archive
+from nextscale.jobs.ingest.sources.names import CAPTIONS, VIDEOS, of_kind, split
 
 
 @dataclass(slots=True)

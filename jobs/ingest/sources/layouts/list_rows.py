@@ -14,20 +14,20 @@ from typing import IO, Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
-from nextscale.infra.git_lfs import POINTER
-from nextscale.infra.storage import FileInfo
-from nextscale.infra.text import decode_file
-from nextscale.jobs.sources import MAX_CAPTION_BYTES
-from nextscale.jobs.sources.files import DAMAGE, why_damaged
-from nextscale.jobs.sources.layouts.zips import DamagedZipError, name_in_archive, read_file
-from nextscale.jobs.sources.names import split
-from nextscale.jobs.sources.tabular.list_columns import KNOWN_NAMES
-from nextscale.jobs.sources.tabular.tables import parquet_files
-from nextscale.jobs.sources.tabular.values import holds_pictures, plain
-from nextscale.jobs.sources.text_files.delimited import is_table, open_table
-from nextscale.jobs.sources.text_files.json_lines import is_json, iter_lines
-from nextscale.jobs.sources.text_files.lines import Opener, open_content, read_head
+from nextscale.infra.files import storage
+from nextscale.infra.files.git_lfs import POINTER
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.files.text import decode_file
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES
+from nextscale.jobs.ingest.sources.files import DAMAGE, why_damaged
+from nextscale.jobs.ingest.sources.layouts.zips import DamagedZipError, name_in_archive, read_file
+from nextscale.jobs.ingest.sources.names import split
+from nextscale.jobs.ingest.sources.tabular.list_columns import KNOWN_NAMES
+from nextscale.jobs.ingest.sources.tabular.tables import parquet_files
+from nextscale.jobs.ingest.sources.tabular.values import holds_pictures, plain
+from nextscale.jobs.ingest.sources.text_files.delimited import is_table, open_table
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_json, iter_lines
+from nextscale.jobs.ingest.sources.text_files.lines import Opener, open_content, read_head
 
 MAX_WHOLE_BYTES = 512 << 20
 """The maximum size of a list that must be loaded whole: a JSON object, or a member of a zip file."""

@@ -10,7 +10,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Sequence
 
-from nextscale.infra.storage import FileInfo
+from nextscale.infra.files.storage import FileInfo
 
 SAMPLED_FILES = 100
 

@@ -17,10 +17,10 @@ from itertools import islice
 from typing import Any
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.git_lfs import pointer_error
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import MAX_CAPTION_BYTES, is_text, json_caption
-from nextscale.jobs.sources.layouts.list_rows import (
+from nextscale.infra.files.git_lfs import pointer_error
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, is_text, json_caption
+from nextscale.jobs.ingest.sources.layouts.list_rows import (
     LFS_POINTER,
     Broken,
     Row,
@@ -29,22 +29,22 @@ from nextscale.jobs.sources.layouts.list_rows import (
     may_be_list,
     parse_number,
 )
-from nextscale.jobs.sources.layouts.list_series import SAMPLED_FILES, find_useless_series
-from nextscale.jobs.sources.layouts.parallel_lists import find_parallel_lists, read_parallel_lists
-from nextscale.jobs.sources.layouts.paths import Finder, PathError, Tree
-from nextscale.jobs.sources.layouts.sidecars import parse_sidecar
-from nextscale.jobs.sources.layouts.takeout import DESCRIPTION, find_takeout_files
-from nextscale.jobs.sources.layouts.zips import DamagedZipError, read_file
-from nextscale.jobs.sources.list_limits import has_earlier_limits
-from nextscale.jobs.sources.listings.entries import with_columns, with_facts
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.mapped.cells import cell
-from nextscale.jobs.sources.names import split
-from nextscale.jobs.sources.settings import FolderSource, VideoFolderSource
-from nextscale.jobs.sources.tabular import list_columns as guess
-from nextscale.jobs.sources.tabular.columns import find_column, format_columns
-from nextscale.jobs.sources.tabular.spans import parse_span
-from nextscale.jobs.sources.tabular.values import canonical, json_value
+from nextscale.jobs.ingest.sources.layouts.list_series import SAMPLED_FILES, find_useless_series
+from nextscale.jobs.ingest.sources.layouts.parallel_lists import find_parallel_lists, read_parallel_lists
+from nextscale.jobs.ingest.sources.layouts.paths import Finder, PathError, Tree
+from nextscale.jobs.ingest.sources.layouts.sidecars import parse_sidecar
+from nextscale.jobs.ingest.sources.layouts.takeout import DESCRIPTION, find_takeout_files
+from nextscale.jobs.ingest.sources.layouts.zips import DamagedZipError, read_file
+from nextscale.jobs.ingest.sources.list_limits import has_earlier_limits
+from nextscale.jobs.ingest.sources.listings.entries import with_columns, with_facts
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.mapped.cells import cell
+from nextscale.jobs.ingest.sources.names import split
+from nextscale.jobs.ingest.sources.settings import FolderSource, VideoFolderSource
+from nextscale.jobs.ingest.sources.tabular import list_columns as guess
+from nextscale.jobs.ingest.sources.tabular.columns import find_column, format_columns
+from nextscale.jobs.ingest.sources.tabular.spans import parse_span
+from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
 
 OTHER_CAPTIONS = "other_captions"
 """The key in a record's metadata that holds all its captions after the first."""

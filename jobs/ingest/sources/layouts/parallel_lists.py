@@ -6,11 +6,11 @@ import re
 from collections.abc import Iterable, Sequence
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.infra.text import decode_file
-from nextscale.jobs.sources.layouts.list_rows import MAX_WHOLE_BYTES, Row
-from nextscale.jobs.sources.layouts.zips import DamagedZipError, read_file
-from nextscale.jobs.sources.names import VIDEOS, split
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.files.text import decode_file
+from nextscale.jobs.ingest.sources.layouts.list_rows import MAX_WHOLE_BYTES, Row
+from nextscale.jobs.ingest.sources.layouts.zips import DamagedZipError, read_file
+from nextscale.jobs.ingest.sources.names import VIDEOS, split
 
 _VIDEO_LISTS = ("videos.txt", "video.txt")
 _IMAGE_LISTS = ("images.txt", "image.txt")

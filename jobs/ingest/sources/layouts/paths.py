@@ -16,11 +16,11 @@ from functools import cached_property
 from unicodedata import normalize
 from urllib.parse import unquote
 
-from nextscale.infra import storage
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import is_text
-from nextscale.jobs.sources.layouts.zips import name_in_archive
-from nextscale.jobs.sources.names import split
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import is_text
+from nextscale.jobs.ingest.sources.layouts.zips import name_in_archive
+from nextscale.jobs.ingest.sources.names import split
 
 _ABSOLUTE = re.compile(r"/|[A-Za-z]:/|\w+://")
 _USUAL_FOLDERS = frozenset({"images", "image", "imgs", "img", "jpegimages", "videos", "video", "clips"})

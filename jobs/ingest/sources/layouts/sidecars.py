@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from nextscale.jobs.sources import MAX_CAPTION_BYTES, UNREADABLE
-from nextscale.jobs.sources.layouts.caption_files import decode_caption
-from nextscale.jobs.sources.tabular.values import json_value
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, UNREADABLE
+from nextscale.jobs.ingest.sources.layouts.caption_files import decode_caption
+from nextscale.jobs.ingest.sources.tabular.values import json_value
 
 MAX_INFO_BYTES = 32 << 20
 """The maximum size of yt-dlp's `.info.json`, which lists every format and subtitle that a site offers."""

@@ -9,7 +9,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
-from nextscale.infra.storage import FileInfo
+from nextscale.infra.files.storage import FileInfo
 
 DESCRIPTION = "description"
 """The key of the text that the photo's owner has written."""

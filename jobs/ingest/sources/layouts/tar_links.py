@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
 
-from nextscale.infra import storage
-from nextscale.jobs.sources.files import codec_of, why_damaged
-from nextscale.jobs.sources.layouts.tars import iter_headers, open_tar
+from nextscale.infra.files import storage
+from nextscale.jobs.ingest.sources.files import codec_of, why_damaged
+from nextscale.jobs.ingest.sources.layouts.tars import iter_headers, open_tar
 
 MAX_HELD_BYTES = 256 << 20
 """The memory limit for the link targets of a compressed tar, in which a reader cannot seek backwards."""

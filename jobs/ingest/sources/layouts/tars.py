@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import IO, Literal
 
-from nextscale.infra.checked_tars import open_checked_tar
-from nextscale.jobs.sources.files import DAMAGE, unpacked, why_damaged
-from nextscale.jobs.sources.names import DATA, split
+from nextscale.infra.files.checked_tars import open_checked_tar
+from nextscale.jobs.ingest.sources.files import DAMAGE, unpacked, why_damaged
+from nextscale.jobs.ingest.sources.names import DATA, split
 
 _TAR = re.compile(r".*\.(tar|tar\.\w+|tgz|taz|tbz2?|txz|tzst)", re.IGNORECASE | re.DOTALL)
 """The pattern of tar file names. It also matches `.tar.part`, so that such files are reported as damaged."""

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from nextscale.infra import storage
-from nextscale.infra.git_lfs import refuse_pointers
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.layouts.list_rows import may_be_list
-from nextscale.jobs.sources.layouts.zips import DamagedZipError, members, name_in_archive
-from nextscale.jobs.sources.listings.entries import with_facts
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.names import split
+from nextscale.infra.files import storage
+from nextscale.infra.files.git_lfs import refuse_pointers
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.layouts.list_rows import may_be_list
+from nextscale.jobs.ingest.sources.layouts.zips import DamagedZipError, members, name_in_archive
+from nextscale.jobs.ingest.sources.listings.entries import with_facts
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.names import split
 
 
 def with_members(

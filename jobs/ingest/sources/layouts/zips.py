@@ -16,13 +16,13 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import IO, NamedTuple
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.files import why_damaged
-from nextscale.jobs.sources.listings.changed_files import is_missing_file, make_changed_record
-from nextscale.jobs.sources.listings.entries import facts_of, with_facts
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.files import why_damaged
+from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file, make_changed_record
+from nextscale.jobs.ingest.sources.listings.entries import facts_of, with_facts
 
 _HEADER = struct.Struct("<4s22xHH")
 """The layout of a member's local header: the signature, and the lengths of the name and the extra field."""

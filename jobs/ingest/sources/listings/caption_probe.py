@@ -7,13 +7,13 @@ from contextlib import suppress
 from itertools import islice
 from typing import TypeVar
 
-from nextscale.jobs.sources.layouts.groups import groups_of
-from nextscale.jobs.sources.listings.entries import facts_of
-from nextscale.jobs.sources.names import PICTURES
-from nextscale.jobs.sources.places import roots
-from nextscale.jobs.sources.read import read_pictures
-from nextscale.jobs.sources.settings import FolderSource, Mix, PluginSource, Source, fetch_of, part_of
-from nextscale.jobs.sources.shards import Shard, read_shards
+from nextscale.jobs.ingest.sources.layouts.groups import groups_of
+from nextscale.jobs.ingest.sources.listings.entries import facts_of
+from nextscale.jobs.ingest.sources.names import PICTURES
+from nextscale.jobs.ingest.sources.places import roots
+from nextscale.jobs.ingest.sources.read import read_pictures
+from nextscale.jobs.ingest.sources.settings import FolderSource, Mix, PluginSource, Source, fetch_of, part_of
+from nextscale.jobs.ingest.sources.shards import Shard, read_shards
 
 T = TypeVar("T")
 

@@ -11,16 +11,16 @@ import os
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import SOURCE_CHANGED
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import AnyRecord
-from nextscale.jobs.sources.fetched import Link
-from nextscale.jobs.sources.listings.entries import facts_of
-from nextscale.jobs.sources.listings.stamps import parse_version
-from nextscale.jobs.sources.places import Root
-from nextscale.jobs.sources.shards import Shard
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
+from nextscale.jobs.ingest.sources import AnyRecord
+from nextscale.jobs.ingest.sources.fetched import Link
+from nextscale.jobs.ingest.sources.listings.entries import facts_of
+from nextscale.jobs.ingest.sources.listings.stamps import parse_version
+from nextscale.jobs.ingest.sources.places import Root
+from nextscale.jobs.ingest.sources.shards import Shard
 
 R = TypeVar("R", bound=AnyRecord | Link)
 

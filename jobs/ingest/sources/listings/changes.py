@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from nextscale.infra.document import Family
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.discover import list_drops, raw_outputs
-from nextscale.jobs.sources.listings.entries import facts_of
-from nextscale.jobs.sources.listings.stamps import parse_version
-from nextscale.jobs.sources.shards import Shard, read_shards
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.ingest.sources.discover import list_drops, raw_outputs
+from nextscale.jobs.ingest.sources.listings.entries import facts_of
+from nextscale.jobs.ingest.sources.listings.stamps import parse_version
+from nextscale.jobs.ingest.sources.shards import Shard, read_shards
 
 _Files = dict[str, object]
 

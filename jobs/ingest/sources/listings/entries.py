@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any, NotRequired, TypedDict, Unpack, cast
 
-from nextscale.infra.manifest import digest
-from nextscale.infra.storage import FileInfo
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.manifest import digest
 
 
 class SplitRule(TypedDict):
@@ -51,7 +51,10 @@ class Facts(TypedDict, total=False):
     spans: list[dict[str, Any]]
     """The fields of a `Span` for each span of a video that a list gives its own caption."""
     split: str
-    """The use of the split of the file's records; see `infra.splits`. It is empty for plain training data."""
+    """The use of the split of the file's records; see `infra.outputs.splits`.
+
+    It is empty for plain training data.
+    """
     split_by: SplitRule
     zip: list[Any]
     """The name, offset, compressed size, method and CRC of a zip member; see `layouts.zips`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.ingest.sources.shards import Shard
 
 
 class Listing(list[Shard]):

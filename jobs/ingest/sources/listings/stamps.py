@@ -22,12 +22,12 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.formats import require_format
-from nextscale.infra.manifest import read_table, table_bytes
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.places import Root
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.formats import require_format
+from nextscale.infra.outputs.manifest import read_table, table_bytes
+from nextscale.jobs.ingest.sources.places import Root
 
 CHECKSUM_FILES = 2_000
 CHECKSUM_BYTES = 64 << 20

@@ -11,11 +11,11 @@ from collections.abc import Iterator
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.jobs.sources import AnyRecord, read
-from nextscale.jobs.sources.fetched import Link
-from nextscale.jobs.sources.places import video_of
-from nextscale.jobs.sources.settings import Source, fetch_of, part_of
-from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.ingest.sources import AnyRecord, read
+from nextscale.jobs.ingest.sources.fetched import Link
+from nextscale.jobs.ingest.sources.places import video_of
+from nextscale.jobs.ingest.sources.settings import Source, fetch_of, part_of
+from nextscale.jobs.ingest.sources.shards import Shard
 
 
 def lost_records(family: str, source: Source, shards: list[Shard], rows: pa.Table) -> Iterator[str]:

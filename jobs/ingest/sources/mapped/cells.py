@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from nextscale.jobs.sources import caption_text, json_caption
-from nextscale.jobs.sources.names import PICTURES, split
+from nextscale.jobs.ingest.sources import caption_text, json_caption
+from nextscale.jobs.ingest.sources.names import PICTURES, split
 
 Media = bytes | str
 """An image or video as a table holds it: its bytes, its path or its URL."""

@@ -9,7 +9,7 @@ from itertools import cycle
 from string import ascii_uppercase
 from typing import Any, cast
 
-from nextscale.jobs.sources import (
+from nextscale.jobs.ingest.sources import (
     STATED_SUBJECT,
     AnyRecord,
     DialogueRecord,
@@ -18,8 +18,8 @@ from nextscale.jobs.sources import (
     TextRecord,
     VideoRecord,
 )
-from nextscale.jobs.sources.layouts.list_rows import parse_number
-from nextscale.jobs.sources.mapped.cells import (
+from nextscale.jobs.ingest.sources.layouts.list_rows import parse_number
+from nextscale.jobs.ingest.sources.mapped.cells import (
     Media,
     as_caption,
     as_label,
@@ -32,10 +32,15 @@ from nextscale.jobs.sources.mapped.cells import (
     parse_nested,
     top_column,
 )
-from nextscale.jobs.sources.mapped.rows import TableRow
-from nextscale.jobs.sources.mapped.turns import find_objection, join_columns, parse_dialogue, resolve_choice
-from nextscale.jobs.sources.readers.edit_files import MAX_PICTURES
-from nextscale.jobs.sources.settings import (
+from nextscale.jobs.ingest.sources.mapped.rows import TableRow
+from nextscale.jobs.ingest.sources.mapped.turns import (
+    find_objection,
+    join_columns,
+    parse_dialogue,
+    resolve_choice,
+)
+from nextscale.jobs.ingest.sources.readers.edit_files import MAX_PICTURES
+from nextscale.jobs.ingest.sources.settings import (
     Columns,
     DialogueColumns,
     EditColumns,
@@ -45,9 +50,9 @@ from nextscale.jobs.sources.settings import (
     VideoColumns,
     as_names,
 )
-from nextscale.jobs.sources.tabular.spans import parse_span
-from nextscale.jobs.sources.tabular.values import canonical, json_value
-from nextscale.jobs.sources.text_files.delimited import is_table
+from nextscale.jobs.ingest.sources.tabular.spans import parse_span
+from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
+from nextscale.jobs.ingest.sources.text_files.delimited import is_table
 
 _RECORD_TYPES: dict[type[Columns], type[AnyRecord]] = {
     ImageColumns: Record,

@@ -11,19 +11,26 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import SOURCE_CHANGED
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord, Record, TextRecord, VideoRecord
-from nextscale.jobs.sources.layouts.paths import Finder, PathError
-from nextscale.jobs.sources.layouts.zips import DamagedZipError, name_in_archive, read_file
-from nextscale.jobs.sources.listings.changed_files import CHANGED_DETAIL, has_changed, is_missing_file
-from nextscale.jobs.sources.listings.entries import facts_of, with_facts
-from nextscale.jobs.sources.mapped.cells import Media, is_url
-from nextscale.jobs.sources.mapped.drafts import Draft
-from nextscale.jobs.sources.readers.edit_files import leaves
-from nextscale.jobs.sources.readers.texts import checked
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
+from nextscale.jobs.ingest.sources import (
+    AnyRecord,
+    DialogueRecord,
+    EditRecord,
+    Record,
+    TextRecord,
+    VideoRecord,
+)
+from nextscale.jobs.ingest.sources.layouts.paths import Finder, PathError
+from nextscale.jobs.ingest.sources.layouts.zips import DamagedZipError, name_in_archive, read_file
+from nextscale.jobs.ingest.sources.listings.changed_files import CHANGED_DETAIL, has_changed, is_missing_file
+from nextscale.jobs.ingest.sources.listings.entries import facts_of, with_facts
+from nextscale.jobs.ingest.sources.mapped.cells import Media, is_url
+from nextscale.jobs.ingest.sources.mapped.drafts import Draft
+from nextscale.jobs.ingest.sources.readers.edit_files import leaves
+from nextscale.jobs.ingest.sources.readers.texts import checked
 
 _MAX_COMBINED_BYTES = 256 << 20
 """The maximum size of an image that holds several views. A stage's own limit applies to each view."""
@@ -86,8 +93,8 @@ class Loader:
 
     def _cut_view(self, image: Media, view: int) -> bytes:
         # Discovery imports this module, and should not load the image decoders.
-        from nextscale.jobs.media.images import DecodeError
-        from nextscale.jobs.sources.mapped.views import split_views
+        from nextscale.jobs.common.media.images import DecodeError
+        from nextscale.jobs.ingest.sources.mapped.views import split_views
 
         # A limit of 0 bytes requests only the names of the records.
         data = self._read(image, _MAX_COMBINED_BYTES if self._max_bytes else 0)

@@ -13,38 +13,49 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any, cast
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.git_lfs import refuse_pointers
-from nextscale.infra.splits import TEST
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import AnyRecord, describe_text
-from nextscale.jobs.sources.fetched import Link, iter_pictures
-from nextscale.jobs.sources.layouts.paths import Finder, Tree
-from nextscale.jobs.sources.layouts.zip_folders import with_members
-from nextscale.jobs.sources.listings.changed_files import make_changed_record
-from nextscale.jobs.sources.listings.entries import facts_of
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.mapped.cells import has_column, is_url, list_columns, top_column
-from nextscale.jobs.sources.mapped.drafts import Draft, draft_records, named_paths
-from nextscale.jobs.sources.mapped.media import Loader, find_files
-from nextscale.jobs.sources.mapped.rows import FIRST_ROWS, TableRow, first_rows, is_any_table, iter_table
-from nextscale.jobs.sources.names import PICTURES, VIDEOS
-from nextscale.jobs.sources.places import Root
-from nextscale.jobs.sources.selection.rows import RowSelector, reject_left_out
-from nextscale.jobs.sources.settings import (
+from nextscale.infra.files import storage
+from nextscale.infra.files.git_lfs import refuse_pointers
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.splits import TEST
+from nextscale.jobs.ingest.sources import AnyRecord, describe_text
+from nextscale.jobs.ingest.sources.fetched import Link, iter_pictures
+from nextscale.jobs.ingest.sources.layouts.paths import Finder, Tree
+from nextscale.jobs.ingest.sources.layouts.zip_folders import with_members
+from nextscale.jobs.ingest.sources.listings.changed_files import make_changed_record
+from nextscale.jobs.ingest.sources.listings.entries import facts_of
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.mapped.cells import has_column, is_url, list_columns, top_column
+from nextscale.jobs.ingest.sources.mapped.drafts import Draft, draft_records, named_paths
+from nextscale.jobs.ingest.sources.mapped.media import Loader, find_files
+from nextscale.jobs.ingest.sources.mapped.rows import (
+    FIRST_ROWS,
+    TableRow,
+    first_rows,
+    is_any_table,
+    iter_table,
+)
+from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS
+from nextscale.jobs.ingest.sources.places import Root
+from nextscale.jobs.ingest.sources.selection.rows import RowSelector, reject_left_out
+from nextscale.jobs.ingest.sources.settings import (
     AnyTableSource,
     DialogueTableSource,
     ImageTableSource,
     VideoTableSource,
     fetch_of,
 )
-from nextscale.jobs.sources.shards import Shard, in_parts
-from nextscale.jobs.sources.survey.file_types import FileType, file_type
-from nextscale.jobs.sources.tabular.columns import format_columns
-from nextscale.jobs.sources.tabular.tables import count_rows, has_only_bytes, parquet_files, read_schema
-from nextscale.jobs.sources.tabular.values import canonical
-from nextscale.jobs.sources.text_files.lines import packed_copies
+from nextscale.jobs.ingest.sources.shards import Shard, in_parts
+from nextscale.jobs.ingest.sources.survey.file_types import FileType, file_type
+from nextscale.jobs.ingest.sources.tabular.columns import format_columns
+from nextscale.jobs.ingest.sources.tabular.tables import (
+    count_rows,
+    has_only_bytes,
+    parquet_files,
+    read_schema,
+)
+from nextscale.jobs.ingest.sources.tabular.values import canonical
+from nextscale.jobs.ingest.sources.text_files.lines import packed_copies
 
 WANTED = "Parquet, JSON or CSV files with rows"
 

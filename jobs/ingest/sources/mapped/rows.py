@@ -11,13 +11,13 @@ from typing import Any
 import pyarrow as pa
 
 from nextscale.infra.errors import one_line
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.files import why_damaged
-from nextscale.jobs.sources.tabular.tables import Lost, iter_rows, parquet_files, read_schema
-from nextscale.jobs.sources.tabular.values import Row, is_bytes, is_list, json_value, plain
-from nextscale.jobs.sources.text_files.delimited import is_table, open_table
-from nextscale.jobs.sources.text_files.json_array import MAX_ELEMENT_BYTES
-from nextscale.jobs.sources.text_files.json_lines import is_json, iter_records
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.files import why_damaged
+from nextscale.jobs.ingest.sources.tabular.tables import Lost, iter_rows, parquet_files, read_schema
+from nextscale.jobs.ingest.sources.tabular.values import Row, is_bytes, is_list, json_value, plain
+from nextscale.jobs.ingest.sources.text_files.delimited import is_table, open_table
+from nextscale.jobs.ingest.sources.text_files.json_array import MAX_ELEMENT_BYTES
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_json, iter_records
 
 _BATCH_ROWS = 16
 FIRST_ROWS = 100

@@ -17,8 +17,15 @@ from dataclasses import replace
 from itertools import pairwise
 from typing import Any
 
-from nextscale.jobs.sources import IMAGE_MARK, Role, Turn, is_text
-from nextscale.jobs.sources.mapped.cells import Media, as_label, as_media, holds_image, is_url, parse_nested
+from nextscale.jobs.ingest.sources import IMAGE_MARK, Role, Turn, is_text
+from nextscale.jobs.ingest.sources.mapped.cells import (
+    Media,
+    as_label,
+    as_media,
+    holds_image,
+    is_url,
+    parse_nested,
+)
 
 _IMAGE_TAG = re.compile(r"<img>([^<>]+)</img>")
 """The pattern with which Qwen-VL's datasets name an image inside a question."""

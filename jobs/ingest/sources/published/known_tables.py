@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.text_files.delimited import Table, is_table
-from nextscale.jobs.sources.text_files.lines import packed_copies
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.text_files.delimited import Table, is_table
+from nextscale.jobs.ingest.sources.text_files.lines import packed_copies
 
 _WORKBOOK = re.compile(r".*\.(xlsx?|xlsm|ods|numbers)", re.IGNORECASE | re.DOTALL)
 

@@ -19,16 +19,16 @@ from itertools import islice
 from pathlib import PurePosixPath
 from typing import cast
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError, one_line
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import DialogueRecord, Turn
-from nextscale.jobs.sources.layouts.tars import is_tar, iter_headers, open_tar
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.mapped.drafts import draft_dialogue
-from nextscale.jobs.sources.mapped.rows import TableRow
-from nextscale.jobs.sources.published.image_folders import SAMPLE_ENTRIES, find_folders
-from nextscale.jobs.sources.readers.edit_files import (
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import DialogueRecord, Turn
+from nextscale.jobs.ingest.sources.layouts.tars import is_tar, iter_headers, open_tar
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.mapped.drafts import draft_dialogue
+from nextscale.jobs.ingest.sources.mapped.rows import TableRow
+from nextscale.jobs.ingest.sources.published.image_folders import SAMPLE_ENTRIES, find_folders
+from nextscale.jobs.ingest.sources.readers.edit_files import (
     Entry,
     by_path,
     cut,
@@ -38,10 +38,10 @@ from nextscale.jobs.sources.readers.edit_files import (
     relative,
     with_pictures,
 )
-from nextscale.jobs.sources.settings import DialogueColumns
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.columns import format_columns
-from nextscale.jobs.sources.text_files.json_array import Element
+from nextscale.jobs.ingest.sources.settings import DialogueColumns
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.tabular.columns import format_columns
+from nextscale.jobs.ingest.sources.text_files.json_array import Element
 
 _SHARD_RECORDS = 1000
 

@@ -18,12 +18,12 @@ from dataclasses import replace
 from itertools import islice
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import EditRecord, is_text
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.published.image_folders import SAMPLE_ENTRIES, find_folders
-from nextscale.jobs.sources.published.known_tables import MissingColumnError, choose_tables
-from nextscale.jobs.sources.readers.edit_files import (
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import EditRecord, is_text
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.published.image_folders import SAMPLE_ENTRIES, find_folders
+from nextscale.jobs.ingest.sources.published.known_tables import MissingColumnError, choose_tables
+from nextscale.jobs.ingest.sources.readers.edit_files import (
     Entry,
     Files,
     by_path,
@@ -34,9 +34,9 @@ from nextscale.jobs.sources.readers.edit_files import (
     require_inside,
     with_pictures,
 )
-from nextscale.jobs.sources.settings import RealEditSource
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.text_files.delimited import Table, open_table
+from nextscale.jobs.ingest.sources.settings import RealEditSource
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.text_files.delimited import Table, open_table
 
 WANTED = ".csv files"
 

@@ -15,14 +15,14 @@ from dataclasses import replace
 from functools import partial
 from pathlib import PurePosixPath
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import EditRecord
-from nextscale.jobs.sources.files import codec_of
-from nextscale.jobs.sources.layouts.tars import is_tar, iter_headers, open_tar
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.readers.edit_files import (
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import EditRecord
+from nextscale.jobs.ingest.sources.files import codec_of
+from nextscale.jobs.ingest.sources.layouts.tars import is_tar, iter_headers, open_tar
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.readers.edit_files import (
     Entry,
     below,
     by_path,
@@ -35,9 +35,9 @@ from nextscale.jobs.sources.readers.edit_files import (
     require_inside,
     with_pictures,
 )
-from nextscale.jobs.sources.settings import ShareGpt4oSource
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.text_files.json_array import Element
+from nextscale.jobs.ingest.sources.settings import ShareGpt4oSource
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.text_files.json_array import Element
 
 WANTED = "text_and_image_to_image.json"
 

@@ -21,11 +21,11 @@ from itertools import islice
 from pathlib import PurePosixPath
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import EditRecord, is_text
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.published.image_folders import SAMPLE_ENTRIES, find_folders
-from nextscale.jobs.sources.readers.edit_files import (
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import EditRecord, is_text
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.published.image_folders import SAMPLE_ENTRIES, find_folders
+from nextscale.jobs.ingest.sources.readers.edit_files import (
     Entry,
     Files,
     below,
@@ -41,11 +41,11 @@ from nextscale.jobs.sources.readers.edit_files import (
     require_inside,
     with_pictures,
 )
-from nextscale.jobs.sources.settings import UniWorldSource
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.columns import format_columns
-from nextscale.jobs.sources.text_files.delimited import open_table
-from nextscale.jobs.sources.text_files.json_array import Element
+from nextscale.jobs.ingest.sources.settings import UniWorldSource
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.tabular.columns import format_columns
+from nextscale.jobs.ingest.sources.text_files.delimited import open_table
+from nextscale.jobs.ingest.sources.text_files.json_array import Element
 
 WANTED = "data.txt"
 _COLUMNS = ("image_root", "json", "need_weight")

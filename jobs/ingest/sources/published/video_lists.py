@@ -26,19 +26,19 @@ from unicodedata import normalize
 from urllib.parse import quote
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import VideoRecord, caption_text
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.names import DATA, PICTURES, VIDEOS, split
-from nextscale.jobs.sources.published.known_tables import MissingColumnError, choose_tables
-from nextscale.jobs.sources.settings import KoalaSource, VideoListSource
-from nextscale.jobs.sources.shards import Shard, in_parts
-from nextscale.jobs.sources.tabular.columns import format_columns
-from nextscale.jobs.sources.tabular.spans import parse_seconds
-from nextscale.jobs.sources.tabular.tables import Column, Lost, iter_rows, parquet_files
-from nextscale.jobs.sources.tabular.values import canonical, holds_text, text
-from nextscale.jobs.sources.text_files.delimited import Table, open_table
-from nextscale.jobs.sources.text_files.lines import is_seekable
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import VideoRecord, caption_text
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.names import DATA, PICTURES, VIDEOS, split
+from nextscale.jobs.ingest.sources.published.known_tables import MissingColumnError, choose_tables
+from nextscale.jobs.ingest.sources.settings import KoalaSource, VideoListSource
+from nextscale.jobs.ingest.sources.shards import Shard, in_parts
+from nextscale.jobs.ingest.sources.tabular.columns import format_columns
+from nextscale.jobs.ingest.sources.tabular.spans import parse_seconds
+from nextscale.jobs.ingest.sources.tabular.tables import Column, Lost, iter_rows, parquet_files
+from nextscale.jobs.ingest.sources.tabular.values import canonical, holds_text, text
+from nextscale.jobs.ingest.sources.text_files.delimited import Table, open_table
+from nextscale.jobs.ingest.sources.text_files.lines import is_seekable
 
 WANTED = "lists of videos"
 

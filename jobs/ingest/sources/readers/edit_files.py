@@ -15,15 +15,15 @@ from pathlib import PurePosixPath
 from typing import Any
 from unicodedata import normalize
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import SOURCE_CHANGED
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import EditRecord, is_text
-from nextscale.jobs.sources.listings.changed_files import CHANGED_DETAIL, has_changed, is_missing_file
-from nextscale.jobs.sources.published.image_folders import find_folders
-from nextscale.jobs.sources.shards import Shard, in_parts
-from nextscale.jobs.sources.text_files.json_array import DamagedError, Element, iter_elements
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
+from nextscale.jobs.ingest.sources import EditRecord, is_text
+from nextscale.jobs.ingest.sources.listings.changed_files import CHANGED_DETAIL, has_changed, is_missing_file
+from nextscale.jobs.ingest.sources.published.image_folders import find_folders
+from nextscale.jobs.ingest.sources.shards import Shard, in_parts
+from nextscale.jobs.ingest.sources.text_files.json_array import DamagedError, Element, iter_elements
 
 Files = Mapping[str, FileInfo]
 """The listed files of a source, keyed by their path relative to the source's folder."""

@@ -13,24 +13,33 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.git_lfs import POINTER, pointer_error
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import MAX_CAPTION_BYTES, UNREADABLE, Record, json_caption
-from nextscale.jobs.sources.layouts.caption_files import decode_caption, holds_boxes
-from nextscale.jobs.sources.layouts.folder_listing import recognise
-from nextscale.jobs.sources.layouts.groups import Group, folder_of, groups_of
-from nextscale.jobs.sources.layouts.kohya import captions_in, is_kohya
-from nextscale.jobs.sources.layouts.lists import OTHER_CAPTIONS
-from nextscale.jobs.sources.layouts.sidecars import MAX_INFO_BYTES, parse_info, parse_sidecar
-from nextscale.jobs.sources.layouts.takeout import DESCRIPTION, TAKEN
-from nextscale.jobs.sources.layouts.zips import DamagedZipError, name_in_archive, read_file, with_content
-from nextscale.jobs.sources.listings.changed_files import has_changed, is_missing_file, make_changed_record
-from nextscale.jobs.sources.listings.entries import facts_of
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.names import PICTURES, split
-from nextscale.jobs.sources.settings import FolderSource
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.values import canonical
+from nextscale.infra.files.git_lfs import POINTER, pointer_error
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, UNREADABLE, Record, json_caption
+from nextscale.jobs.ingest.sources.layouts.caption_files import decode_caption, holds_boxes
+from nextscale.jobs.ingest.sources.layouts.folder_listing import recognise
+from nextscale.jobs.ingest.sources.layouts.groups import Group, folder_of, groups_of
+from nextscale.jobs.ingest.sources.layouts.kohya import captions_in, is_kohya
+from nextscale.jobs.ingest.sources.layouts.lists import OTHER_CAPTIONS
+from nextscale.jobs.ingest.sources.layouts.sidecars import MAX_INFO_BYTES, parse_info, parse_sidecar
+from nextscale.jobs.ingest.sources.layouts.takeout import DESCRIPTION, TAKEN
+from nextscale.jobs.ingest.sources.layouts.zips import (
+    DamagedZipError,
+    name_in_archive,
+    read_file,
+    with_content,
+)
+from nextscale.jobs.ingest.sources.listings.changed_files import (
+    has_changed,
+    is_missing_file,
+    make_changed_record,
+)
+from nextscale.jobs.ingest.sources.listings.entries import facts_of
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.names import PICTURES, split
+from nextscale.jobs.ingest.sources.settings import FolderSource
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.tabular.values import canonical
 
 WANTED = "images"
 

@@ -17,20 +17,20 @@ from dataclasses import replace
 from typing import Any
 from unicodedata import normalize
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.git_lfs import refuse_pointers
-from nextscale.infra.manifest import digest
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record, json_caption
-from nextscale.jobs.sources.files import is_jsonl, why_damaged
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.names import PICTURES, split
-from nextscale.jobs.sources.settings import JsonlSource
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.columns import format_columns
-from nextscale.jobs.sources.tabular.values import canonical, json_value
-from nextscale.jobs.sources.text_files.json_lines import iter_lines
+from nextscale.infra.files import storage
+from nextscale.infra.files.git_lfs import refuse_pointers
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, Record, json_caption
+from nextscale.jobs.ingest.sources.files import is_jsonl, why_damaged
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.names import PICTURES, split
+from nextscale.jobs.ingest.sources.settings import JsonlSource
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.tabular.columns import format_columns
+from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
+from nextscale.jobs.ingest.sources.text_files.json_lines import iter_lines
 
 WANTED = ".jsonl files"
 

@@ -19,19 +19,19 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Any
 
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import ChatRecord, TextRecord, Turn
-from nextscale.jobs.sources.files import is_jsonl, why_damaged
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.mapped.cells import parse_nested
-from nextscale.jobs.sources.mapped.rows import parquet_row
-from nextscale.jobs.sources.mapped.turns import find_objection, parse_message
-from nextscale.jobs.sources.readers.texts import _SAMPLE_BYTES, _SAMPLE_LINES, _json_records, checked
-from nextscale.jobs.sources.settings import MessagesSource
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.tables import Column, iter_rows, parquet_files, read_schema
-from nextscale.jobs.sources.text_files.json_lines import is_json, iter_lines
-from nextscale.jobs.sources.text_files.lines import packed_copies
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import ChatRecord, TextRecord, Turn
+from nextscale.jobs.ingest.sources.files import is_jsonl, why_damaged
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.mapped.cells import parse_nested
+from nextscale.jobs.ingest.sources.mapped.rows import parquet_row
+from nextscale.jobs.ingest.sources.mapped.turns import find_objection, parse_message
+from nextscale.jobs.ingest.sources.readers.texts import _SAMPLE_BYTES, _SAMPLE_LINES, _json_records, checked
+from nextscale.jobs.ingest.sources.settings import MessagesSource
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.tabular.tables import Column, iter_rows, parquet_files, read_schema
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_json, iter_lines
+from nextscale.jobs.ingest.sources.text_files.lines import packed_copies
 
 WANTED = ".jsonl or .parquet files"
 

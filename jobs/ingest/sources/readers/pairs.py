@@ -17,25 +17,32 @@ from functools import partial
 from pathlib import PurePosixPath
 from typing import Any
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import SOURCE_CHANGED
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.infra.text import decode_text
-from nextscale.jobs.sources import UNREADABLE, EditRecord, json_caption
-from nextscale.jobs.sources.layouts.lists import Lists
-from nextscale.jobs.sources.layouts.paths import Tree
-from nextscale.jobs.sources.layouts.sidecars import parse_sidecar
-from nextscale.jobs.sources.listings.changed_files import CHANGED_DETAIL, is_missing_file
-from nextscale.jobs.sources.listings.entries import facts_of, is_lost_row
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.names import CAPTIONS, PICTURES, split
-from nextscale.jobs.sources.readers.edit_files import Entry, Files, by_path, leaves, read_entries, relative
-from nextscale.jobs.sources.selection.split_names import is_split
-from nextscale.jobs.sources.settings import FolderSource, PairsSource, as_names
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.survey.file_types import FileType, file_type
-from nextscale.jobs.sources.tabular.list_columns import INSTRUCTION_NAMES
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.files.text import decode_text
+from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
+from nextscale.jobs.ingest.sources import UNREADABLE, EditRecord, json_caption
+from nextscale.jobs.ingest.sources.layouts.lists import Lists
+from nextscale.jobs.ingest.sources.layouts.paths import Tree
+from nextscale.jobs.ingest.sources.layouts.sidecars import parse_sidecar
+from nextscale.jobs.ingest.sources.listings.changed_files import CHANGED_DETAIL, is_missing_file
+from nextscale.jobs.ingest.sources.listings.entries import facts_of, is_lost_row
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.names import CAPTIONS, PICTURES, split
+from nextscale.jobs.ingest.sources.readers.edit_files import (
+    Entry,
+    Files,
+    by_path,
+    leaves,
+    read_entries,
+    relative,
+)
+from nextscale.jobs.ingest.sources.selection.split_names import is_split
+from nextscale.jobs.ingest.sources.settings import FolderSource, PairsSource, as_names
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.survey.file_types import FileType, file_type
+from nextscale.jobs.ingest.sources.tabular.list_columns import INSTRUCTION_NAMES
 
 WANTED = "images in a folder of inputs and in a folder of outputs"
 

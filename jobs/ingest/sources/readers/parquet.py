@@ -26,19 +26,19 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra import storage
-from nextscale.infra.manifest import digest
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import AnyRecord, Record
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.mapped.drafts import draft_dialogue, draft_records
-from nextscale.jobs.sources.mapped.media import Loader
-from nextscale.jobs.sources.mapped.rows import TableRow, parquet_row
-from nextscale.jobs.sources.names import PICTURES, split
-from nextscale.jobs.sources.published import llava_json
-from nextscale.jobs.sources.readers.jsonl import read_named
-from nextscale.jobs.sources.selection.rows import RowSelector
-from nextscale.jobs.sources.settings import (
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.ingest.sources import AnyRecord, Record
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.mapped.drafts import draft_dialogue, draft_records
+from nextscale.jobs.ingest.sources.mapped.media import Loader
+from nextscale.jobs.ingest.sources.mapped.rows import TableRow, parquet_row
+from nextscale.jobs.ingest.sources.names import PICTURES, split
+from nextscale.jobs.ingest.sources.published import llava_json
+from nextscale.jobs.ingest.sources.readers.jsonl import read_named
+from nextscale.jobs.ingest.sources.selection.rows import RowSelector
+from nextscale.jobs.ingest.sources.settings import (
     Columns,
     CommonCatalogSource,
     LlavaOneVisionSource,
@@ -47,9 +47,9 @@ from nextscale.jobs.sources.settings import (
     TextColumns,
     TripletParquetSource,
 )
-from nextscale.jobs.sources.shards import NAMES_FILES, Shard
-from nextscale.jobs.sources.tabular.columns import column_key, find_column
-from nextscale.jobs.sources.tabular.tables import (
+from nextscale.jobs.ingest.sources.shards import NAMES_FILES, Shard
+from nextscale.jobs.ingest.sources.tabular.columns import column_key, find_column
+from nextscale.jobs.ingest.sources.tabular.tables import (
     Column,
     Lost,
     count_rows,
@@ -57,8 +57,12 @@ from nextscale.jobs.sources.tabular.tables import (
     parquet_files,
     read_schema,
 )
-from nextscale.jobs.sources.tabular.url_columns import SAMPLE_ROWS, guess_caption_column, only_candidate
-from nextscale.jobs.sources.tabular.values import (
+from nextscale.jobs.ingest.sources.tabular.url_columns import (
+    SAMPLE_ROWS,
+    guess_caption_column,
+    only_candidate,
+)
+from nextscale.jobs.ingest.sources.tabular.values import (
     Row,
     holds_captions,
     holds_pictures,

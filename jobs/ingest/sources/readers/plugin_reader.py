@@ -13,11 +13,11 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import RECORD_TYPES, AnyRecord, Turn
-from nextscale.jobs.sources.settings import PluginSource
-from nextscale.jobs.sources.shards import Shard
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import RECORD_TYPES, AnyRecord, Turn
+from nextscale.jobs.ingest.sources.settings import PluginSource
+from nextscale.jobs.ingest.sources.shards import Shard
 
 WANTED = "records of a plug-in"
 

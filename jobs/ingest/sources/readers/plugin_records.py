@@ -13,14 +13,14 @@ from pathlib import Path
 from typing import Any
 
 from nextscale.infra.families import SOURCE_SPECS
+from nextscale.infra.outputs.splits import SPLIT, TRAIN
 from nextscale.infra.plugins.return_values import BadValueError, describe_value, text
-from nextscale.infra.splits import SPLIT, TRAIN
-from nextscale.jobs.sources import (
+from nextscale.jobs.ingest.sources import (
     RECORD_TYPES,
     AnyRecord,
     Turn,
 )
-from nextscale.jobs.sources.selection.split_names import find_keyword
+from nextscale.jobs.ingest.sources.selection.split_names import find_keyword
 
 _FIELDS = {"name": "source", "before": "inputs", "after": "output"}
 

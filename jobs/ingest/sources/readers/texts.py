@@ -14,15 +14,15 @@ from itertools import islice
 from typing import Any
 
 from nextscale.infra.errors import one_line
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import TextRecord
-from nextscale.jobs.sources.files import is_jsonl, why_damaged
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.settings import NemotronCcSource, TextJsonlSource
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.columns import column_key
-from nextscale.jobs.sources.text_files.json_lines import is_json, iter_lines
-from nextscale.jobs.sources.text_files.lines import packed_copies, read_head, require_text
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import TextRecord
+from nextscale.jobs.ingest.sources.files import is_jsonl, why_damaged
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.settings import NemotronCcSource, TextJsonlSource
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.tabular.columns import column_key
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_json, iter_lines
+from nextscale.jobs.ingest.sources.text_files.lines import packed_copies, read_head, require_text
 
 WANTED = ".jsonl files"
 

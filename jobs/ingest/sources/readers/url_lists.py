@@ -16,12 +16,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.fetched import Link, iter_pictures
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.readers import url_tables
-from nextscale.jobs.sources.settings import (
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.fetched import Link, iter_pictures
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.readers import url_tables
+from nextscale.jobs.ingest.sources.settings import (
     CoyoSource,
     MegalithSource,
     OmniCorpusSource,
@@ -29,9 +29,9 @@ from nextscale.jobs.sources.settings import (
     UrlListSource,
     UrlSource,
 )
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.columns import find_column
-from nextscale.jobs.sources.tabular.tables import (
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.tabular.columns import find_column
+from nextscale.jobs.ingest.sources.tabular.tables import (
     Column,
     Lost,
     count_rows,
@@ -39,7 +39,7 @@ from nextscale.jobs.sources.tabular.tables import (
     parquet_files,
     read_schema,
 )
-from nextscale.jobs.sources.tabular.values import (
+from nextscale.jobs.ingest.sources.tabular.values import (
     Row,
     canonical,
     holds_captions,
@@ -51,7 +51,7 @@ from nextscale.jobs.sources.tabular.values import (
     text_bytes,
     texts,
 )
-from nextscale.jobs.sources.text_files.delimited import is_table
+from nextscale.jobs.ingest.sources.text_files.delimited import is_table
 
 WANTED = ".parquet files"
 

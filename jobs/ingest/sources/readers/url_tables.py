@@ -14,26 +14,26 @@ from functools import lru_cache
 from itertools import islice
 from typing import Any
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError, one_line
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import MAX_CAPTION_BYTES, is_text, json_caption
-from nextscale.jobs.sources.fetched import Link
-from nextscale.jobs.sources.files import why_damaged
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.settings import UrlListSource
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.columns import find_column, format_columns
-from nextscale.jobs.sources.tabular.list_columns import KNOWN_NAMES, columns_of, texts_in
-from nextscale.jobs.sources.tabular.tables import Lost, count_rows, iter_rows, parquet_files
-from nextscale.jobs.sources.tabular.url_columns import (
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, is_text, json_caption
+from nextscale.jobs.ingest.sources.fetched import Link
+from nextscale.jobs.ingest.sources.files import why_damaged
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.settings import UrlListSource
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.tabular.columns import find_column, format_columns
+from nextscale.jobs.ingest.sources.tabular.list_columns import KNOWN_NAMES, columns_of, texts_in
+from nextscale.jobs.ingest.sources.tabular.tables import Lost, count_rows, iter_rows, parquet_files
+from nextscale.jobs.ingest.sources.tabular.url_columns import (
     IMAGE_URL_NAMES,
     SAMPLE_ROWS,
     URL_NAMES,
     guess_caption_column,
     guess_url_column,
 )
-from nextscale.jobs.sources.tabular.values import (
+from nextscale.jobs.ingest.sources.tabular.values import (
     canonical,
     holds_text,
     is_bytes,
@@ -41,9 +41,9 @@ from nextscale.jobs.sources.tabular.values import (
     plain,
     text_bytes,
 )
-from nextscale.jobs.sources.text_files.delimited import is_table, open_table
-from nextscale.jobs.sources.text_files.json_lines import is_json, iter_lines
-from nextscale.jobs.sources.text_files.lines import packed_copies
+from nextscale.jobs.ingest.sources.text_files.delimited import is_table, open_table
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_json, iter_lines
+from nextscale.jobs.ingest.sources.text_files.lines import packed_copies
 
 _PLAIN_LIST = re.compile(r".*\.(txt|list|lst|urls)(\.(gz|zst|zstd|bz2|xz))?", re.IGNORECASE | re.DOTALL)
 

@@ -11,14 +11,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import Record, Span, SpannedVideo, VideoRecord
-from nextscale.jobs.sources.layouts.zips import name_in_archive, with_content
-from nextscale.jobs.sources.listings.entries import facts_of
-from nextscale.jobs.sources.names import VIDEOS
-from nextscale.jobs.sources.readers import folder, webdataset
-from nextscale.jobs.sources.settings import VideoFolderSource, VideoWebDatasetSource
-from nextscale.jobs.sources.shards import Shard
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import Record, Span, SpannedVideo, VideoRecord
+from nextscale.jobs.ingest.sources.layouts.zips import name_in_archive, with_content
+from nextscale.jobs.ingest.sources.listings.entries import facts_of
+from nextscale.jobs.ingest.sources.names import VIDEOS
+from nextscale.jobs.ingest.sources.readers import folder, webdataset
+from nextscale.jobs.ingest.sources.settings import VideoFolderSource, VideoWebDatasetSource
+from nextscale.jobs.ingest.sources.shards import Shard
 
 WANTED = "videos"
 

@@ -26,20 +26,24 @@ from itertools import groupby
 
 from braceexpand import braceexpand
 
-from nextscale.infra import storage
-from nextscale.infra.checked_tars import find_end
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record, json_caption
-from nextscale.jobs.sources.layouts.caption_files import decode_caption, holds_boxes, named_after
-from nextscale.jobs.sources.layouts.sidecars import parse_sidecar
-from nextscale.jobs.sources.layouts.tar_links import MAX_HELD_BYTES, Links
-from nextscale.jobs.sources.layouts.tars import is_tar, iter_headers, open_tar
-from nextscale.jobs.sources.names import CAPTIONS, DATA, PICTURES, VIDEOS, of_kind, split
-from nextscale.jobs.sources.readers.edit_files import by_path
-from nextscale.jobs.sources.settings import TripletWebDatasetSource, VideoWebDatasetSource, WebDatasetSource
-from nextscale.jobs.sources.shards import Shard, in_parts
-from nextscale.jobs.sources.tabular.values import canonical
+from nextscale.infra.files import storage
+from nextscale.infra.files.checked_tars import find_end
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, Record, json_caption
+from nextscale.jobs.ingest.sources.layouts.caption_files import decode_caption, holds_boxes, named_after
+from nextscale.jobs.ingest.sources.layouts.sidecars import parse_sidecar
+from nextscale.jobs.ingest.sources.layouts.tar_links import MAX_HELD_BYTES, Links
+from nextscale.jobs.ingest.sources.layouts.tars import is_tar, iter_headers, open_tar
+from nextscale.jobs.ingest.sources.names import CAPTIONS, DATA, PICTURES, VIDEOS, of_kind, split
+from nextscale.jobs.ingest.sources.readers.edit_files import by_path
+from nextscale.jobs.ingest.sources.settings import (
+    TripletWebDatasetSource,
+    VideoWebDatasetSource,
+    WebDatasetSource,
+)
+from nextscale.jobs.ingest.sources.shards import Shard, in_parts
+from nextscale.jobs.ingest.sources.tabular.values import canonical
 
 WANTED = ".tar files"
 

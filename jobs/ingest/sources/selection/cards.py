@@ -18,13 +18,14 @@ from typing import Any
 
 import yaml
 
-from nextscale.infra import safe_yaml, storage
+from nextscale.infra.config import safe_yaml
 from nextscale.infra.errors import UserError
-from nextscale.infra.splits import TRAIN
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.selection.patterns import matches_any
-from nextscale.jobs.sources.selection.split_names import find_keyword
-from nextscale.jobs.sources.tabular.columns import format_columns
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.splits import TRAIN
+from nextscale.jobs.ingest.sources.selection.patterns import matches_any
+from nextscale.jobs.ingest.sources.selection.split_names import find_keyword
+from nextscale.jobs.ingest.sources.tabular.columns import format_columns
 
 CARD = "README.md"
 

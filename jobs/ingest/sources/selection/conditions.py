@@ -10,8 +10,8 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.jobs.sources.mapped.cells import cell, parse_nested
-from nextscale.jobs.sources.settings import Condition, Where, as_names
+from nextscale.jobs.ingest.sources.mapped.cells import cell, parse_nested
+from nextscale.jobs.ingest.sources.settings import Condition, Where, as_names
 
 
 def find_failure(where: Where, cells: Mapping[str, Any]) -> str | None:

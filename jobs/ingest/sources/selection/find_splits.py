@@ -15,17 +15,17 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import islice
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.splits import TEST, TRAIN, VALIDATION
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.layouts.tars import is_tar, iter_headers, open_tar
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.mapped.cells import as_label, cell
-from nextscale.jobs.sources.mapped.rows import first_rows, is_any_table, iter_table
-from nextscale.jobs.sources.selection.cards import Config
-from nextscale.jobs.sources.selection.split_lists import SplitLists
-from nextscale.jobs.sources.selection.split_names import (
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.splits import TEST, TRAIN, VALIDATION
+from nextscale.jobs.ingest.sources.layouts.tars import is_tar, iter_headers, open_tar
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.mapped.cells import as_label, cell
+from nextscale.jobs.ingest.sources.mapped.rows import first_rows, is_any_table, iter_table
+from nextscale.jobs.ingest.sources.selection.cards import Config
+from nextscale.jobs.ingest.sources.selection.split_lists import SplitLists
+from nextscale.jobs.ingest.sources.selection.split_names import (
     find_enclosing,
     find_file_splits,
     find_keyword,
@@ -35,8 +35,8 @@ from nextscale.jobs.sources.selection.split_names import (
     is_split,
     may_have_keyword,
 )
-from nextscale.jobs.sources.selection.split_uses import NO_SPLIT
-from nextscale.jobs.sources.tabular.tables import count_values, parquet_files
+from nextscale.jobs.ingest.sources.selection.split_uses import NO_SPLIT
+from nextscale.jobs.ingest.sources.tabular.tables import count_values, parquet_files
 
 _MAX_SPLITS = 50
 

@@ -9,31 +9,37 @@ from dataclasses import dataclass, field, replace
 from itertools import chain
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.splits import TRAIN
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.listings.entries import Facts, SplitRule, add_facts
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.mapped.cells import has_column, list_columns
-from nextscale.jobs.sources.mapped.rows import FIRST_ROWS, first_rows, is_any_table
-from nextscale.jobs.sources.read import SAMPLE_ROWS, sample_cells
-from nextscale.jobs.sources.selection import find_splits
-from nextscale.jobs.sources.selection.cards import (
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.splits import TRAIN
+from nextscale.jobs.ingest.sources.listings.entries import Facts, SplitRule, add_facts
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.mapped.cells import has_column, list_columns
+from nextscale.jobs.ingest.sources.mapped.rows import FIRST_ROWS, first_rows, is_any_table
+from nextscale.jobs.ingest.sources.read import SAMPLE_ROWS, sample_cells
+from nextscale.jobs.ingest.sources.selection import find_splits
+from nextscale.jobs.ingest.sources.selection.cards import (
     CARD,
     Config,
     choose_configs,
     explain_unread_header,
     read_configs,
 )
-from nextscale.jobs.sources.selection.find_splits import FoundSplits
-from nextscale.jobs.sources.selection.masks import find_masks
-from nextscale.jobs.sources.selection.patterns import as_path, escape_brackets, matches_any
-from nextscale.jobs.sources.selection.record_files import keep_records, list_record_files
-from nextscale.jobs.sources.selection.split_names import find_keyword, ignore_compounds
-from nextscale.jobs.sources.selection.split_uses import NO_SPLIT, SplitUses, choose_uses
-from nextscale.jobs.sources.settings import AnyTableSource, JsonlSource, Splits, WebDatasetSource, as_names
-from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type, format_count
-from nextscale.jobs.sources.survey.setting import Setting
-from nextscale.jobs.sources.tabular.columns import format_columns
+from nextscale.jobs.ingest.sources.selection.find_splits import FoundSplits
+from nextscale.jobs.ingest.sources.selection.masks import find_masks
+from nextscale.jobs.ingest.sources.selection.patterns import as_path, escape_brackets, matches_any
+from nextscale.jobs.ingest.sources.selection.record_files import keep_records, list_record_files
+from nextscale.jobs.ingest.sources.selection.split_names import find_keyword, ignore_compounds
+from nextscale.jobs.ingest.sources.selection.split_uses import NO_SPLIT, SplitUses, choose_uses
+from nextscale.jobs.ingest.sources.settings import (
+    AnyTableSource,
+    JsonlSource,
+    Splits,
+    WebDatasetSource,
+    as_names,
+)
+from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type, format_count
+from nextscale.jobs.ingest.sources.survey.setting import Setting
+from nextscale.jobs.ingest.sources.tabular.columns import format_columns
 
 _MASK = "a mask of another image; `include` can select it"
 _TARS_WITHOUT_SPLITS = (

@@ -10,7 +10,7 @@ import re
 from collections import defaultdict
 from collections.abc import Collection
 
-from nextscale.jobs.sources.names import split
+from nextscale.jobs.ingest.sources.names import split
 
 _HINTS = ("mask", "seg", "label", "anno", "map", "depth", "matte", "alpha", "gt", "ground")
 _WORDS = (

@@ -10,16 +10,16 @@ import math
 from collections.abc import Iterator
 from dataclasses import replace
 
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.layouts.groups import groups_of
-from nextscale.jobs.sources.listings.entries import is_lost_row
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.names import PICTURES, VIDEOS
-from nextscale.jobs.sources.readers import folder, pairs, videos
-from nextscale.jobs.sources.settings import FolderSource, PairsSource, VideoFolderSource
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
-from nextscale.jobs.sources.survey.setting import Setting
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.layouts.groups import groups_of
+from nextscale.jobs.ingest.sources.listings.entries import is_lost_row
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS
+from nextscale.jobs.ingest.sources.readers import folder, pairs, videos
+from nextscale.jobs.ingest.sources.settings import FolderSource, PairsSource, VideoFolderSource
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type
+from nextscale.jobs.ingest.sources.survey.setting import Setting
 
 _MEDIA_ENDINGS = PICTURES | VIDEOS
 

@@ -7,17 +7,17 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, TypeVar, cast
 
-from nextscale.infra.splits import OTHER, REASONS, TEST
-from nextscale.jobs.sources import AnyRecord
-from nextscale.jobs.sources.fetched import Link
-from nextscale.jobs.sources.listings.entries import Facts, SplitRule, facts_of
-from nextscale.jobs.sources.mapped.cells import as_label, as_media, cell
-from nextscale.jobs.sources.selection.conditions import add_class_numbers, find_failure
-from nextscale.jobs.sources.selection.patterns import as_path
-from nextscale.jobs.sources.selection.split_names import find_keyword
-from nextscale.jobs.sources.settings import Listed
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.tabular.tables import parquet_files, read_schema
+from nextscale.infra.outputs.splits import OTHER, REASONS, TEST
+from nextscale.jobs.ingest.sources import AnyRecord
+from nextscale.jobs.ingest.sources.fetched import Link
+from nextscale.jobs.ingest.sources.listings.entries import Facts, SplitRule, facts_of
+from nextscale.jobs.ingest.sources.mapped.cells import as_label, as_media, cell
+from nextscale.jobs.ingest.sources.selection.conditions import add_class_numbers, find_failure
+from nextscale.jobs.ingest.sources.selection.patterns import as_path
+from nextscale.jobs.ingest.sources.selection.split_names import find_keyword
+from nextscale.jobs.ingest.sources.settings import Listed
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.tabular.tables import parquet_files, read_schema
 
 R = TypeVar("R", bound=AnyRecord | Link)
 V = TypeVar("V")

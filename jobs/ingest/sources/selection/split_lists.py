@@ -13,26 +13,26 @@ from functools import cached_property
 from itertools import islice
 from typing import Any
 
-from nextscale.infra.splits import TEST, TRAIN, VALIDATION
-from nextscale.infra.storage import FileInfo
-from nextscale.infra.text import decode_file
-from nextscale.jobs.sources.layouts.list_rows import MAX_WHOLE_BYTES, iter_list, may_be_list
-from nextscale.jobs.sources.layouts.list_series import SAMPLED_FILES, base_name, find_useless_series
-from nextscale.jobs.sources.layouts.paths import Finder, PathError, Tree
-from nextscale.jobs.sources.layouts.zips import DamagedZipError, read_file
-from nextscale.jobs.sources.list_limits import has_earlier_limits
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.mapped.cells import as_label, cell, has_column
-from nextscale.jobs.sources.names import PICTURES, VIDEOS, split
-from nextscale.jobs.sources.selection.split_names import (
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.files.text import decode_file
+from nextscale.infra.outputs.splits import TEST, TRAIN, VALIDATION
+from nextscale.jobs.ingest.sources.layouts.list_rows import MAX_WHOLE_BYTES, iter_list, may_be_list
+from nextscale.jobs.ingest.sources.layouts.list_series import SAMPLED_FILES, base_name, find_useless_series
+from nextscale.jobs.ingest.sources.layouts.paths import Finder, PathError, Tree
+from nextscale.jobs.ingest.sources.layouts.zips import DamagedZipError, read_file
+from nextscale.jobs.ingest.sources.list_limits import has_earlier_limits
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.mapped.cells import as_label, cell, has_column
+from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS, split
+from nextscale.jobs.ingest.sources.selection.split_names import (
     find_keyword,
     find_split_column,
     is_split,
     remove_keyword,
 )
-from nextscale.jobs.sources.tabular.columns import column_key
-from nextscale.jobs.sources.tabular.list_columns import Rows, columns_of, name_columns, path_columns
-from nextscale.jobs.sources.text_files.json_lines import is_json
+from nextscale.jobs.ingest.sources.tabular.columns import column_key
+from nextscale.jobs.ingest.sources.tabular.list_columns import Rows, columns_of, name_columns, path_columns
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_json
 
 _SAMPLE_ROWS = 100
 _EARLIER_MAX_LISTS = 50

@@ -16,8 +16,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
 
-from nextscale.infra.splits import TEST, TRAIN, VALIDATION
-from nextscale.jobs.sources.tabular.columns import column_key
+from nextscale.infra.outputs.splits import TEST, TRAIN, VALIDATION
+from nextscale.jobs.ingest.sources.tabular.columns import column_key
 
 _COLUMNS = ("split", "datasplit", "datasetsplit", "splitname", "partition", "set", "subset")
 """The names of columns that hold splits if their values have keywords, normalised by `column_key`."""

@@ -6,10 +6,10 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.splits import OTHER, TEST, TRAIN, VALIDATION
-from nextscale.jobs.sources.selection.split_names import find_keyword, is_simple_split
-from nextscale.jobs.sources.settings import SplitNames, Splits, as_names
-from nextscale.jobs.sources.tabular.columns import format_columns
+from nextscale.infra.outputs.splits import OTHER, TEST, TRAIN, VALIDATION
+from nextscale.jobs.ingest.sources.selection.split_names import find_keyword, is_simple_split
+from nextscale.jobs.ingest.sources.settings import SplitNames, Splits, as_names
+from nextscale.jobs.ingest.sources.tabular.columns import format_columns
 
 NO_SPLIT = ""
 """The name under which the records outside all splits are counted."""

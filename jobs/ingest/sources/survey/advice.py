@@ -9,15 +9,15 @@ import posixpath
 from collections.abc import Sequence
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.names import split
-from nextscale.jobs.sources.settings import WebDatasetSource
-from nextscale.jobs.sources.survey.file_types import FileType, file_type
-from nextscale.jobs.sources.survey.recognise import Find, recognise
-from nextscale.jobs.sources.survey.setting import Setting, flow_yaml, set_option
-from nextscale.jobs.sources.survey.tree import Tree, hub_snapshot
-from nextscale.jobs.sources.survey.uses import Uses
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.names import split
+from nextscale.jobs.ingest.sources.settings import WebDatasetSource
+from nextscale.jobs.ingest.sources.survey.file_types import FileType, file_type
+from nextscale.jobs.ingest.sources.survey.recognise import Find, recognise
+from nextscale.jobs.ingest.sources.survey.setting import Setting, flow_yaml, set_option
+from nextscale.jobs.ingest.sources.survey.tree import Tree, hub_snapshot
+from nextscale.jobs.ingest.sources.survey.uses import Uses
 
 _CONTAINERS = {
     "parquet": FileType.PARQUET,

@@ -7,24 +7,24 @@ import posixpath
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.selection.split_names import is_split
-from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
-from nextscale.jobs.sources.survey.folder_roles import is_credits, names_medium
-from nextscale.jobs.sources.survey.members import (
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.selection.split_names import is_split
+from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type
+from nextscale.jobs.ingest.sources.survey.folder_roles import is_credits, names_medium
+from nextscale.jobs.ingest.sources.survey.members import (
     Member,
     Subfolders,
     recognise_members,
     sample_member,
     split_tree,
 )
-from nextscale.jobs.sources.survey.preview import Preview
-from nextscale.jobs.sources.survey.proposal import Proposal
-from nextscale.jobs.sources.survey.recognise import FEW, MAX_SUBFOLDERS
-from nextscale.jobs.sources.survey.tree import Tree, list_tree
+from nextscale.jobs.ingest.sources.survey.preview import Preview
+from nextscale.jobs.ingest.sources.survey.proposal import Proposal
+from nextscale.jobs.ingest.sources.survey.recognise import FEW, MAX_SUBFOLDERS
+from nextscale.jobs.ingest.sources.survey.tree import Tree, list_tree
 
 _MIXED = 0.2
 """The ratio of videos to images, or the reverse, from which a subfolder counts as an album of both."""

@@ -17,31 +17,31 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
-from nextscale.infra.document import Family
-from nextscale.infra.git_lfs import is_pointer
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import MAX_CAPTION_BYTES
-from nextscale.jobs.sources.files import why_damaged
-from nextscale.jobs.sources.layouts.tars import iter_headers, open_tar
-from nextscale.jobs.sources.mapped.cells import IMAGE_START, as_media, has_column
-from nextscale.jobs.sources.readers.messages import MESSAGE_KEYS
-from nextscale.jobs.sources.settings import as_names
-from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
-from nextscale.jobs.sources.survey.presets import PRESETS, Reading
-from nextscale.jobs.sources.survey.roles import IMAGE_NAME, OTHER_BYTES, guess_readings, with_fetch
-from nextscale.jobs.sources.tabular.columns import column_key, format_columns
-from nextscale.jobs.sources.tabular.list_columns import (
+from nextscale.infra.files import storage
+from nextscale.infra.files.git_lfs import is_pointer
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES
+from nextscale.jobs.ingest.sources.files import why_damaged
+from nextscale.jobs.ingest.sources.layouts.tars import iter_headers, open_tar
+from nextscale.jobs.ingest.sources.mapped.cells import IMAGE_START, as_media, has_column
+from nextscale.jobs.ingest.sources.readers.messages import MESSAGE_KEYS
+from nextscale.jobs.ingest.sources.settings import as_names
+from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type
+from nextscale.jobs.ingest.sources.survey.presets import PRESETS, Reading
+from nextscale.jobs.ingest.sources.survey.roles import IMAGE_NAME, OTHER_BYTES, guess_readings, with_fetch
+from nextscale.jobs.ingest.sources.tabular.columns import column_key, format_columns
+from nextscale.jobs.ingest.sources.tabular.list_columns import (
     Rows,
     columns_of,
     likeliest_captions,
     name_columns,
     texts_in,
 )
-from nextscale.jobs.sources.tabular.values import holds_pictures, is_list, plain
-from nextscale.jobs.sources.text_files.delimited import open_table
-from nextscale.jobs.sources.text_files.json_lines import iter_lines
-from nextscale.jobs.sources.text_files.lines import read_head
+from nextscale.jobs.ingest.sources.tabular.values import holds_pictures, is_list, plain
+from nextscale.jobs.ingest.sources.text_files.delimited import open_table
+from nextscale.jobs.ingest.sources.text_files.json_lines import iter_lines
+from nextscale.jobs.ingest.sources.text_files.lines import read_head
 
 
 @dataclass(frozen=True)

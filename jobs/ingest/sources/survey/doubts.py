@@ -6,9 +6,9 @@ import re
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
-from nextscale.jobs.sources.mapped.cells import holds_image, list_columns, top_column
-from nextscale.jobs.sources.read import sample_cells
-from nextscale.jobs.sources.settings import (
+from nextscale.jobs.ingest.sources.mapped.cells import holds_image, list_columns, top_column
+from nextscale.jobs.ingest.sources.read import sample_cells
+from nextscale.jobs.ingest.sources.settings import (
     AnyTableSource,
     DialogueTableSource,
     EditTableSource,
@@ -17,9 +17,9 @@ from nextscale.jobs.sources.settings import (
     TableSource,
     as_names,
 )
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.survey.proposal import Proposal
-from nextscale.jobs.sources.survey.setting import Setting, set_option
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.survey.proposal import Proposal
+from nextscale.jobs.ingest.sources.survey.setting import Setting, set_option
 
 _MEANINGFUL = re.compile(
     r"choice|option|hint|context|label|tag$|rating|score|quality|assess|vote|rank|chosen|reject|prefer|correct|"

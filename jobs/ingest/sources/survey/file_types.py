@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from enum import StrEnum
 
-from nextscale.jobs.sources.layouts.tars import is_tar
-from nextscale.jobs.sources.names import CAPTIONS, PICTURES, VIDEOS, split
+from nextscale.jobs.ingest.sources.layouts.tars import is_tar
+from nextscale.jobs.ingest.sources.names import CAPTIONS, PICTURES, VIDEOS, split
 
 
 class FileType(StrEnum):

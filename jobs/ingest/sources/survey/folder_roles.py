@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import median
 
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.names import split
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.names import split
 
 _MAX_SUBJECT_PHOTOS = 12
 """The largest median number of images per subfolder for which the subfolders are taken for subjects."""

@@ -15,12 +15,12 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from pydantic import BaseModel, TypeAdapter
 
-from nextscale.infra import storage
-from nextscale.infra.formats import require_format
-from nextscale.infra.manifest import table_bytes
-from nextscale.infra.terminal_text import printable
-from nextscale.jobs.sources.files import why_damaged
-from nextscale.jobs.sources.survey.file_types import format_count
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import require_format
+from nextscale.infra.outputs.manifest import table_bytes
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.ingest.sources.files import why_damaged
+from nextscale.jobs.ingest.sources.survey.file_types import format_count
 
 FORMAT = 1
 

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import cast
 
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.mapped.cells import list_columns
-from nextscale.jobs.sources.mapped.rows import first_rows, is_any_table
-from nextscale.jobs.sources.settings import Columns, TableSource
-from nextscale.jobs.sources.survey.file_types import FileType, file_type
-from nextscale.jobs.sources.survey.setting import SOURCES, flow_yaml
-from nextscale.jobs.sources.tabular.columns import format_columns
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.mapped.cells import list_columns
+from nextscale.jobs.ingest.sources.mapped.rows import first_rows, is_any_table
+from nextscale.jobs.ingest.sources.settings import Columns, TableSource
+from nextscale.jobs.ingest.sources.survey.file_types import FileType, file_type
+from nextscale.jobs.ingest.sources.survey.setting import SOURCES, flow_yaml
+from nextscale.jobs.ingest.sources.tabular.columns import format_columns
 
 _USUAL_ROLES = ("caption", "images")
 """The optional roles that most tables have, and that the suggested mapping therefore includes."""

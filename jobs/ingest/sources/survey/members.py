@@ -9,24 +9,24 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.settings import Listed, Sources
-from nextscale.jobs.sources.survey.contents import IMAGES, PATHS, VIDEOS, describes_media
-from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
-from nextscale.jobs.sources.survey.folder_roles import (
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.settings import Listed, Sources
+from nextscale.jobs.ingest.sources.survey.contents import IMAGES, PATHS, VIDEOS, describes_media
+from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type
+from nextscale.jobs.ingest.sources.survey.folder_roles import (
     ImageRole,
     are_stills_of,
     guess_image_role,
     is_companion,
     is_credits,
 )
-from nextscale.jobs.sources.survey.pair_folders import find_pair_folders
-from nextscale.jobs.sources.survey.preview import Preview, preview
-from nextscale.jobs.sources.survey.proposal import Proposal, propose_for_tree
-from nextscale.jobs.sources.survey.recognise import FEW, Find, recognise
-from nextscale.jobs.sources.survey.scan import scan, tree_of
-from nextscale.jobs.sources.survey.setting import Setting
-from nextscale.jobs.sources.survey.tree import Tree
+from nextscale.jobs.ingest.sources.survey.pair_folders import find_pair_folders
+from nextscale.jobs.ingest.sources.survey.preview import Preview, preview
+from nextscale.jobs.ingest.sources.survey.proposal import Proposal, propose_for_tree
+from nextscale.jobs.ingest.sources.survey.recognise import FEW, Find, recognise
+from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
+from nextscale.jobs.ingest.sources.survey.setting import Setting
+from nextscale.jobs.ingest.sources.survey.tree import Tree
 
 
 @dataclass(frozen=True)

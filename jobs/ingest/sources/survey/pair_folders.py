@@ -7,9 +7,9 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from nextscale.jobs.sources.readers.pairs import NUMBERED
-from nextscale.jobs.sources.selection.split_names import is_split
-from nextscale.jobs.sources.survey.roles import AFTER, AUXILIARY, BEFORE
+from nextscale.jobs.ingest.sources.readers.pairs import NUMBERED
+from nextscale.jobs.ingest.sources.selection.split_names import is_split
+from nextscale.jobs.ingest.sources.survey.roles import AFTER, AUXILIARY, BEFORE
 
 _DEPTH = 3
 """The number of folder levels below the source in which the two folders are searched for."""

@@ -11,10 +11,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from nextscale.infra.document import Family
-from nextscale.jobs.sources.mapped.cells import has_column
-from nextscale.jobs.sources.settings import Names, as_names
-from nextscale.jobs.sources.tabular.list_columns import Rows
+from nextscale.infra.outputs.document import Family
+from nextscale.jobs.ingest.sources.mapped.cells import has_column
+from nextscale.jobs.ingest.sources.settings import Names, as_names
+from nextscale.jobs.ingest.sources.tabular.list_columns import Rows
 
 
 @dataclass(frozen=True)

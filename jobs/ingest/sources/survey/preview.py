@@ -11,11 +11,11 @@ from itertools import chain, groupby, islice, zip_longest
 from operator import attrgetter
 from typing import cast
 
-from nextscale.infra import storage
-from nextscale.infra.splits import OTHER, TEST
-from nextscale.jobs.media.images import DecodeError, decode_reduced
-from nextscale.jobs.media.previews import refuse_preview
-from nextscale.jobs.sources import (
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.splits import OTHER, TEST
+from nextscale.jobs.common.media.images import DecodeError, decode_reduced
+from nextscale.jobs.common.media.previews import refuse_preview
+from nextscale.jobs.ingest.sources import (
     UNREADABLE,
     AnyRecord,
     DialogueRecord,
@@ -25,17 +25,17 @@ from nextscale.jobs.sources import (
     VideoRecord,
     describe_text,
 )
-from nextscale.jobs.sources.fetched import Link
-from nextscale.jobs.sources.listings.entries import facts_of
-from nextscale.jobs.sources.mapped.turns import validate_turns
-from nextscale.jobs.sources.names import CAPTIONS, split
-from nextscale.jobs.sources.places import Root
-from nextscale.jobs.sources.read import read_located, read_located_links
-from nextscale.jobs.sources.settings import ImageTableSource, OneSource, UrlSource, fetch_of
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.survey.file_types import format_count
-from nextscale.jobs.sources.survey.setting import Setting
-from nextscale.jobs.sources.tabular.tables import count_rows, parquet_files
+from nextscale.jobs.ingest.sources.fetched import Link
+from nextscale.jobs.ingest.sources.listings.entries import facts_of
+from nextscale.jobs.ingest.sources.mapped.turns import validate_turns
+from nextscale.jobs.ingest.sources.names import CAPTIONS, split
+from nextscale.jobs.ingest.sources.places import Root
+from nextscale.jobs.ingest.sources.read import read_located, read_located_links
+from nextscale.jobs.ingest.sources.settings import ImageTableSource, OneSource, UrlSource, fetch_of
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.survey.file_types import format_count
+from nextscale.jobs.ingest.sources.survey.setting import Setting
+from nextscale.jobs.ingest.sources.tabular.tables import count_rows, parquet_files
 
 EXAMPLES = 5
 

@@ -12,17 +12,17 @@ from dataclasses import dataclass, replace
 from statistics import median
 from typing import Any
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.selection.cards import CARD, choose_configs, read_configs
-from nextscale.jobs.sources.settings import Listed
-from nextscale.jobs.sources.survey.contents import IMAGES, PATHS, UNKNOWN_COLUMNS, Contents
-from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
-from nextscale.jobs.sources.survey.mapping_advice import advise_mapping
-from nextscale.jobs.sources.survey.recognise import FEW, Find, recognise
-from nextscale.jobs.sources.survey.setting import SOURCES
-from nextscale.jobs.sources.survey.tree import Tree, hub_snapshot, list_tree
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.selection.cards import CARD, choose_configs, read_configs
+from nextscale.jobs.ingest.sources.settings import Listed
+from nextscale.jobs.ingest.sources.survey.contents import IMAGES, PATHS, UNKNOWN_COLUMNS, Contents
+from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type
+from nextscale.jobs.ingest.sources.survey.mapping_advice import advise_mapping
+from nextscale.jobs.ingest.sources.survey.recognise import FEW, Find, recognise
+from nextscale.jobs.ingest.sources.survey.setting import SOURCES
+from nextscale.jobs.ingest.sources.survey.tree import Tree, hub_snapshot, list_tree
 
 _INDIVIDUALS = Contents(
     "subject pairs, if each folder shows one individual",

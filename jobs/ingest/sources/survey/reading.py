@@ -24,21 +24,25 @@ import yaml
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.infra.terminal_text import printable
-from nextscale.jobs.media.images import DecodeError, shorter_side
-from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.read import read_located
-from nextscale.jobs.sources.settings import OneSource
-from nextscale.jobs.sources.survey.collection import Collection, find_collection, find_readable_collection
-from nextscale.jobs.sources.survey.contents import IMAGES
-from nextscale.jobs.sources.survey.file_types import FileType
-from nextscale.jobs.sources.survey.folder_roles import _MAX_SUBJECT_PHOTOS, ImageRole, guess_image_role
-from nextscale.jobs.sources.survey.mapping_advice import advise_mapping
-from nextscale.jobs.sources.survey.members import Member, sample_member
-from nextscale.jobs.sources.survey.preview import Preview
-from nextscale.jobs.sources.survey.proposal import Proposal, propose
-from nextscale.jobs.sources.survey.scan import scan, tree_of
-from nextscale.jobs.sources.survey.setting import flow_yaml
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.common.media.images import DecodeError, shorter_side
+from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.read import read_located
+from nextscale.jobs.ingest.sources.settings import OneSource
+from nextscale.jobs.ingest.sources.survey.collection import (
+    Collection,
+    find_collection,
+    find_readable_collection,
+)
+from nextscale.jobs.ingest.sources.survey.contents import IMAGES
+from nextscale.jobs.ingest.sources.survey.file_types import FileType
+from nextscale.jobs.ingest.sources.survey.folder_roles import _MAX_SUBJECT_PHOTOS, ImageRole, guess_image_role
+from nextscale.jobs.ingest.sources.survey.mapping_advice import advise_mapping
+from nextscale.jobs.ingest.sources.survey.members import Member, sample_member
+from nextscale.jobs.ingest.sources.survey.preview import Preview
+from nextscale.jobs.ingest.sources.survey.proposal import Proposal, propose
+from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
+from nextscale.jobs.ingest.sources.survey.setting import flow_yaml
 
 UNIFIED_FAMILIES = ("t2i", "edit", "subject", "video", "understanding", "text")
 """The families that the recipe `unified` takes."""

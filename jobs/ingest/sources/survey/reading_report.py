@@ -7,11 +7,11 @@ from collections import defaultdict
 from collections.abc import Container, Iterator
 from dataclasses import replace
 
-from nextscale.jobs.sources.survey.collection import Collection
-from nextscale.jobs.sources.survey.doubts import list_guesses
-from nextscale.jobs.sources.survey.folder_roles import ImageRole
-from nextscale.jobs.sources.survey.members import Member
-from nextscale.jobs.sources.survey.reading import (
+from nextscale.jobs.ingest.sources.survey.collection import Collection
+from nextscale.jobs.ingest.sources.survey.doubts import list_guesses
+from nextscale.jobs.ingest.sources.survey.folder_roles import ImageRole
+from nextscale.jobs.ingest.sources.survey.members import Member
+from nextscale.jobs.ingest.sources.survey.reading import (
     MIN_PHOTO_SIDE,
     find_source_key,
     format_options,

@@ -9,11 +9,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.names import split
-from nextscale.jobs.sources.survey.contents import (
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.names import split
+from nextscale.jobs.ingest.sources.survey.contents import (
     DAMAGED,
     IMAGES,
     LONE_TEXTS,
@@ -22,8 +22,8 @@ from nextscale.jobs.sources.survey.contents import (
     Contents,
     contents_of,
 )
-from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type, format_count
-from nextscale.jobs.sources.survey.pair_folders import find_pair_folders
+from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type, format_count
+from nextscale.jobs.ingest.sources.survey.pair_folders import find_pair_folders
 
 _OPENED = 8
 """The number of evenly spaced files of each type that are opened to recognise their content.

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from nextscale.jobs.sources import IMAGE_MARK, Turn
-from nextscale.jobs.sources.mapped.cells import (
+from nextscale.jobs.ingest.sources import IMAGE_MARK, Turn
+from nextscale.jobs.ingest.sources.mapped.cells import (
     Media,
     as_media,
     cell,
@@ -17,12 +17,12 @@ from nextscale.jobs.sources.mapped.cells import (
     is_url,
     parse_nested,
 )
-from nextscale.jobs.sources.mapped.turns import is_exchange, is_message, parse_dialogue
-from nextscale.jobs.sources.names import VIDEOS
-from nextscale.jobs.sources.settings import Names, as_names
-from nextscale.jobs.sources.survey.presets import Reading
-from nextscale.jobs.sources.tabular.columns import column_key
-from nextscale.jobs.sources.tabular.list_columns import (
+from nextscale.jobs.ingest.sources.mapped.turns import is_exchange, is_message, parse_dialogue
+from nextscale.jobs.ingest.sources.names import VIDEOS
+from nextscale.jobs.ingest.sources.settings import Names, as_names
+from nextscale.jobs.ingest.sources.survey.presets import Reading
+from nextscale.jobs.ingest.sources.tabular.columns import column_key
+from nextscale.jobs.ingest.sources.tabular.list_columns import (
     INSTRUCTION_NAMES,
     Rows,
     columns_of,

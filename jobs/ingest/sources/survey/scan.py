@@ -7,24 +7,29 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, fields
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.infra.git_lfs import is_pointer
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import is_text
-from nextscale.jobs.sources.layouts.list_rows import may_be_list
-from nextscale.jobs.sources.list_limits import use_earlier_limits
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.names import CAPTIONS, split
-from nextscale.jobs.sources.selection.listed import list_selected
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.sources.survey.advice import explain_refusal, not_a_folder, require_records, warning
-from nextscale.jobs.sources.survey.inventory import InventoryEntry, Summary, summarise
-from nextscale.jobs.sources.survey.recognise import describe_reached_limits
-from nextscale.jobs.sources.survey.setting import Setting
-from nextscale.jobs.sources.survey.tree import Tree, list_tree
-from nextscale.jobs.sources.survey.uses import Uses
+from nextscale.infra.files import storage
+from nextscale.infra.files.git_lfs import is_pointer
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import is_text
+from nextscale.jobs.ingest.sources.layouts.list_rows import may_be_list
+from nextscale.jobs.ingest.sources.list_limits import use_earlier_limits
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.names import CAPTIONS, split
+from nextscale.jobs.ingest.sources.selection.listed import list_selected
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.survey.advice import (
+    explain_refusal,
+    not_a_folder,
+    require_records,
+    warning,
+)
+from nextscale.jobs.ingest.sources.survey.inventory import InventoryEntry, Summary, summarise
+from nextscale.jobs.ingest.sources.survey.recognise import describe_reached_limits
+from nextscale.jobs.ingest.sources.survey.setting import Setting
+from nextscale.jobs.ingest.sources.survey.tree import Tree, list_tree
+from nextscale.jobs.ingest.sources.survey.uses import Uses
 
 
 @dataclass(frozen=True)
@@ -38,7 +43,7 @@ class Scan:
     entries: list[InventoryEntry]
     summary: Summary
     splits: Mapping[str, str]
-    """The use of each of the dataset's splits, by name; see `infra.splits`."""
+    """The use of each of the dataset's splits, by name; see `infra.outputs.splits`."""
 
 
 def tree_of(setting: Setting, home: str | None = None) -> Tree:

@@ -13,22 +13,22 @@ from typing import Any, ClassVar, cast, get_args
 
 import yaml
 
-from nextscale.infra import storage
 from nextscale.infra.families import families_with_records
-from nextscale.infra.terminal_text import printable
-from nextscale.jobs.sources import settings as kinds
-from nextscale.jobs.sources.places import Root
-from nextscale.jobs.sources.read import Reader, reader_of
-from nextscale.jobs.sources.settings import (
+from nextscale.infra.files import storage
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.ingest.sources import settings as kinds
+from nextscale.jobs.ingest.sources.places import Root
+from nextscale.jobs.ingest.sources.read import Reader, reader_of
+from nextscale.jobs.ingest.sources.settings import (
     JsonlSource,
     Listed,
     TableSource,
     VideoFolderSource,
     VideoListSource,
 )
-from nextscale.jobs.sources.survey.contents import PATHS
-from nextscale.jobs.sources.survey.file_types import MEDIA, FileType
-from nextscale.jobs.sources.survey.recognise import Find
+from nextscale.jobs.ingest.sources.survey.contents import PATHS
+from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType
+from nextscale.jobs.ingest.sources.survey.recognise import Find
 
 
 def _source_classes(annotation: Any) -> Iterator[type[Any]]:

@@ -8,8 +8,8 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from nextscale.infra import storage
-from nextscale.infra.storage import FileInfo
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
 
 HOME_AREAS = frozenset(
     {

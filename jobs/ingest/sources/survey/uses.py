@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterator
 
-from nextscale.infra.storage import FileInfo
-from nextscale.infra.walk import BROKEN_LINK
-from nextscale.jobs.sources.listings.listing import Listing
-from nextscale.jobs.sources.names import split
-from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
-from nextscale.jobs.sources.survey.inventory import InventoryEntry
-from nextscale.jobs.sources.survey.recognise import FEW
-from nextscale.jobs.sources.survey.setting import Setting
-from nextscale.jobs.sources.survey.tree import Tree
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.files.walk import BROKEN_LINK
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.names import split
+from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type
+from nextscale.jobs.ingest.sources.survey.inventory import InventoryEntry
+from nextscale.jobs.ingest.sources.survey.recognise import FEW
+from nextscale.jobs.ingest.sources.survey.setting import Setting
+from nextscale.jobs.ingest.sources.survey.tree import Tree
 
 _NO_DATA = (FileType.DOCUMENT, FileType.OTHER)
 

@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from nextscale.jobs.sources.names import split
-from nextscale.jobs.sources.tabular.columns import column_key
+from nextscale.jobs.ingest.sources.names import split
+from nextscale.jobs.ingest.sources.tabular.columns import column_key
 
 Rows = Sequence[Mapping[str, Any]]
 

@@ -11,12 +11,12 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources.files import UNREADABLE, why_damaged
-from nextscale.jobs.sources.tabular.columns import format_columns
-from nextscale.jobs.sources.tabular.values import Row
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.files import UNREADABLE, why_damaged
+from nextscale.jobs.ingest.sources.tabular.columns import format_columns
+from nextscale.jobs.ingest.sources.tabular.values import Row
 
 _BUFFER_BYTES = 1 << 20
 _FEWER = "the file has fewer rows"

@@ -6,9 +6,9 @@ import re
 from collections.abc import Callable, Sequence
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources.names import PICTURES, split
-from nextscale.jobs.sources.tabular.columns import column_key, format_columns
-from nextscale.jobs.sources.tabular.list_columns import Rows, columns_of, likeliest_captions, texts_in
+from nextscale.jobs.ingest.sources.names import PICTURES, split
+from nextscale.jobs.ingest.sources.tabular.columns import column_key, format_columns
+from nextscale.jobs.ingest.sources.tabular.list_columns import Rows, columns_of, likeliest_captions, texts_in
 
 SAMPLE_ROWS = 100
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.jobs.sources import caption_text
+from nextscale.jobs.ingest.sources import caption_text
 
 Row = Mapping[str, Any]
 """A table row, as Arrow scalars keyed by column name."""

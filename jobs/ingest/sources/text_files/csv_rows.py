@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from nextscale.jobs.sources.list_limits import has_earlier_limits
+from nextscale.jobs.ingest.sources.list_limits import has_earlier_limits
 
 MAX_ROW_BYTES = 1 << 20
 MAX_ROW_LINES = 1000

@@ -12,8 +12,8 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from itertools import islice, takewhile
 
-from nextscale.jobs.sources.tabular.columns import column_key
-from nextscale.jobs.sources.text_files.csv_rows import NO_SEPARATOR, Dialect, is_location, parse_row
+from nextscale.jobs.ingest.sources.tabular.columns import column_key
+from nextscale.jobs.ingest.sources.text_files.csv_rows import NO_SEPARATOR, Dialect, is_location, parse_row
 
 _SEPARATORS = {"\t": "tabs", ",": "commas", ";": "semicolons", "|": "bars"}
 _DECLARED = re.compile(r'"?sep=([^\w\s"]|\t)"?[,;\s]*', re.IGNORECASE)

@@ -13,12 +13,12 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import count
 
-from nextscale.infra.text import line_decoder
-from nextscale.jobs.sources.files import DAMAGE, why_damaged
-from nextscale.jobs.sources.tabular.columns import find_column
-from nextscale.jobs.sources.text_files.csv_rows import MAX_ROW_BYTES, Dialect, parse_row
-from nextscale.jobs.sources.text_files.csv_sniffing import sniff
-from nextscale.jobs.sources.text_files.lines import (
+from nextscale.infra.files.text import line_decoder
+from nextscale.jobs.ingest.sources.files import DAMAGE, why_damaged
+from nextscale.jobs.ingest.sources.tabular.columns import find_column
+from nextscale.jobs.ingest.sources.text_files.csv_rows import MAX_ROW_BYTES, Dialect, parse_row
+from nextscale.jobs.ingest.sources.text_files.csv_sniffing import sniff
+from nextscale.jobs.ingest.sources.text_files.lines import (
     Opener,
     iter_raw_lines,
     open_content,

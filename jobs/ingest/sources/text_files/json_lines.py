@@ -7,10 +7,10 @@ import re
 from collections.abc import Callable, Iterator
 from typing import IO
 
-from nextscale.infra.text import line_decoder
-from nextscale.jobs.sources.files import DAMAGE
-from nextscale.jobs.sources.text_files.json_array import DamagedError, iter_json_values
-from nextscale.jobs.sources.text_files.lines import (
+from nextscale.infra.files.text import line_decoder
+from nextscale.jobs.ingest.sources.files import DAMAGE
+from nextscale.jobs.ingest.sources.text_files.json_array import DamagedError, iter_json_values
+from nextscale.jobs.ingest.sources.text_files.lines import (
     Opener,
     iter_raw_lines,
     open_content,

@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import IO, Any
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.git_lfs import POINTER, pointer_error
-from nextscale.infra.storage import FileInfo
-from nextscale.infra.text import wide_encoding
-from nextscale.jobs.sources.files import DAMAGE, codec_of, unpacked, why_damaged
+from nextscale.infra.files import storage
+from nextscale.infra.files.git_lfs import POINTER, pointer_error
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.files.text import wide_encoding
+from nextscale.jobs.ingest.sources.files import DAMAGE, codec_of, unpacked, why_damaged
 
 Opener = Callable[[str], AbstractContextManager[IO[bytes]]]
 """A function that opens a location, such as a member of an archive, as a seekable stream."""

@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 from PIL import Image
 
 from nextscale.jobs.curate.edit.operations.wording import say as say
-from nextscale.jobs.scenes.draw import draw
-from nextscale.jobs.scenes.truth import RELATIONS, Clause, Relation, Truth, offsets
-from nextscale.jobs.scenes.world import Scene, Shape, too_close
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.ingest.sources.settings import EditTask
+from nextscale.jobs.sample_data.scenes.draw import draw
+from nextscale.jobs.sample_data.scenes.truth import RELATIONS, Clause, Relation, Truth, offsets
+from nextscale.jobs.sample_data.scenes.world import Scene, Shape, too_close
 
 Painter = Callable[[Scene, int], Image.Image]
 Look = tuple[str | None, str | None, str | None]

@@ -17,8 +17,8 @@ from functools import lru_cache, partial
 from PIL import Image, ImageDraw, ImageFont, ImageOps
 
 from nextscale.jobs.curate.edit.operations.whole import grayscale
-from nextscale.jobs.scenes.draw import draw
-from nextscale.jobs.scenes.editing.edit import (
+from nextscale.jobs.sample_data.scenes.draw import draw
+from nextscale.jobs.sample_data.scenes.editing.edit import (
     Look,
     Painter,
     SceneEdit,
@@ -29,9 +29,17 @@ from nextscale.jobs.scenes.editing.edit import (
     new_relations,
     say,
 )
-from nextscale.jobs.scenes.editing.refer import single_targets
-from nextscale.jobs.scenes.truth import Clause, Relation, Truth
-from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, KINDS, RGB, SIZES, Scene, nearest_color
+from nextscale.jobs.sample_data.scenes.editing.refer import single_targets
+from nextscale.jobs.sample_data.scenes.truth import Clause, Relation, Truth
+from nextscale.jobs.sample_data.scenes.world import (
+    BACKGROUNDS,
+    COLORS,
+    KINDS,
+    RGB,
+    SIZES,
+    Scene,
+    nearest_color,
+)
 
 Effect = Callable[[Image.Image], Image.Image]
 """A function that maps an image's colours pixel by pixel, independently of position."""

@@ -6,8 +6,8 @@ import itertools
 import random
 from dataclasses import dataclass
 
-from nextscale.jobs.scenes.captions import phrase
-from nextscale.jobs.scenes.world import Scene
+from nextscale.jobs.sample_data.scenes.captions import phrase
+from nextscale.jobs.sample_data.scenes.world import Scene
 
 _EXTREMES = {"leftmost": (-1, 0), "rightmost": (1, 0), "highest": (0, -1), "lowest": (0, 1)}
 """The (x, y) direction for each word that picks a shape by position, such as `leftmost`. y points down."""

@@ -8,8 +8,8 @@ import random
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from nextscale.jobs.scenes.captions import RELATION_WORDS, phrase
-from nextscale.jobs.scenes.editing.edit import (
+from nextscale.jobs.sample_data.scenes.captions import RELATION_WORDS, phrase
+from nextscale.jobs.sample_data.scenes.editing.edit import (
     MARGIN,
     SceneEdit,
     claims,
@@ -20,9 +20,23 @@ from nextscale.jobs.scenes.editing.edit import (
     new_relations,
     say,
 )
-from nextscale.jobs.scenes.editing.refer import Target, group_targets, placed_targets, single_targets
-from nextscale.jobs.scenes.truth import RELATIONS
-from nextscale.jobs.scenes.world import CENTRES, COLORS, KINDS, MAX_SHAPES, SIZES, Scene, Shape, put
+from nextscale.jobs.sample_data.scenes.editing.refer import (
+    Target,
+    group_targets,
+    placed_targets,
+    single_targets,
+)
+from nextscale.jobs.sample_data.scenes.truth import RELATIONS
+from nextscale.jobs.sample_data.scenes.world import (
+    CENTRES,
+    COLORS,
+    KINDS,
+    MAX_SHAPES,
+    SIZES,
+    Scene,
+    Shape,
+    put,
+)
 
 _PLACES = (
     ("at the top left", "at the top", "at the top right"),

@@ -20,8 +20,8 @@ from fontTools.pens.ttGlyphPen import TTGlyphPen
 from fontTools.ttLib.tables._g_l_y_f import Glyph
 from PIL import Image
 
-from nextscale.jobs.charts.bars import FunnelStage, bar_chart, funnel, histogram, loss_curves
-from nextscale.jobs.charts.sheets import (
+from nextscale.jobs.common.charts.bars import FunnelStage, bar_chart, funnel, histogram, loss_curves
+from nextscale.jobs.common.charts.sheets import (
     SampleRow,
     contact_sheet,
     reconstruction_grid,
@@ -29,10 +29,10 @@ from nextscale.jobs.charts.sheets import (
     sample_grid,
     sample_sheet,
 )
-from nextscale.jobs.charts.style import GREEN, MAX_BYTES, RED, encode_picture
+from nextscale.jobs.common.charts.style import GREEN, MAX_BYTES, RED, encode_picture
 from nextscale.jobs.pack.show import pack_fill, packer_bars
-from nextscale.jobs.scenes.draw import draw
-from nextscale.jobs.scenes.world import sample_scene
+from nextscale.jobs.sample_data.scenes.draw import draw
+from nextscale.jobs.sample_data.scenes.world import sample_scene
 
 Images = list[Image.Image]
 
@@ -179,7 +179,7 @@ def test_captions_in_other_scripts_take_an_installed_font(tmp_path: Path) -> Non
     (tmp_path / "fonts").mkdir()
     builder.save(tmp_path / "fonts" / "blocks.ttf")
     program = (
-        "from nextscale.jobs.charts.style import font\n"
+        "from nextscale.jobs.common.charts.style import font\n"
         "print(*(font(20, text).getbbox(text)[3] - font(20, text).getbbox(text)[1] for text in '熊鸟'))\n"
         "print(font(20, 'a bear').getname()[0], font(20, '熊').getname()[0])"
     )

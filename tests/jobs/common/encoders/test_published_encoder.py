@@ -13,10 +13,10 @@ from tests.published import DINOV2, SIGLIP
 from tiny_encoders import FAMILIES, publish_encoder
 from torch.nn.functional import normalize
 
+from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
+from nextscale.jobs.common.media.images import fit
+from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.curate.pictures.thresholds import thresholds_of
-from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
-from nextscale.jobs.media.images import fit
-from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.teacher_size import adapt_to_encoder

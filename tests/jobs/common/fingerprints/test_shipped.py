@@ -11,17 +11,17 @@ from support import commit
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output
-from nextscale.jobs.fingerprints import shipped_models
-from nextscale.jobs.fingerprints.places import content_of, find_weights, is_own_path
-from nextscale.jobs.models.exported import read_exported
-from nextscale.jobs.models.exporting import write_exported
-from nextscale.jobs.models.load import load_text, load_tokenizer, load_transformer
-from nextscale.jobs.models.resolve import exported_with, find_exported
-from nextscale.jobs.serve.deployment import Replica
-from nextscale.jobs.serve.order import Order
-from nextscale.jobs.serve.settings import Serving
-from nextscale.jobs.tokenizer.pretrained import config_of
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.fingerprints import shipped_models
+from nextscale.jobs.common.fingerprints.places import content_of, find_weights, is_own_path
+from nextscale.jobs.common.models.exported import read_exported
+from nextscale.jobs.common.models.exporting import write_exported
+from nextscale.jobs.common.models.load import load_text, load_tokenizer, load_transformer
+from nextscale.jobs.common.models.resolve import exported_with, find_exported
+from nextscale.jobs.generate.serve.deployment import Replica
+from nextscale.jobs.generate.serve.order import Order
+from nextscale.jobs.generate.serve.settings import Serving
+from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.pipelines.cli.models import models
 from nextscale.pipelines.workspace import resolve

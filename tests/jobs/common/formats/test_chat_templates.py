@@ -10,12 +10,12 @@ from tests.published import SMOLLM, SMOLVLM
 from tokenizers import Tokenizer, decoders, models, pre_tokenizers, processors
 from transformers import AutoTokenizer, LlamaConfig, LlamaForCausalLM, PreTrainedTokenizerFast
 
-from nextscale.jobs.formats.schemas import DocumentTokens, SegmentTokens
-from nextscale.jobs.formats.sequences import as_dialogue, to_parts
-from nextscale.jobs.generation.generator import Generator
-from nextscale.jobs.models.load import load_text, load_tokenizer, new_transformer
-from nextscale.jobs.models.settings import Model
-from nextscale.jobs.serve.conversation import DecodedMessage, to_training_format
+from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens
+from nextscale.jobs.common.formats.sequences import as_dialogue, to_parts
+from nextscale.jobs.common.models.load import load_text, load_tokenizer, new_transformer
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.generate.generator import Generator
+from nextscale.jobs.generate.serve.conversation import DecodedMessage, to_training_format
 from nextscale.model.hub import local_folder
 from nextscale.model.text import BUILTIN_FILE, begin_id_of, save_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig

@@ -8,11 +8,17 @@ import webdataset
 from PIL import Image
 from support import iter_documents
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id
-from nextscale.infra.manifest import Manifest, Output
-from nextscale.jobs.formats.curated_tars import Media, captioned_units, first_picture, iter_unit, tar_bytes
-from nextscale.jobs.media.images import MAX_PIXELS, DecodeError
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.jobs.common.formats.curated_tars import (
+    Media,
+    captioned_units,
+    first_picture,
+    iter_unit,
+    tar_bytes,
+)
+from nextscale.jobs.common.media.images import MAX_PIXELS, DecodeError
 
 
 def pair(number: int) -> tuple[Document, Media]:

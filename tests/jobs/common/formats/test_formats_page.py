@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pyarrow as pa
 import pytest
-from tests.jobs.formats.test_token_readers import publish, row
+from tests.jobs.common.formats.test_token_readers import publish, row
 
-from nextscale.jobs.formats.schemas import (
+from nextscale.jobs.common.formats.schemas import (
     FORMAT,
     FORMAT_KEY,
     PACKS_SCHEMA,
@@ -21,7 +21,7 @@ from nextscale.jobs.formats.schemas import (
 from nextscale.jobs.pack.records import FAMILIES
 from nextscale.model.scales import square
 
-PAGE = (Path(__file__).parents[3] / "docs" / "formats.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[4] / "docs" / "formats.md").read_text(encoding="utf-8")
 
 
 def columns(heading: str) -> list[str]:

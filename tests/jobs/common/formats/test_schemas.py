@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
-from nextscale.infra.manifest import table_bytes
-from nextscale.jobs.formats.schemas import (
+from nextscale.infra.outputs.manifest import table_bytes
+from nextscale.jobs.common.formats.schemas import (
     TOKENS_SCHEMA,
     DocumentTokens,
     SegmentTokens,

@@ -15,18 +15,18 @@ from tests.jobs.curate.understanding.test_understanding_dialogues import SCHEMA,
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.infra.outputs.manifest import read_manifest, read_table
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.extract.run import run as extract
-from nextscale.jobs.extract.settings import SelfCorrection, Tokens, TokensSettings
-from nextscale.jobs.formats.schemas import DocumentTokens, SegmentTokens
-from nextscale.jobs.formats.sequences import as_dialogue, to_parts
-from nextscale.jobs.formats.token_readers import PackReader
-from nextscale.jobs.models.load import load_text, tokenizer_config, transformer_config
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens
+from nextscale.jobs.common.formats.sequences import as_dialogue, to_parts
+from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.common.models.load import load_text, tokenizer_config, transformer_config
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.ingest.sources.settings import LlavaOneVisionSource
 from nextscale.jobs.pack.run import run as pack
 from nextscale.jobs.pack.settings import Packing, PackSettings
-from nextscale.jobs.sources.settings import LlavaOneVisionSource
+from nextscale.jobs.tokenize.extract.run import run as extract
+from nextscale.jobs.tokenize.extract.settings import SelfCorrection, Tokens, TokensSettings
 from nextscale.model.text import Markers
 from nextscale.model.transformer.layout import IGNORED, PackedBatch, position_count
 from nextscale.model.transformer.layout import pack as lay_out

@@ -14,10 +14,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.jobs.support import commit
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output
-from nextscale.jobs.formats.schemas import (
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.formats.schemas import (
     FORMAT,
     FORMAT_KEY,
     FORMAT_WITH_SPLITS,
@@ -28,7 +28,7 @@ from nextscale.jobs.formats.schemas import (
     to_row,
     with_metadata,
 )
-from nextscale.jobs.formats.token_readers import DocumentReader, PackReader, Reader, read_on
+from nextscale.jobs.common.formats.token_readers import DocumentReader, PackReader, Reader, read_on
 from nextscale.model.scales import square
 
 SCHEDULE = square([1, 2], 8)

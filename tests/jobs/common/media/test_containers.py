@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from PIL import Image, TiffImagePlugin
 
-from nextscale.jobs.media.images import DecodeError, decode, picture_format
+from nextscale.jobs.common.media.images import DecodeError, decode, picture_format
 
 PIXELS = np.random.default_rng(0).integers(0, 256, (24, 32, 3), np.uint8)
 NAMES = ["PNG", "JPEG", "WEBP", "TIFF", "GIF", "BMP", "AVIF"]

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from PIL import Image, ImageOps, TiffImagePlugin
 
-from nextscale.jobs.media.images import DecodeError, decode, decode_reduced, fit, picture_format
+from nextscale.jobs.common.media.images import DecodeError, decode, decode_reduced, fit, picture_format
 
 
 def encode(picture: Image.Image, name: str = "PNG", **options: object) -> bytes:

@@ -5,7 +5,7 @@ import pytest
 from heic_files import heic
 from PIL import Image
 
-from nextscale.jobs.media.images import DecodeError, decode, decode_reduced, picture_format
+from nextscale.jobs.common.media.images import DecodeError, decode, decode_reduced, picture_format
 
 IMAGE = Image.frombytes("RGB", (4, 3), random.Random(0).randbytes(36)).resize((120, 90), Image.BICUBIC)
 

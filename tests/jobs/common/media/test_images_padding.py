@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 from PIL import Image, ImageOps
 
-from nextscale.jobs.media.images import fit, fit_to
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.common.media.images import fit, fit_to
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 
 (PADDED,), (CROPPED,) = (Level(schedule=[1, 4], cell=8, pad=pad).schedules() for pad in (True, False))
 

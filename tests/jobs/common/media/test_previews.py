@@ -7,10 +7,10 @@ from contextlib import suppress
 import pytest
 from PIL import Image
 
+from nextscale.jobs.common.media.images import DecodeError, decode
+from nextscale.jobs.common.media.previews import refuse_preview
 from nextscale.jobs.curate.pictures.measures import score_row
-from nextscale.jobs.media.images import DecodeError, decode
-from nextscale.jobs.media.previews import refuse_preview
-from nextscale.jobs.sources import Record
+from nextscale.jobs.ingest.sources import Record
 
 
 def make_raw(order="<", side=64, is_flagged=True, is_chained=False):

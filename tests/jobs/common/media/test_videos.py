@@ -16,8 +16,8 @@ from made_videos import Pixels, joined, make_video, moving
 from PIL import Image
 from tests.platforms import needs_linux
 
-from nextscale.jobs.media.images import DecodeError
-from nextscale.jobs.media.videos import Frame, Video, encode
+from nextscale.jobs.common.media.images import DecodeError
+from nextscale.jobs.common.media.videos import Frame, Video, encode
 
 FORMATS = {
     "mp4": {"format": "mp4"},

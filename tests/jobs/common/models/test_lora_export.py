@@ -14,16 +14,16 @@ from transformers import LlamaConfig, LlamaForCausalLM
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.models.exported import read_exported
-from nextscale.jobs.models.exporting import write_exported
-from nextscale.jobs.models.load import load_text, load_transformer, new_transformer
-from nextscale.jobs.models.lora_export import reduce_to_lora
-from nextscale.jobs.models.resolve import exported_with, find_exported
-from nextscale.jobs.models.settings import Model
-from nextscale.jobs.tokenizer import pretrained
-from nextscale.jobs.tokenizer.pretrained_names import ImportSettings
+from nextscale.jobs.common.models.exported import read_exported
+from nextscale.jobs.common.models.exporting import write_exported
+from nextscale.jobs.common.models.load import load_text, load_transformer, new_transformer
+from nextscale.jobs.common.models.lora_export import reduce_to_lora
+from nextscale.jobs.common.models.resolve import exported_with, find_exported
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.tokenize.tokenizer import pretrained
+from nextscale.jobs.tokenize.tokenizer.pretrained_names import ImportSettings
 from nextscale.jobs.train.base_model import find_base
 from nextscale.jobs.train.publish import publish_folder
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig

@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.models.configuration import reconfigure_transformer
-from nextscale.jobs.models.load import load_text, load_tokenizer, load_transformer, transformer_config
-from nextscale.jobs.models.settings import Model
-from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.models.configuration import reconfigure_transformer
+from nextscale.jobs.common.models.load import load_text, load_tokenizer, load_transformer, transformer_config
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.model.transformer import config
 
-RECIPE = str(Path(__file__).parents[3] / "pipelines/recipes/demo.yaml")
+RECIPE = str(Path(__file__).parents[4] / "pipelines/recipes/demo.yaml")
 
 FIELDS = '''\
     cap: Option[float] = 0.0
@@ -33,10 +33,10 @@ import nextscale.model.transformer
 folder, path = pathlib.Path(sys.argv[1]), sys.argv[2]
 nextscale.model.transformer.__path__.insert(0, str(folder))
 
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.models.configuration import apply_options
-from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.recipe.schema import recipe_schema
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.models.configuration import apply_options
+from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.common.recipe.schema import recipe_schema
 from nextscale.model.transformer.config import TransformerConfig
 
 found = {"keys": recipe_schema()["$defs"]["Model"]["properties"]}

@@ -11,12 +11,13 @@ from pathlib import Path
 import pytest
 from tests.forked_workers import warm_python
 
-from nextscale.infra import alive, storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Manifest, Output
-from nextscale.jobs.models import node_cache
-from nextscale.jobs.models.load import model_folder
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.system import alive
+from nextscale.jobs.common.models import node_cache
+from nextscale.jobs.common.models.load import model_folder
 
 pytestmark = pytest.mark.integration
 
@@ -108,9 +109,9 @@ def test_a_full_disk_gives_way_to_a_temporary_copy_or_to_one_line(s3_root, full_
 
 KILLED = """
 import os, sys
-from nextscale.infra import storage
-from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.models.node_cache import cached_copy
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.models.node_cache import cached_copy
 
 def die(): os.kill(os.getpid(), 9)
 read_range = storage.read_range

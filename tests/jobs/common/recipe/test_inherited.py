@@ -7,8 +7,8 @@ import pytest
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints.places import find_weights
-from nextscale.jobs.models.exported import read_exported
+from nextscale.jobs.common.fingerprints.places import find_weights
+from nextscale.jobs.common.models.exported import read_exported
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run
 from nextscale.pipelines.workspace.drafting import begin, draft

@@ -3,7 +3,7 @@
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
 PHOTOS = str(SHIPPED / "photos.yaml")

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 from jsonschema import Draft202012Validator
 
-from nextscale.infra import safe_yaml
+from nextscale.infra.config import safe_yaml
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.common.recipe import read_recipe
 
-RECIPES = Path(__file__).parents[3] / "pipelines/recipes"
+RECIPES = Path(__file__).parents[4] / "pipelines/recipes"
 SCHEMA = json.loads((RECIPES / "recipe.schema.json").read_text())
 SMALLEST = """
 format: 2

@@ -8,9 +8,9 @@ import pytest
 from tests.published import SD_VAE
 from tests.shipped_recipes import list_required_settings
 
-from nextscale.infra.yaml_model import load_yaml_model
-from nextscale.jobs.estimate.network_sizes import tokenizer_shapes
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.config.yaml_model import load_yaml_model
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.plan.estimate.network_sizes import tokenizer_shapes
 from nextscale.model.scales import level_schedules
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig

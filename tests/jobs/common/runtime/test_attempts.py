@@ -14,8 +14,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nextscale.infra.manifest import Output
-from nextscale.jobs.runtime.attempts import (
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.runtime.attempts import (
     DEATHS_OF_ONE,
     Attempts,
     Parts,

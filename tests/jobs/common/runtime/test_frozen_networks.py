@@ -7,12 +7,12 @@ import torch
 from tests.autoencoders import save_autoencoder
 from torch import nn
 
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
-from nextscale.infra.inference import Inference
-from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.models.load import explain_not_finite
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.tokenizer.latents import cache_latents
+from nextscale.jobs.common.media.tensors import computing_on
+from nextscale.jobs.common.models.load import explain_not_finite
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.autoencoder import config_for

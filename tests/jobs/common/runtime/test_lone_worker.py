@@ -11,13 +11,13 @@ import ray
 from ray import cloudpickle
 from tests.waiting import child_process, wait_for_exit, wait_until
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
-from nextscale.infra.manifest import Output, Receipt
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.runtime import units
-from nextscale.jobs.runtime.units import Unit, run_units
+from nextscale.jobs.common.runtime import units
+from nextscale.jobs.common.runtime.units import Unit, run_units
 
 # Workers cannot import test modules by name.
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -125,7 +125,7 @@ def test_anything_else_goes_to_ray_and_ends_the_waiting_worker(tmp_path, monkeyp
 def test_work_ends_with_a_caller_that_is_killed(tmp_path):
     work = f"import os, time; open({str(tmp_path / 'pid')!r}, 'w').write(str(os.getpid())); time.sleep(3600)"
     code = f"""import functools, pickle
-from nextscale.jobs.runtime.single_worker import LoneWorker
+from nextscale.jobs.common.runtime.single_worker import LoneWorker
 LoneWorker().call(pickle.dumps(functools.partial(exec, {work!r})))"""
     file = tmp_path / "pid"
     with child_process([sys.executable, "-c", code]) as caller:

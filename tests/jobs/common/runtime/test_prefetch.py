@@ -13,10 +13,10 @@ import torch
 from tests.forked_workers import VARIABLE
 from tests.waiting import child_process, wait_for_exit, wait_for_line, wait_until
 
-from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
+from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
 
 PARENT = """
-from nextscale.jobs.runtime.prefetch import load_ahead
+from nextscale.jobs.common.runtime.prefetch import load_ahead
 
 loaded = load_ahead(abs, range(10**9), workers=2)
 print(next(loaded), flush=True)

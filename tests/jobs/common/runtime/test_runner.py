@@ -15,7 +15,7 @@ from curate.t2i.published import CLIP_WIDTH, publish_clip
 from hypothesis import given
 from hypothesis import strategies as st
 from PIL import Image
-from tests.jobs.extract.curated import of_family
+from tests.jobs.tokenize.extract.curated import of_family
 from tests.model.pretend_cuda import pretend_cuda
 from tests.waiting import wait_until
 from tiny_encoders import publish_encoder
@@ -23,13 +23,22 @@ from torch import nn
 from torch.nn.modules.module import register_module_forward_hook
 
 from nextscale.assets.graph import job_assets
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
-from nextscale.infra.inference import Inference
+from nextscale.infra.hardware.out_of_memory import OutOfMemoryError, is_out_of_memory
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Output
-from nextscale.infra.out_of_memory import OutOfMemoryError, is_out_of_memory
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks.scorers import _ask_detector
+from nextscale.jobs.common.encoders.encoder import load_encoder
+from nextscale.jobs.common.encoders.memory import _vision_bytes
+from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
+from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.common.runtime import units
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Network, Runner
+from nextscale.jobs.common.runtime.decoding import LazyImage
+from nextscale.jobs.common.runtime.units import _fit_workers_to_memory
+from nextscale.jobs.common.vlm.settings import SourceText
 from nextscale.jobs.curate.pictures import embed
 from nextscale.jobs.curate.pictures.aesthetic import AestheticPredictor, LaionScorer
 from nextscale.jobs.curate.pictures.embedders import OpenClip
@@ -42,24 +51,15 @@ from nextscale.jobs.curate.pictures.settings import (
 )
 from nextscale.jobs.curate.t2i import score as scoring
 from nextscale.jobs.curate.understanding import read
-from nextscale.jobs.encoders.encoder import load_encoder
-from nextscale.jobs.encoders.memory import _vision_bytes
-from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
-from nextscale.jobs.extract.codes import PictureEncoder
-from nextscale.jobs.extract.encode import Encoder
-from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import FolderSource
+from nextscale.jobs.ingest.sources.shards import publish_shards
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rewards import open_judge, score
 from nextscale.jobs.reinforce.settings import ClipReward, ObjectsReward, Reinforcement, _gpus_of_rewards
-from nextscale.jobs.runtime import units
-from nextscale.jobs.runtime.batch_runner import ON_CPU, Network, Runner
-from nextscale.jobs.runtime.decoding import LazyImage
-from nextscale.jobs.runtime.units import _fit_workers_to_memory
-from nextscale.jobs.scenes.truth import Clause, Truth
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import FolderSource
-from nextscale.jobs.sources.shards import publish_shards
-from nextscale.jobs.vlm.settings import SourceText
+from nextscale.jobs.sample_data.scenes.truth import Clause, Truth
+from nextscale.jobs.tokenize.extract.codes import PictureEncoder
+from nextscale.jobs.tokenize.extract.encode import Encoder
 from nextscale.model.scales import table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig, quantizer

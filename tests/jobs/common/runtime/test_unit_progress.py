@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 from tests.waiting import wait_until
 
-from nextscale.infra.job_progress import JobProgress
-from nextscale.jobs.runtime import unit_progress
-from nextscale.jobs.runtime.unit_progress import FOLDER, JobCounter, advance_to, track, tracking_unit
+from nextscale.infra.launching.job_progress import JobProgress
+from nextscale.jobs.common.runtime import unit_progress
+from nextscale.jobs.common.runtime.unit_progress import FOLDER, JobCounter, advance_to, track, tracking_unit
 
 
 @pytest.fixture(autouse=True)

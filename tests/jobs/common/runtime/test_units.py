@@ -17,13 +17,13 @@ from dagster._utils.interrupts import raise_interrupts_as
 from ray import cloudpickle
 from tests.waiting import wait_for_exit, wait_until
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
-from nextscale.infra.launch import InProcessLauncher
-from nextscale.infra.manifest import Output, Receipt
+from nextscale.infra.launching.launch import InProcessLauncher
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.runtime.units import TRIES, TRIES_IF_COUNTED, Unit, run_units, workers_on
+from nextscale.jobs.common.runtime.units import TRIES, TRIES_IF_COUNTED, Unit, run_units, workers_on
 
 # Workers cannot import test modules by name.
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -153,13 +153,13 @@ def test_the_actors_of_a_failed_stage_end(tmp_path: Path) -> None:
 
 
 def test_actors_do_not_wait_for_ever(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nextscale.jobs.runtime.units.IDLE_SECONDS", 0.0)
+    monkeypatch.setattr("nextscale.jobs.common.runtime.units.IDLE_SECONDS", 0.0)
     (process,) = stage(tmp_path, "first", 1)
     wait_for_exit([process], "the actor")
 
 
 def test_only_a_few_actors_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nextscale.jobs.runtime.units.MOST_IDLE", 1)
+    monkeypatch.setattr("nextscale.jobs.common.runtime.units.MOST_IDLE", 1)
     stage(tmp_path, "first", 1, 1, workers=2)
     wait_until(lambda: living_actors() == 1, "all idle actors but one to end")
 
@@ -173,7 +173,7 @@ def test_no_more_actors_work_than_there_are_cores(tmp_path: Path) -> None:
 @pytest.fixture
 def shared_ray(monkeypatch: pytest.MonkeyPatch) -> None:
     """As if another process had started Ray, such as on a cluster."""
-    monkeypatch.setattr("nextscale.infra.local_ray._STARTED", set())
+    monkeypatch.setattr("nextscale.infra.launching.local_ray._STARTED", set())
 
 
 @pytest.mark.usefixtures("shared_ray")

@@ -6,11 +6,11 @@ import io
 import threading
 from collections.abc import Callable
 
+from common.vlm.server import Answer, Seen
 from PIL import Image
-from vlm.server import Answer, Seen
 
-from nextscale.jobs.vlm.answers import Caption
-from nextscale.jobs.vlm.question import Question, Reply, Vlm
+from nextscale.jobs.common.vlm.answers import Caption
+from nextscale.jobs.common.vlm.question import Question, Reply, Vlm
 
 GOOD = {"caption": "a red square"}
 

@@ -22,7 +22,7 @@ from typing import Any, Self
 
 from pydantic import BaseModel
 
-from nextscale.jobs.vlm.settings import OpenAiEndpoint
+from nextscale.jobs.common.vlm.settings import OpenAiEndpoint
 
 MODEL = "judge"
 

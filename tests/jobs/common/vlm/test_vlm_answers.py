@@ -5,12 +5,12 @@ import re
 from contextlib import nullcontext
 
 import pytest
-from vlm.questions import ask_one, number_of, picture, question, script
-from vlm.server import Body, Message, Status, VlmServer
+from common.vlm.questions import ask_one, number_of, picture, question, script
+from common.vlm.server import Body, Message, Status, VlmServer
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output, read_table
-from nextscale.jobs.vlm.answers import (
+from nextscale.infra.outputs.manifest import Output, read_table
+from nextscale.jobs.common.vlm.answers import (
     Caption,
     EditTask,
     EditVerdict,
@@ -18,12 +18,12 @@ from nextscale.jobs.vlm.answers import (
     SubjectVerdict,
     Transition,
 )
-from nextscale.jobs.vlm.cache import store_answer
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question, Reply
-from nextscale.jobs.vlm.request import prepare
-from nextscale.jobs.vlm.settings import Asked
-from nextscale.jobs.vlm.transcript import Transcript
+from nextscale.jobs.common.vlm.cache import store_answer
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import Question, Reply
+from nextscale.jobs.common.vlm.request import prepare
+from nextscale.jobs.common.vlm.settings import Asked
+from nextscale.jobs.common.vlm.transcript import Transcript
 
 VALUES = {"caption": "a cat that sits on a mat", "instruction": "Remove the cat", "seconds": "2"}
 CAPTION = Question("k", "caption", Caption, values=VALUES)

@@ -9,18 +9,18 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 
 import pytest
+from common.vlm.questions import GOOD, ask_one, number_of, picture, question, script
+from common.vlm.server import Message, Seen, Status, VlmServer
 from PIL import Image
 from tests.clocks import replace_in_asyncio
 from tests.waiting import DEADLINE_SECONDS, wait_until
-from vlm.questions import GOOD, ask_one, number_of, picture, question, script
-from vlm.server import Message, Seen, Status, VlmServer
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.vlm import client
-from nextscale.jobs.vlm.answers import Caption, SubjectVerdict
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question
-from nextscale.jobs.vlm.settings import OpenAiEndpoint
+from nextscale.jobs.common.vlm import client
+from nextscale.jobs.common.vlm.answers import Caption, SubjectVerdict
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import Question
+from nextscale.jobs.common.vlm.settings import OpenAiEndpoint
 
 
 def test_replies_come_in_the_order_of_the_questions_whatever_comes_first() -> None:
@@ -124,10 +124,10 @@ def test_who_stops_listening_stops_the_asking() -> None:
 
 FAILS_WHILE_ASKING = """
 import sys
-from nextscale.jobs.vlm.answers import Caption
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question
-from nextscale.jobs.vlm.settings import OpenAiEndpoint
+from nextscale.jobs.common.vlm.answers import Caption
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import Question
+from nextscale.jobs.common.vlm.settings import OpenAiEndpoint
 
 vlm = open_vlm(OpenAiEndpoint(base_url=sys.argv[1], model="judge", api_key=None, concurrency=1), None)
 kept = vlm.ask(Question("k", "caption", Caption, (), {"caption": f"hint {n}"}) for n in range(100))

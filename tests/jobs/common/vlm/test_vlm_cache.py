@@ -8,14 +8,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from vlm.questions import GOOD, ask_one, picture, question, script
-from vlm.server import Answer, Message, Status, VlmServer
+from common.vlm.questions import GOOD, ask_one, picture, question, script
+from common.vlm.server import Answer, Message, Status, VlmServer
 
-from nextscale.infra import storage
-from nextscale.jobs.vlm.answers import Answer as AnswerModel
-from nextscale.jobs.vlm.answers import Caption, Text
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question
+from nextscale.infra.files import storage
+from nextscale.jobs.common.vlm.answers import Answer as AnswerModel
+from nextscale.jobs.common.vlm.answers import Caption, Text
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import Question
 
 KEY = "sk-secret-0123456789"
 

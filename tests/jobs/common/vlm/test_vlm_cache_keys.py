@@ -16,12 +16,12 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks import suite
 from nextscale.jobs.benchmarks.scorers import Query, ask_once
 from nextscale.jobs.benchmarks.settings import Judge, PromptSettings
-from nextscale.jobs.vlm import answers
-from nextscale.jobs.vlm.cache import read_answer
-from nextscale.jobs.vlm.prompts import prompt_names
-from nextscale.jobs.vlm.question import Question
-from nextscale.jobs.vlm.request import prepare
-from nextscale.jobs.vlm.settings import InClusterVllm, OpenAiEndpoint
+from nextscale.jobs.common.vlm import answers
+from nextscale.jobs.common.vlm.cache import read_answer
+from nextscale.jobs.common.vlm.prompts import prompt_names
+from nextscale.jobs.common.vlm.question import Question
+from nextscale.jobs.common.vlm.request import prepare
+from nextscale.jobs.common.vlm.settings import InClusterVllm, OpenAiEndpoint
 
 SERVER = {"model": "a-model", "base_url": "http://127.0.0.1/v1"}
 VALUES = dict.fromkeys(("caption", "goal", "instruction", "prompt", "seconds"), "é")

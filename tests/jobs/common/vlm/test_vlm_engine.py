@@ -15,20 +15,20 @@ import pytest
 import ray
 import vlm.questions
 import vlm.server
+from common.vlm.questions import picture, question
+from common.vlm.server import Seen, VlmServer
 from ray import cloudpickle
 from ray.data.llm import HttpRequestProcessorConfig, build_processor
-from vlm.questions import picture, question
-from vlm.server import Seen, VlmServer
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output, Receipt
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.vlm.answers import Caption
-from nextscale.jobs.vlm.engine import Build, EngineVlm, Map, engine_config, from_engine, to_engine
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.settings import InClusterVllm
+from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.common.vlm.answers import Caption
+from nextscale.jobs.common.vlm.engine import Build, EngineVlm, Map, engine_config, from_engine, to_engine
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.settings import InClusterVllm
 
 # Workers cannot import test modules by name.
 for module in (sys.modules[__name__], vlm.questions, vlm.server):

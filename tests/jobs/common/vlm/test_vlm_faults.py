@@ -9,16 +9,16 @@ from email.utils import formatdate
 from pathlib import Path
 
 import pytest
+from common.vlm.questions import GOOD, ask_one, number_of, question, script
+from common.vlm.server import Answer, Body, Message, Reset, Seen, Stall, Status, Trickle, VlmServer
 from pydantic import ValidationError
 from tests.clocks import RequestTimeouts
-from vlm.questions import GOOD, ask_one, number_of, question, script
-from vlm.server import Answer, Body, Message, Reset, Seen, Stall, Status, Trickle, VlmServer
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.vlm import client
-from nextscale.jobs.vlm.client import GIVE_UP, MAX_REPLY, read_error
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.settings import OpenAiEndpoint
+from nextscale.jobs.common.vlm import client
+from nextscale.jobs.common.vlm.client import GIVE_UP, MAX_REPLY, read_error
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.settings import OpenAiEndpoint
 
 UNREACHABLE: list[Answer] = [
     Status(429, headers={"Retry-After": "0"}),

@@ -8,21 +8,21 @@ from dataclasses import replace
 import pytest
 import torch
 import transformers
+from common.vlm.questions import picture
 from PIL import Image, ImageDraw
 from tests.model.pretend_cuda import pretend_cuda
 from tests.published import SMOLLM, SMOLVLM
-from vlm.questions import picture
 
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
-from nextscale.infra.inference import Inference
-from nextscale.jobs.vlm import answers
-from nextscale.jobs.vlm.cache import store_answer
-from nextscale.jobs.vlm.decoding import Style, Vocabulary, Writer
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question, Reply
-from nextscale.jobs.vlm.request import prepare
-from nextscale.jobs.vlm.settings import TransformersModel
-from nextscale.jobs.vlm.transformers_model import Model
+from nextscale.jobs.common.vlm import answers
+from nextscale.jobs.common.vlm.cache import store_answer
+from nextscale.jobs.common.vlm.decoding import Style, Vocabulary, Writer
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import Question, Reply
+from nextscale.jobs.common.vlm.request import prepare
+from nextscale.jobs.common.vlm.settings import TransformersModel
+from nextscale.jobs.common.vlm.transformers_model import Model
 from nextscale.model.hub import local_folder
 
 TINY = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}

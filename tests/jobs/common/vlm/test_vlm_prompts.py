@@ -3,12 +3,11 @@
 from typing import get_args
 
 import pytest
-from vlm.questions import GOOD, ask_one, question, script
-from vlm.server import VlmServer
+from common.vlm.questions import GOOD, ask_one, question, script
+from common.vlm.server import VlmServer
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.curate.edit.settings import EditTask as Task
-from nextscale.jobs.vlm.answers import (
+from nextscale.jobs.common.vlm.answers import (
     Answer,
     Caption,
     Contents,
@@ -22,11 +21,12 @@ from nextscale.jobs.vlm.answers import (
     Thought,
     Transition,
 )
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.prompts import fill_prompt, prompt_names
-from nextscale.jobs.vlm.question import Question
-from nextscale.jobs.vlm.request import prepare
-from nextscale.jobs.vlm.settings import Asked
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.prompts import fill_prompt, prompt_names
+from nextscale.jobs.common.vlm.question import Question
+from nextscale.jobs.common.vlm.request import prepare
+from nextscale.jobs.common.vlm.settings import Asked
+from nextscale.jobs.curate.edit.settings import EditTask as Task
 
 ANSWERS: dict[str, tuple[type[Answer], set[str]]] = {
     "canvas_contents": (Contents, set()),

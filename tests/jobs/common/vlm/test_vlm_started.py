@@ -6,20 +6,20 @@ import sys
 
 import numpy as np
 import pytest
+from common.vlm.questions import ask_one, question
 from safetensors.numpy import save_file
 from tests.waiting import child_process, wait_for_exit, wait_for_line
-from vlm.questions import ask_one, question
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output, Receipt
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.vlm.answers import Caption
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question
-from nextscale.jobs.vlm.request import prepare
-from nextscale.jobs.vlm.settings import InClusterVllm
+from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.common.vlm.answers import Caption
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import Question
+from nextscale.jobs.common.vlm.request import prepare
+from nextscale.jobs.common.vlm.settings import InClusterVllm
 
 STAND_IN = """
 import json, os, subprocess, sys
@@ -52,8 +52,8 @@ HTTPServer((flags["--host"], int(flags["--port"])), Handler).serve_forever()
 
 STARTS = """
 import sys
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.settings import InClusterVllm
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.settings import InClusterVllm
 
 vlm = open_vlm(InClusterVllm.model_validate_json(sys.argv[1]), None)
 print("ready", flush=True)

@@ -4,17 +4,17 @@ import logging
 from typing import Any
 
 import pytest
+from common.vlm.questions import GOOD, number_of, question, script
+from common.vlm.server import Message, Seen, Status, VlmServer
 from hypothesis import given
 from hypothesis import strategies as st
-from vlm.questions import GOOD, number_of, question, script
-from vlm.server import Message, Seen, Status, VlmServer
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.vlm.answers import Caption
-from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question, Reply
-from nextscale.jobs.vlm.settings import OpenAiEndpoint, SourceText
-from nextscale.jobs.vlm.usage import check_reached, merge_usage, usage
+from nextscale.jobs.common.vlm.answers import Caption
+from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import Question, Reply
+from nextscale.jobs.common.vlm.settings import OpenAiEndpoint, SourceText
+from nextscale.jobs.common.vlm.usage import check_reached, merge_usage, usage
 
 PRICED = OpenAiEndpoint(base_url="http://127.0.0.1/v1", model="m", input_price=2, output_price=10)
 
@@ -61,11 +61,15 @@ def test_figures_are_the_same_whether_answers_were_stored_or_not(tmp_path: Any) 
 
 
 def test_what_a_run_came_to_is_in_the_log(tmp_path: Any, caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level(logging.INFO, "nextscale.jobs.vlm")
+    caplog.set_level(logging.INFO, "nextscale.jobs.common.vlm")
     with VlmServer(script(GOOD)) as server:
         for _ in range(2):
             list(open_vlm(server.settings(), str(tmp_path)).ask(map(question, range(3))))
-    told = [record.getMessage() for record in caplog.records if record.name.startswith("nextscale.jobs.vlm")]
+    told = [
+        record.getMessage()
+        for record in caplog.records
+        if record.name.startswith("nextscale.jobs.common.vlm")
+    ]
     assert told == ["3 questions: 0 from the cache, 3 requests", "3 questions: 3 from the cache, 0 requests"]
 
 

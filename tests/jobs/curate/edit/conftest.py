@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
+from nextscale.infra.files.storage import list_files
 from nextscale.infra.job import Job, Resources, spec_type
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.infra.storage import list_files
+from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
 from nextscale.jobs.curate.edit import audit, judge, match, mix, score, subsets
 from nextscale.jobs.curate.edit.settings import (
     EditAuditSettings,
@@ -22,10 +23,9 @@ from nextscale.jobs.curate.edit.settings import (
     EditScoreSettings,
     EditSubsetSettings,
 )
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import SceneEditsSource, Source
-from nextscale.jobs.sources.shards import publish_shards
-from nextscale.jobs.vlm.settings import SourceText, VlmSettings
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import SceneEditsSource, Source
+from nextscale.jobs.ingest.sources.shards import publish_shards
 
 Folders = dict[str, str]
 

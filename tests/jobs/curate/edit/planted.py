@@ -12,17 +12,17 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+from common.vlm.server import Answer, Seen
 from PIL import Image
-from vlm.server import Answer, Seen
 
-from nextscale.jobs.scenes.draw import draw, png_bytes
-from nextscale.jobs.scenes.editing.edit import SceneEdit
-from nextscale.jobs.scenes.edits import sample_edit
-from nextscale.jobs.scenes.find import Found, find_shapes
-from nextscale.jobs.scenes.truth import truth_of
-from nextscale.jobs.scenes.verify import Verdict, judge
-from nextscale.jobs.scenes.world import sample_scene
-from nextscale.jobs.sources.settings import UniWorldSource
+from nextscale.jobs.ingest.sources.settings import UniWorldSource
+from nextscale.jobs.sample_data.scenes.draw import draw, png_bytes
+from nextscale.jobs.sample_data.scenes.editing.edit import SceneEdit
+from nextscale.jobs.sample_data.scenes.edits import sample_edit
+from nextscale.jobs.sample_data.scenes.find import Found, find_shapes
+from nextscale.jobs.sample_data.scenes.truth import truth_of
+from nextscale.jobs.sample_data.scenes.verify import Verdict, judge
+from nextscale.jobs.sample_data.scenes.world import sample_scene
 
 REASONS = {
     "nothing": "unchanged",

@@ -16,6 +16,7 @@ from matplotlib.cbook import get_sample_data
 from PIL import Image, ImageChops, ImageDraw, ImageEnhance, ImageFilter, ImageOps
 
 from nextscale.assets.graph import job_assets
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.edit.match import decide
 from nextscale.jobs.curate.edit.measured import MEASURED, measured_verdict
@@ -24,12 +25,11 @@ from nextscale.jobs.curate.edit.score import COMPARISON_FIELDS, score_row
 from nextscale.jobs.curate.edit.settings import EditFilters, EditLimits
 from nextscale.jobs.curate.edit.subsets import why_bad
 from nextscale.jobs.curate.edit.tasks import task_by_words
-from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.scenes.draw import png_bytes
-from nextscale.jobs.scenes.edits import sample_edit
-from nextscale.jobs.sources import EditRecord
-from nextscale.jobs.sources.settings import PairsSource
-from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.ingest.sources import EditRecord
+from nextscale.jobs.ingest.sources.settings import PairsSource
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.sample_data.scenes.draw import png_bytes
+from nextscale.jobs.sample_data.scenes.edits import sample_edit
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
 Change = Callable[[Image.Image], Image.Image]

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.infra.catalogue import count_rows
+from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.jobs.curate.edit.match import decide
 from nextscale.jobs.curate.edit.settings import EditFilters
 

@@ -7,14 +7,14 @@ from pathlib import Path
 import dagster as dg
 import pytest
 
-from nextscale.assets.edit import assets
+from nextscale.assets.curate.edit import assets
 from nextscale.assets.execution.build import CHECKS_TAG, asset_key
 from nextscale.assets.home.locate import Locator, current_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import materialize_stale
-from nextscale.infra.manifest import read_manifest
-from nextscale.infra.settings import prepare_dagster_home
-from nextscale.jobs.recipe import Recipe
+from nextscale.infra.config.settings import prepare_dagster_home
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.cli.run import broken_links
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 

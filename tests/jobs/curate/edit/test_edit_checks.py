@@ -24,8 +24,8 @@ from nextscale.assets.checks import (
     Published,
     thresholds_hold,
 )
-from nextscale.assets.edit import FORM, JUDGED, NO_BAD, SUBSETS, TASK_SHARES
-from nextscale.infra.manifest import read_manifest, read_table, table_bytes
+from nextscale.assets.curate.edit import FORM, JUDGED, NO_BAD, SUBSETS, TASK_SHARES
+from nextscale.infra.outputs.manifest import read_manifest, read_table, table_bytes
 from nextscale.jobs.curate.edit.rules import RULES
 from nextscale.jobs.curate.edit.settings import (
     EditFilters,

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from common.vlm.server import Answer, Message, Seen, Status, VlmServer
 from curate.edit.conftest import ANY_SHARE_OF_BAD, DRAWN, run_stages
 from curate.edit.planted import (
     WAYS,
@@ -20,19 +21,18 @@ from curate.edit.planted import (
     write_uniworld,
 )
 from support import iter_documents
-from vlm.server import Answer, Message, Seen, Status, VlmServer
 
-from nextscale.infra.document import ImageSegment, TextSegment
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.document import ImageSegment, TextSegment
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.edit.documents import read_again
 from nextscale.jobs.curate.edit.score import score_row
 from nextscale.jobs.curate.edit.settings import EditCuration, EditFilters, EditLimits
 from nextscale.jobs.curate.originals import ShardRows
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_edits
-from nextscale.jobs.sources.settings import UniWorldSource
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_edits
+from nextscale.jobs.ingest.sources.settings import UniWorldSource
 
 Folders = dict[str, str]
 ReadAll = Callable[[str], dict[str, bytes]]

@@ -10,10 +10,10 @@ from curate.edit.conftest import publish_raw, stages
 from tests.forked_workers import kill_group, warm_python
 from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process, wait_until
 
+from nextscale.infra.files.storage import list_files
 from nextscale.infra.job import JobSpec
-from nextscale.infra.storage import list_files
 from nextscale.jobs.curate.edit.settings import EditCuration, EditScoreSettings
-from nextscale.jobs.sources.settings import SceneEditsSource
+from nextscale.jobs.ingest.sources.settings import SceneEditsSource
 
 SOURCE = SceneEditsSource(count=1200, shard_records=50)
 SCRIPT = """

@@ -9,15 +9,15 @@ import pyarrow as pa
 import pytest
 from support import iter_documents
 
-from nextscale.infra.catalogue import BASE_FIELDS, Counts
-from nextscale.infra.document import Document, format_id
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts
+from nextscale.infra.outputs.document import Document, format_id
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.formats.curated_tars import Media, tar_bytes
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.edit import mix
 from nextscale.jobs.curate.edit.settings import EditMixSettings
-from nextscale.jobs.formats.curated_tars import Media, tar_bytes
 
 Folders = dict[str, str]
 MADE = 30

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from nextscale.jobs.charts.style import MAX_BYTES
+from nextscale.jobs.common.charts.style import MAX_BYTES
 from nextscale.jobs.curate.edit.strips import EditStrip, edit_strips, task_bars
 
 LONG = "Replace the old wooden bench in front of the house with a bright red one, " * 4

@@ -13,16 +13,16 @@ from nextscale.assets.checks import Published
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.formats.curated_tars import tar_bytes
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.edit import in_context
 from nextscale.jobs.evaluate import in_context as evaluation
 from nextscale.jobs.evaluate.settings import InContextSettings, Sampling
-from nextscale.jobs.formats.curated_tars import tar_bytes
-from nextscale.jobs.models.settings import Model
-from nextscale.jobs.recipe import read_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
 pytestmark = pytest.mark.usefixtures("ray_session")

@@ -9,8 +9,8 @@ import pytest
 
 from nextscale.jobs.curate.edit.measured import BEST, GOOD, judged_by, measured_verdict, task_of_truth
 from nextscale.jobs.curate.edit.subsets import why_bad
-from nextscale.jobs.scenes.edits import EditSample, make_edit, sample_edit
-from nextscale.jobs.sources import EditRecord
+from nextscale.jobs.ingest.sources import EditRecord
+from nextscale.jobs.sample_data.scenes.edits import EditSample, make_edit, sample_edit
 
 SIZES = {"width": [64, 64], "height": [64, 64]}
 

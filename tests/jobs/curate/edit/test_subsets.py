@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import BASE_FIELDS, Counts
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output, read_manifest
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts
+from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.edit import subsets
 from nextscale.jobs.curate.edit.settings import EditSubsetSettings

@@ -6,8 +6,8 @@ import pytest
 
 from nextscale.jobs.curate.edit.settings import TASKS
 from nextscale.jobs.curate.edit.tasks import task_by_words
-from nextscale.jobs.scenes.edits import sample_edit
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.ingest.sources.settings import EditTask
+from nextscale.jobs.sample_data.scenes.edits import sample_edit
 
 MODEL_LABELLED: list[tuple[EditTask, str]] = [
     ("add", "Add a hat to the man on the left."),

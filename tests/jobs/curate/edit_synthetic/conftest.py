@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Manifest
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.edit import synthetic
 from nextscale.jobs.curate.edit.settings import SyntheticSettings

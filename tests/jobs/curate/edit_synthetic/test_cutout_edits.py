@@ -20,7 +20,7 @@ from nextscale.jobs.curate.edit.operations.compose import COLORS as GROUNDS
 from nextscale.jobs.curate.edit.operations.cutouts import CUTOUT_TASKS, make_cutout_edit
 from nextscale.jobs.curate.edit.operations.made import CannotEditError, Made
 from nextscale.jobs.curate.edit.operations.material import Material, read_materials
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.ingest.sources.settings import EditTask
 
 SEEDS = st.integers(0, 10_000)
 FEW = settings(max_examples=4)

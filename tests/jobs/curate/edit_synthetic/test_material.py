@@ -10,13 +10,13 @@ import pytest
 from curated_pictures import curated, cutout, cutouts, encode, photo, picture, publish, scene, settings
 from PIL import Image
 
-from nextscale.infra.manifest import Output, read_table
+from nextscale.infra.outputs.manifest import Output, read_table
+from nextscale.jobs.common.media.images import DecodeError, decode, decode_rgba
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.curate.edit.operations.material import Material, read_materials
 from nextscale.jobs.curate.edit.synthetic import make_unit
-from nextscale.jobs.media.images import DecodeError, decode, decode_rgba
-from nextscale.jobs.runtime.units import Unit
-from nextscale.jobs.scenes import first_generator
-from nextscale.jobs.scenes.world import sample_scene
+from nextscale.jobs.sample_data.scenes import first_generator
+from nextscale.jobs.sample_data.scenes.world import sample_scene
 
 
 def kind_of(folder: Path, pair: tuple) -> Material:

@@ -14,18 +14,18 @@ from small_project import small_recipe
 from support import iter_documents
 
 from nextscale.assets.checks import Published
-from nextscale.assets.edit import assets
+from nextscale.assets.curate.edit import assets
 from nextscale.assets.job_asset import JobAsset
-from nextscale.infra.document import ImageSegment, TextSegment, format_id
-from nextscale.infra.manifest import Manifest, Output, read_manifest
-from nextscale.infra.storage import list_files
+from nextscale.infra.files.storage import list_files
+from nextscale.infra.outputs.document import ImageSegment, TextSegment, format_id
+from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
+from nextscale.jobs.common.formats.curated_tars import tar_bytes
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.catalogue import CATALOGUE, read_catalogue
 from nextscale.jobs.curate.edit.settings import TASKS, EditCuration, SyntheticEdits
-from nextscale.jobs.formats.curated_tars import tar_bytes
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.scenes.truth import Truth
-from nextscale.jobs.scenes.verify import verify
+from nextscale.jobs.sample_data.scenes.truth import Truth
+from nextscale.jobs.sample_data.scenes.verify import verify
 
 TOLD = settings(per_picture=1.5, max_side=256)
 

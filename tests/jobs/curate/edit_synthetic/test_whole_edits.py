@@ -27,7 +27,7 @@ from nextscale.jobs.curate.edit.operations.whole import (
     turn,
     zoom,
 )
-from nextscale.jobs.sources.settings import EditTask
+from nextscale.jobs.ingest.sources.settings import EditTask
 
 SEEDS = st.integers(0, 10_000)
 FEW = settings(max_examples=20)

@@ -10,15 +10,15 @@ import pytest
 import torch
 from curate.subject.plan import steps
 
+from nextscale.infra.files.storage import list_files
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.infra.storage import list_files
-from nextscale.jobs.encoders.encoder import TrainedOn
-from nextscale.jobs.models.load import load_text
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import SubjectSource
-from nextscale.jobs.sources.shards import publish_shards
+from nextscale.jobs.common.encoders.encoder import TrainedOn
+from nextscale.jobs.common.models.load import load_text
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import SubjectSource
+from nextscale.jobs.ingest.sources.shards import publish_shards
 from nextscale.model.semantic import CONTEXT, new_semantic_encoder, save_semantic_encoder
 from nextscale.model.tokenizer import TokenizerConfig
 

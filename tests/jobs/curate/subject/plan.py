@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nextscale.infra.job import Job
+from nextscale.jobs.common.vlm.settings import SourceText
 from nextscale.jobs.curate.pictures import embed
 from nextscale.jobs.curate.pictures.settings import (
     Duplicates,
@@ -20,8 +21,7 @@ from nextscale.jobs.curate.subject.settings import (
     ConfirmSettings,
     GroupSettings,
 )
-from nextscale.jobs.sources.settings import SubjectSource
-from nextscale.jobs.vlm.settings import SourceText
+from nextscale.jobs.ingest.sources.settings import SubjectSource
 
 
 def steps(

@@ -11,12 +11,12 @@ import pytest
 from curate.t2i.clean import texture
 
 from nextscale.assets.checks import Published
-from nextscale.assets.subject import EVERY_PAIR, GROUPS
-from nextscale.infra.manifest import read_manifest
+from nextscale.assets.curate.subject import EVERY_PAIR, GROUPS
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.subject.folder_names import name_subject
 from nextscale.jobs.curate.subject.settings import SubjectCuration
-from nextscale.jobs.sources.settings import FolderSource
+from nextscale.jobs.ingest.sources.settings import FolderSource
 
 
 def write_photos(folder: Path, count: int) -> None:

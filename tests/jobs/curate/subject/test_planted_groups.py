@@ -17,9 +17,12 @@ import pytest
 from curate.subject.measures import Rates, rates, show
 from PIL import Image
 
-from nextscale.infra.document import ImageSegment
-from nextscale.infra.manifest import Output, read_table
-from nextscale.infra.storage import file_info
+from nextscale.infra.files.storage import file_info
+from nextscale.infra.outputs.document import ImageSegment
+from nextscale.infra.outputs.manifest import Output, read_table
+from nextscale.jobs.common.formats.curated_tars import iter_unit
+from nextscale.jobs.common.runtime.units import Unit
+from nextscale.jobs.common.vlm.settings import SourceText
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.pictures.settings import Duplicates, Filters, ScoreSettings
 from nextscale.jobs.curate.stages import measure_shard
@@ -34,13 +37,10 @@ from nextscale.jobs.curate.subject.settings import (
     GroupSettings,
     SubjectType,
 )
-from nextscale.jobs.formats.curated_tars import iter_unit
-from nextscale.jobs.runtime.units import Unit
-from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import FolderSource, OmniCorpusSource
-from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.vlm.settings import SourceText
+from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import FolderSource, OmniCorpusSource
+from nextscale.jobs.ingest.sources.shards import Shard
 
 GROUPS = 45
 SOURCE = FolderSource(uri="elsewhere")

@@ -6,8 +6,9 @@ from tests.platforms import needs_x86
 from tiny_encoders import publish_encoder
 
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Output, read_manifest
+from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures import embed
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
@@ -22,10 +23,9 @@ from nextscale.jobs.curate.subject import score
 from nextscale.jobs.curate.subject.own import SubjectWords, Told, own_verdict
 from nextscale.jobs.curate.subject.settings import WORDS
 from nextscale.jobs.curate.t2i import score as t2i_score
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import FolderSource
-from nextscale.jobs.sources.shards import publish_shards
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import FolderSource
+from nextscale.jobs.ingest.sources.shards import publish_shards
 
 NAMES = [f"rex/{number}.png" for number in range(6)]
 

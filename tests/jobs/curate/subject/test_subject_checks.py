@@ -12,9 +12,9 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from nextscale.assets import subject
 from nextscale.assets.checks import CONSERVATION, Check, Published, thresholds_hold
-from nextscale.assets.subject import (
+from nextscale.assets.curate import subject
+from nextscale.assets.curate.subject import (
     EVERY_PAIR,
     GROUPS,
     NO_PAIR_TWICE,
@@ -22,13 +22,13 @@ from nextscale.assets.subject import (
     PAIRS_PER_PICTURE,
     SAME_GROUP,
 )
-from nextscale.infra.catalogue import BASE_FIELDS, Counts
-from nextscale.infra.manifest import FileEntry, Manifest, Output
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.pictures.settings import Duplicates, Filters
 from nextscale.jobs.curate.subject.rules import RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings, GroupSettings
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import OmniCorpusSource, SceneAlbumsSource
+from nextscale.jobs.ingest.sources.settings import OmniCorpusSource, SceneAlbumsSource
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 SIMILARITY = thresholds_hold(RULES)

@@ -13,17 +13,18 @@ from typing import Any
 
 import numpy as np
 import pytest
+from common.vlm.server import Seen, Status, VlmServer
 from curate.subject.measures import rates, show
 from curate.subject.plan import steps
 from curate.t2i.clean import texture
 from PIL import Image, ImageOps
 from support import iter_documents
-from vlm.server import Seen, Status, VlmServer
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import ImageSegment, TextSegment, format_id
-from nextscale.infra.manifest import Output, Receipt, read_manifest, read_table
-from nextscale.jobs.charts.style import MAX_BYTES
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import ImageSegment, TextSegment, format_id
+from nextscale.infra.outputs.manifest import Output, Receipt, read_manifest, read_table
+from nextscale.jobs.common.charts.style import MAX_BYTES
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.originals import UNIT_BYTES
 from nextscale.jobs.curate.originals import plan_units as plan_parts
@@ -32,11 +33,10 @@ from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.stages import measure_shard
 from nextscale.jobs.curate.subject.confirm import ConfirmWorker, plan_units
 from nextscale.jobs.curate.subject.score import measures
-from nextscale.jobs.runtime.units import Unit
-from nextscale.jobs.scenes.albums import album_scene
-from nextscale.jobs.scenes.find import find_shapes
-from nextscale.jobs.sources.settings import FolderSource, SceneAlbumsSource
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.sources.settings import FolderSource, SceneAlbumsSource
+from nextscale.jobs.ingest.sources.shards import read_shards
+from nextscale.jobs.sample_data.scenes.albums import album_scene
+from nextscale.jobs.sample_data.scenes.find import find_shapes
 
 Curate = Callable[..., dict[str, str]]
 ReadAll = Callable[[str], dict[str, bytes]]

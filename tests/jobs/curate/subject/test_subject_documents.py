@@ -11,14 +11,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from PIL import Image
 
+from nextscale.jobs.common.media.images import DecodeError
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.subject.confirm import plan_units
 from nextscale.jobs.curate.subject.documents import instruction
 from nextscale.jobs.curate.subject.own import SubjectWords, Told, own_verdict, sees
 from nextscale.jobs.curate.subject.settings import WORDS
-from nextscale.jobs.media.images import DecodeError
-from nextscale.jobs.scenes.albums import AlbumTruth, make_album_sample
-from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.sample_data.scenes.albums import AlbumTruth, make_album_sample
 
 ENGLISH = SubjectWords(WORDS)
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from pathlib import Path
 
+from nextscale.infra.config.section import Section
 from nextscale.infra.job import Job, JobSpec, Resources
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.infra.section import Section
+from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.pictures import embed
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, ScoreSettings
 from nextscale.jobs.curate.t2i import balance, caption, deduplicate, score, select, topics
@@ -22,10 +23,9 @@ from nextscale.jobs.curate.t2i.settings import (
     T2ICuration,
     TopicSettings,
 )
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import Source
-from nextscale.jobs.sources.shards import publish_shards
-from nextscale.jobs.vlm.settings import VlmSettings
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import Source
+from nextscale.jobs.ingest.sources.shards import publish_shards
 
 Step = tuple[str, Job, tuple[str, ...], Section]
 

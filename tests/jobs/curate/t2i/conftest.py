@@ -11,11 +11,11 @@ from curate.t2i.chain import run_stages
 from curate.t2i.hostile import MAX_BYTES, MAX_PIXELS, encode, huge_header, photo
 from PIL import Image
 
-from nextscale.infra.storage import list_files
+from nextscale.infra.files.storage import list_files
+from nextscale.jobs.common.encoders.encoder import TrainedOn
 from nextscale.jobs.curate.pictures.settings import Embedding, Filters, Topics
 from nextscale.jobs.curate.t2i.settings import T2ICuration
-from nextscale.jobs.encoders.encoder import TrainedOn
-from nextscale.jobs.sources.settings import FolderSource, Source
+from nextscale.jobs.ingest.sources.settings import FolderSource, Source
 from nextscale.model.semantic import CONTEXT, new_semantic_encoder, save_semantic_encoder
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import TokenizerConfig

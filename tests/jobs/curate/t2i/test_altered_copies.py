@@ -15,7 +15,7 @@ from curate.test_duplicates import chart, page, sign
 from matplotlib.cbook import get_sample_data
 from PIL import Image, ImageDraw, ImageFont, ImageOps
 
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures import altered_copies
@@ -25,8 +25,8 @@ from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA, measure, scor
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates, Filters
 from nextscale.jobs.curate.t2i import recent_thumbnails
 from nextscale.jobs.curate.t2i.settings import T2ICuration
-from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.settings import FolderSource
+from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.settings import FolderSource
 
 PORTRAIT = Image.open(get_sample_data("grace_hopper.jpg", asfileobj=False)).resize((256, 300))
 OPEN = Filters(min_side=1, max_aspect=1000, min_entropy=0, min_sharpness=0, max_border=1, max_frame=1)

@@ -7,14 +7,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
-from nextscale.infra.catalogue import BASE_FIELDS, Counts
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.t2i.balance import choose, run, topic_cap, topic_quotas
 from nextscale.jobs.curate.t2i.settings import Balance, BalanceSettings
-from nextscale.jobs.sources.shards import publish_shards
+from nextscale.jobs.ingest.sources.shards import publish_shards
 
 COUNTS = st.dictionaries(st.sampled_from("abcdef"), st.integers(1, 300), max_size=6)
 SHARES = st.integers(1, 100).map(lambda n: n / 100)

@@ -11,12 +11,12 @@ from curate.t2i.hostile import encode, photo
 from damage import write_damaged_parquet
 from support import iter_documents
 
-from nextscale.infra.document import ImageSegment, TextSegment
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.document import ImageSegment, TextSegment
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures.settings import Embedding, Filters
 from nextscale.jobs.curate.t2i.settings import Balance, Selection, T2ICuration
-from nextscale.jobs.sources.settings import FolderSource, ParquetSource, ScenesSource
+from nextscale.jobs.ingest.sources.settings import FolderSource, ParquetSource, ScenesSource
 
 Curate = Callable[..., dict[str, str]]
 ReadAll = Callable[[str], dict[str, bytes]]

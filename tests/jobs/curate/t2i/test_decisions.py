@@ -3,7 +3,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.infra.catalogue import count_rows
+from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.jobs.curate.pictures.decisions import decide
 from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates, Filters

@@ -12,14 +12,14 @@ from curate.t2i.hostile import encode, photo
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nextscale.infra.manifest import Output, read_manifest, read_table
+from nextscale.infra.outputs.manifest import Output, read_manifest, read_table
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures import duplicates
 from nextscale.jobs.curate.pictures.duplicates import HashIndex
 from nextscale.jobs.curate.pictures.settings import Duplicates, Embedding
 from nextscale.jobs.curate.t2i.deduplicate import LOOKS
 from nextscale.jobs.curate.t2i.settings import Selection, T2ICuration
-from nextscale.jobs.sources.settings import FolderSource
+from nextscale.jobs.ingest.sources.settings import FolderSource
 
 Curate = Callable[..., dict[str, str]]
 Pictures = dict[str, tuple[bytes, str]]

@@ -7,18 +7,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from common.vlm.server import Answer, Message, Seen, Status, VlmServer
 from curate.t2i.hostile import encode, photo
 from support import iter_documents
-from vlm.server import Answer, Message, Seen, Status, VlmServer
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.infra.outputs.manifest import read_manifest, read_table
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.vlm.settings import SourceText
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.t2i.settings import T2ICuration
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.sources.settings import FolderSource
-from nextscale.jobs.vlm.settings import SourceText
+from nextscale.jobs.ingest.sources.settings import FolderSource
 
 CURATION = T2ICuration(captions=Captions(by="vlm", max_characters=60))
 NAMES = ["answered", "refused", "malformed", "unreachable", "long", "unclean"]

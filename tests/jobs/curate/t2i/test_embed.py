@@ -14,17 +14,17 @@ from curate.t2i.published import publish_clip
 from torch.nn import functional
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output, read_manifest, read_table
+from nextscale.infra.outputs.manifest import Output, read_manifest, read_table
+from nextscale.jobs.common.encoders.encoder import load_encoder
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.runtime.earlier import earlier_rows
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.originals import plan_units
 from nextscale.jobs.curate.pictures.embed import EmbedWorker
 from nextscale.jobs.curate.pictures.embedders import OpenClip, open_embedder
 from nextscale.jobs.curate.pictures.embeddings import SUFFIX, read_embeddings
 from nextscale.jobs.curate.pictures.settings import Embedding, EmbedSettings, OpenClipEmbedder
-from nextscale.jobs.encoders.encoder import load_encoder
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.runtime.earlier import earlier_rows
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 
 def test_every_picture_that_decodes_has_the_encoders_embedding(

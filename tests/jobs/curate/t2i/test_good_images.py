@@ -10,17 +10,17 @@ from curate.t2i.clean import jpeg, texture
 from PIL import Image, ImageDraw, ImageOps, PngImagePlugin
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.media.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.media.portable import make_portable
 from nextscale.jobs.curate.pictures.decisions import decide
 from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA, score_row
 from nextscale.jobs.curate.pictures.settings import Duplicates, Filters
 from nextscale.jobs.curate.scores.blocked_hashes import BlockedHashes
 from nextscale.jobs.curate.scores.language import Identifier
 from nextscale.jobs.curate.scores.licence_settings import normalise_licence
-from nextscale.jobs.generation.prompt_files import read_prompt_file
-from nextscale.jobs.media.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.media.portable import make_portable
-from nextscale.jobs.sources import Record
+from nextscale.jobs.generate.prompt_files import read_prompt_file
+from nextscale.jobs.ingest.sources import Record
 
 
 def photo(width=240, height=180):

@@ -10,12 +10,12 @@ import pytest
 from curate.t2i.hostile import KEPT, MAX_BYTES, MAX_PIXELS, write_folder, write_tars
 from support import iter_documents
 
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures.settings import Filters, Topics
 from nextscale.jobs.curate.t2i.settings import Selection, T2ICuration
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.sources.settings import FolderSource, Mix, OneT2I, WebDatasetSource
+from nextscale.jobs.ingest.sources.settings import FolderSource, Mix, OneT2I, WebDatasetSource
 
 STAGES = ("scored", "filtered", "selected", "topics", "balanced", "deduplicated", "captioned")
 CURATION = T2ICuration(

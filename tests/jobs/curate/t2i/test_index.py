@@ -7,10 +7,10 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Manifest, Output, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output, read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.pictures.settings import Duplicates

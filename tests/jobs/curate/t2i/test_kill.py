@@ -8,18 +8,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from common.vlm.server import Answer, Seen, VlmServer
 from tests.forked_workers import kill_group, warm_python
 from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process, wait_until
-from vlm.server import Answer, Seen, VlmServer
 
+from nextscale.infra.files.storage import list_files
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Output
-from nextscale.infra.storage import list_files
+from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.curate.pictures.settings import Captions, ScoreSettings
 from nextscale.jobs.curate.t2i.settings import CaptionSettings, T2ICuration
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import ScenesSource
-from nextscale.jobs.sources.shards import publish_shards
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import ScenesSource
+from nextscale.jobs.ingest.sources.shards import publish_shards
 
 SCRIPT = """
 import sys

@@ -16,16 +16,16 @@ from tests.published import DINOV2
 import nextscale
 from nextscale.assets.columns import _MAIN_SUBJECT
 from nextscale.assets.execution.before_training import _describe_cropping
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
-from nextscale.infra.inference import Inference
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.curate.t2i.main_subject.attention import SubjectFinder, find_square
 from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.main_subject.typical import MIN_PROMINENCE, measure_typicality, split_quota
 from nextscale.jobs.curate.t2i.settings import T2ICuration
 from nextscale.jobs.curate.t2i.tar_offsets import images_in
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 
 
 def attend_to_disc(row, column, radius, shape=(12, 18)):

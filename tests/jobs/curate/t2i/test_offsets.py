@@ -7,10 +7,10 @@ from pathlib import Path
 import pyarrow.compute as pc
 import pytest
 
-from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.curate.catalogue import read_catalogue
-from nextscale.jobs.tokenizer.dataset import find_documents, find_pictures
+from nextscale.jobs.tokenize.tokenizer.dataset import find_documents, find_pictures
 
 
 def with_other_sizes(catalogue):

@@ -11,6 +11,8 @@ from curate.t2i.clean import texture
 from PIL import Image, ImageDraw, ImageOps
 from support import iter_documents
 
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.runtime.earlier import Earlier, key_of
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.originals import plan_units
 from nextscale.jobs.curate.pictures.decisions import decide
@@ -20,11 +22,9 @@ from nextscale.jobs.curate.scores.inputs import read_items
 from nextscale.jobs.curate.scores.settings import PerRecordSettings
 from nextscale.jobs.curate.t2i.settings import T2ICuration
 from nextscale.jobs.curate.t2i.tar_offsets import images_in
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.runtime.earlier import Earlier, key_of
-from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.settings import FolderSource
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.settings import FolderSource
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 
 def photo(width, height, seed=0):

@@ -13,7 +13,7 @@ from nextscale.jobs.curate.pictures.decisions import decide
 from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA, score_row
 from nextscale.jobs.curate.pictures.rules import REASONS, RULES
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates, Filters
-from nextscale.jobs.sources import Record
+from nextscale.jobs.ingest.sources import Record
 
 pytestmark = pytest.mark.integration
 

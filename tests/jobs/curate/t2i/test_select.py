@@ -9,15 +9,15 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from nextscale.infra.catalogue import BASE_FIELDS
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.catalogue import BASE_FIELDS
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.pictures.decisions import by_worth
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.settings import Captions, Embedding
 from nextscale.jobs.curate.t2i.select import select
 from nextscale.jobs.curate.t2i.settings import Selection, T2ICuration
-from nextscale.jobs.sources.settings import FolderSource
+from nextscale.jobs.ingest.sources.settings import FolderSource
 
 ANGLES = {"a": 0.0, "b": 0.05, "c": 0.9, "d": 0.02, "e": 3.0}
 """Of unit vectors, in radians."""

@@ -11,9 +11,9 @@ import pytest
 from pydantic import ValidationError
 
 from nextscale.assets.checks import Check, Published, thresholds_hold
-from nextscale.assets.text import MIXTURE
-from nextscale.infra.catalogue import BASE_FIELDS, Counts
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.assets.curate.text import MIXTURE
+from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.jobs.curate.text.filter import decide
 from nextscale.jobs.curate.text.rules import RULES
 from nextscale.jobs.curate.text.score import SCORES_SCHEMA, score_row
@@ -24,9 +24,9 @@ from nextscale.jobs.curate.text.settings import (
     TextFilterSettings,
     TextMixSettings,
 )
-from nextscale.jobs.scenes.texts import write_text
-from nextscale.jobs.sources import TextRecord
-from nextscale.jobs.sources.settings import TextJsonlSource
+from nextscale.jobs.ingest.sources import TextRecord
+from nextscale.jobs.ingest.sources.settings import TextJsonlSource
+from nextscale.jobs.sample_data.scenes.texts import write_text
 
 THRESHOLDS = thresholds_hold(RULES, "filters")
 

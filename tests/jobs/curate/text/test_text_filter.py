@@ -19,8 +19,8 @@ from nextscale.jobs.curate.text.score import (
     score_row,
 )
 from nextscale.jobs.curate.text.settings import TextDuplicates, TextFilters
-from nextscale.jobs.scenes.texts import FLAWS, write_text
-from nextscale.jobs.sources import TextRecord
+from nextscale.jobs.ingest.sources import TextRecord
+from nextscale.jobs.sample_data.scenes.texts import FLAWS, write_text
 
 FILTERS = TextFilters(min_words=30)
 

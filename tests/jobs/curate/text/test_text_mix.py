@@ -18,14 +18,14 @@ from support import iter_documents
 from text_curation import Curation
 
 from nextscale.assets.checks import Published
-from nextscale.assets.text import MIXTURE
+from nextscale.assets.curate.text import MIXTURE
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.text.mix import quotas
 from nextscale.jobs.curate.text.settings import TextMixSettings
-from nextscale.jobs.scenes.texts import write_text
-from nextscale.jobs.sources.settings import MegaMathSource, Mix, NemotronCcSource, TextJsonlSource
+from nextscale.jobs.ingest.sources.settings import MegaMathSource, Mix, NemotronCcSource, TextJsonlSource
+from nextscale.jobs.sample_data.scenes.texts import write_text
 
 
 def web_and_maths(folder: Path) -> Mix:

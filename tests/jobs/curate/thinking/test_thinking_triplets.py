@@ -18,21 +18,21 @@ from support import iter_documents
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.thinking import score, triplets
 from nextscale.jobs.curate.thinking.settings import ThinkingFilters, TripletSettings
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import (
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import (
     Mix,
     Source,
     TripletJsonlSource,
     TripletParquetSource,
     TripletWebDatasetSource,
 )
-from nextscale.jobs.sources.shards import publish_shards
+from nextscale.jobs.ingest.sources.shards import publish_shards
 
 Triplet = tuple[bytes | None, str | None, object]
 """Picture, instruction, reasoning."""

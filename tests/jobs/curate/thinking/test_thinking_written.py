@@ -6,21 +6,21 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from common.vlm.server import Answer, Message, Seen, VlmServer
 from support import commit, curated_scene, iter_documents
-from vlm.server import Answer, Message, Seen, VlmServer
 
-from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Output, read_manifest
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id
+from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.formats.curated_tars import tar_bytes
+from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.thinking import write
 from nextscale.jobs.curate.thinking.settings import ThinkingFilters, WriteSettings
-from nextscale.jobs.formats.curated_tars import tar_bytes
-from nextscale.jobs.scenes.riddles import riddle
-from nextscale.jobs.scenes.truth import truth_of
-from nextscale.jobs.scenes.world import sample_scene
-from nextscale.jobs.vlm.settings import SourceText, VlmSettings
+from nextscale.jobs.sample_data.scenes.riddles import riddle
+from nextscale.jobs.sample_data.scenes.truth import truth_of
+from nextscale.jobs.sample_data.scenes.world import sample_scene
 
 INSTRUCTION = "Draw the animal that China counts as its treasure."
 REASONING = "That is the giant panda, not the red one: a panda with black ears among bamboo."

@@ -16,14 +16,14 @@ from support import iter_documents
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.understanding import check, dialogues
 from nextscale.jobs.curate.understanding.settings import CheckDialoguesSettings, Dialogues, DialoguesSettings
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import LlavaOneVisionSource
-from nextscale.jobs.sources.shards import publish_shards
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import LlavaOneVisionSource
+from nextscale.jobs.ingest.sources.shards import publish_shards
 
 SCHEMA = pa.schema(
     [

@@ -14,21 +14,21 @@ from hypothesis import strategies as st
 from PIL import Image, ImageDraw
 from support import commit, curated_scene, iter_documents, publish_captioned
 
-from nextscale.infra.document import Document, ImageSegment, TextSegment
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Output, read_manifest
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
+from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.charts.style import font
+from nextscale.jobs.common.charts.style import font
+from nextscale.jobs.common.formats.curated_tars import Media, tar_bytes
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.vlm.settings import SourceText
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.understanding import read, write
 from nextscale.jobs.curate.understanding.read import FoundText, Recogniser
 from nextscale.jobs.curate.understanding.settings import ReadTextSettings, TextRich, WriteSettings
 from nextscale.jobs.curate.understanding.tasks import DESCRIBE, choose_task
-from nextscale.jobs.formats.curated_tars import Media, tar_bytes
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.scenes.truth import truth_of
-from nextscale.jobs.scenes.world import sample_scene
-from nextscale.jobs.vlm.settings import SourceText
+from nextscale.jobs.sample_data.scenes.truth import truth_of
+from nextscale.jobs.sample_data.scenes.world import sample_scene
 
 SETTINGS = WriteSettings(rewritten=0.4, knowledge=0.2, inverted=0.1, text_rich=None, vlm=SourceText())
 

@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 
-from nextscale.assets import video
 from nextscale.assets.checks import Published
+from nextscale.assets.curate import video
 from nextscale.infra.job import JobSpec, Resources, load_job
-from nextscale.infra.manifest import Output, read_manifest
+from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.infra.reporter import Reporter, SilentReporter
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import VideoSource
-from nextscale.jobs.sources.shards import publish_shards
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import VideoSource
+from nextscale.jobs.ingest.sources.shards import publish_shards
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 Stages = dict[str, Published]

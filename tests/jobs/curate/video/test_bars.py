@@ -11,10 +11,10 @@ from made_videos import make_video, moving
 from PIL import Image
 from support import iter_documents
 
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.video.clips import box_of, cropped, open_video, split
 from nextscale.jobs.curate.video.settings import VideoCuration
-from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.sources import VideoRecord
+from nextscale.jobs.ingest.sources import VideoRecord
 from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
 from nextscale.pipelines.workspace.home import CURRENT
 

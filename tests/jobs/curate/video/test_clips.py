@@ -9,15 +9,15 @@ from made_videos import make_video, moving
 from s3fs import S3FileSystem
 from tests.flaky_s3 import flaky
 
-from nextscale.infra import storage
-from nextscale.infra.storage import list_files
+from nextscale.infra.files import storage
+from nextscale.infra.files.storage import list_files
 from nextscale.jobs.curate.video.clips import Fetch, open_video, read_clips, split
 from nextscale.jobs.curate.video.score import clips_of
 from nextscale.jobs.curate.video.settings import SourceScores
-from nextscale.jobs.sources import VideoRecord
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_videos
-from nextscale.jobs.sources.settings import KoalaSource, VideoFolderSource
+from nextscale.jobs.ingest.sources import VideoRecord
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_videos
+from nextscale.jobs.ingest.sources.settings import KoalaSource, VideoFolderSource
 
 LIMIT = 1 << 30
 

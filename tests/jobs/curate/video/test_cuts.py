@@ -6,11 +6,11 @@ import numpy as np
 import pytest
 from made_videos import Pixels
 
+from nextscale.jobs.common.media.videos import Frame
 from nextscale.jobs.curate.video.cuts import find_scenes
 from nextscale.jobs.curate.video.fades import find_fades, measure_contrast, measure_gain
 from nextscale.jobs.curate.video.likeness import Thumbnail
-from nextscale.jobs.media.videos import Frame
-from nextscale.jobs.scenes.videos import KEEP, frames, sample_video
+from nextscale.jobs.sample_data.scenes.videos import KEEP, frames, sample_video
 
 FPS = 25
 

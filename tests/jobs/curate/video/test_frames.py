@@ -13,10 +13,11 @@ from made_videos import make_video
 from PIL import Image
 from support import iter_documents
 
-from nextscale.assets import video
+from nextscale.assets.curate import video
 from nextscale.assets.home.forgotten_images import SIGNATURES, update_signatures
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import Output, read_table, table_bytes
+from nextscale.infra.outputs.manifest import Output, read_table, table_bytes
+from nextscale.jobs.common.runtime.earlier import earlier_rows
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.forgotten import SCHEMA, ForgottenImages, read_signatures
 from nextscale.jobs.curate.originals import plan_units
@@ -27,9 +28,8 @@ from nextscale.jobs.curate.scores.run import Caller
 from nextscale.jobs.curate.video.select import select
 from nextscale.jobs.curate.video.settings import FrameFilters
 from nextscale.jobs.curate.video.track import Tracker
-from nextscale.jobs.runtime.earlier import earlier_rows
-from nextscale.jobs.sources.settings import VideoFolderSource
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.sources.settings import VideoFolderSource
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 
 def shot(seed, count=65):

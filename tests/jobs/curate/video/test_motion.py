@@ -11,11 +11,11 @@ import numpy as np
 import numpy.typing as npt
 import pytest
 
+from nextscale.jobs.common.media.videos import Frame
 from nextscale.jobs.curate.video.flow import dis_flow
 from nextscale.jobs.curate.video.motion import CHECKED_PAIRS, Interval, measure
 from nextscale.jobs.curate.video.settings import ResidualMotion
-from nextscale.jobs.media.videos import Frame
-from nextscale.jobs.scenes.videos import KEEP, frames, sample_video
+from nextscale.jobs.sample_data.scenes.videos import KEEP, frames, sample_video
 
 Pixels = npt.NDArray[np.uint8]
 

@@ -13,14 +13,14 @@ from matplotlib.cbook import get_sample_data
 from PIL import Image, ImageDraw, ImageFont
 from support import iter_documents
 
+from nextscale.jobs.common.media.videos import Frame
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.video.cuts import find_scenes
 from nextscale.jobs.curate.video.flow import dis_flow
 from nextscale.jobs.curate.video.motion import measure
 from nextscale.jobs.curate.video.select import select
 from nextscale.jobs.curate.video.settings import FrameFilters, ResidualMotion
-from nextscale.jobs.media.videos import Frame
-from nextscale.jobs.sources.settings import VideoFolderSource
+from nextscale.jobs.ingest.sources.settings import VideoFolderSource
 
 WIDTH, HEIGHT, FPS = 240, 160, 10
 PORTRAIT = Image.open(get_sample_data("grace_hopper.jpg", asfileobj=False))

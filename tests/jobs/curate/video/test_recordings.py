@@ -11,7 +11,7 @@ from tests.jobs.made_videos import make_video, moving
 from nextscale.jobs.curate.video.candidates import measure_difference
 from nextscale.jobs.curate.video.clips import open_video, split
 from nextscale.jobs.curate.video.settings import FrameFilters
-from nextscale.jobs.sources import VideoRecord
+from nextscale.jobs.ingest.sources import VideoRecord
 
 
 def join(*parts):

@@ -13,16 +13,16 @@ import pyarrow as pa
 import pytest
 from curate.video.conftest import recipe_of
 
-from nextscale.assets import video
 from nextscale.assets.checks import Check, Published
+from nextscale.assets.curate import video
+from nextscale.assets.curate.video import CLASS_SHARES, FRAMES, MANY, SOMETHING_KEPT, SOURCE_SCORES
 from nextscale.assets.execution.pools import CORES, GPU, pool_of
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.tokens import assets as tokens
-from nextscale.assets.video import CLASS_SHARES, FRAMES, MANY, SOMETHING_KEPT, SOURCE_SCORES
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import FileEntry, Manifest, Output
+from nextscale.assets.tokenize.tokens import assets as tokens
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
 from nextscale.jobs.curate.video.settings import VideoCuration
-from nextscale.jobs.sources.settings import SceneVideosSource
+from nextscale.jobs.ingest.sources.settings import SceneVideosSource
 
 Row = dict[str, Any]
 SOURCE = SceneVideosSource(count=10)

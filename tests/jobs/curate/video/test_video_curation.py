@@ -8,20 +8,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from common.vlm.server import Seen, VlmServer
 from curate.video.conftest import Curate, Stages, recipe_of
 from made_videos import joined, make_video, moving
 from PIL import Image
 from support import iter_documents
-from vlm.server import Seen, VlmServer
 
-from nextscale.assets import video
-from nextscale.infra.document import ImageSegment, TextSegment
+from nextscale.assets.curate import video
+from nextscale.infra.files.storage import list_files
+from nextscale.infra.outputs.document import ImageSegment, TextSegment
 from nextscale.infra.reporter import SilentReporter
-from nextscale.infra.storage import list_files
-from nextscale.jobs.charts.style import MAX_BYTES
+from nextscale.jobs.common.charts.style import MAX_BYTES
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.catalogue import read_catalogue
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import SceneVideosSource, VideoFolderSource
+from nextscale.jobs.ingest.sources.settings import SceneVideosSource, VideoFolderSource
 
 FATES = {
     "cut off.mkv": None,

@@ -15,7 +15,7 @@ from nextscale.jobs.curate.pictures.settings import Duplicates
 from nextscale.jobs.curate.video.filter import decide
 from nextscale.jobs.curate.video.score import SCHEMA, judge_source_scores
 from nextscale.jobs.curate.video.settings import CLASSES, SourceScores, VideoFilters, VideoFilterSettings
-from nextscale.jobs.sources import VideoRecord
+from nextscale.jobs.ingest.sources import VideoRecord
 
 ALL = VideoFilters(max_looks_rank=1, max_clarity_rank=1)
 

@@ -11,12 +11,12 @@ import openai
 import pytest
 import uvicorn
 from fastapi import FastAPI
-from tests.jobs.serve.support import PROMPT, SEED, Together, served
+from tests.jobs.generate.serve.support import PROMPT, SEED, Together, served
 from tests.waiting import wait_for_thread
 
-from nextscale.infra.web import Guard
-from nextscale.jobs.serve.api import create_api
-from nextscale.jobs.serve.engine import Engine
+from nextscale.infra.system.web import Guard
+from nextscale.jobs.generate.serve.api import create_api
+from nextscale.jobs.generate.serve.engine import Engine
 from nextscale.pipelines.workspace.trained import find_trained
 
 

@@ -20,10 +20,10 @@ from tests.forked_workers import descendants
 from tests.ports import find_free_port
 from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_line, wait_for_process
 
-from nextscale.jobs.scenes.truth import Clause, Truth
-from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.serve.engine import Engine
-from nextscale.jobs.serve.order import Order
+from nextscale.jobs.generate.serve.engine import Engine
+from nextscale.jobs.generate.serve.order import Order
+from nextscale.jobs.sample_data.scenes.truth import Clause, Truth
+from nextscale.jobs.sample_data.scenes.verify import verify
 
 PROMPT, SEED = "a red circle on a white background", {"seed": 3}
 

@@ -20,14 +20,14 @@ import psutil
 import pytest
 from PIL import Image
 from tests.forked_workers import descendants
-from tests.jobs.serve.support import PROMPT, SEED, Together, about, opened, served, shows
+from tests.jobs.generate.serve.support import PROMPT, SEED, Together, about, opened, served, shows
 from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, wait_until
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.web import MAX_BODY_BYTES
-from nextscale.jobs.generation.generator import Generator, sample_seeds
-from nextscale.jobs.serve.engine import Engine
-from nextscale.jobs.serve.order import Order, Picture
+from nextscale.infra.system.web import MAX_BODY_BYTES
+from nextscale.jobs.generate.generator import Generator, sample_seeds
+from nextscale.jobs.generate.serve.engine import Engine
+from nextscale.jobs.generate.serve.order import Order, Picture
 
 SCALES = 6
 

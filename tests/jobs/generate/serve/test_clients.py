@@ -13,14 +13,14 @@ import pytest
 from openai.types import ImageEditParams, ImageGenerateParams
 from openai.types.chat import CompletionCreateParams
 from PIL import Image
-from tests.jobs.serve.support import PROMPT, SEED, Together, about, opened, shows
+from tests.jobs.generate.serve.support import PROMPT, SEED, Together, about, opened, shows
 from tests.waiting import DEADLINE_SECONDS
 
 import nextscale
-from nextscale.jobs.serve import engine as serving
-from nextscale.jobs.serve import image_store
-from nextscale.jobs.serve.bodies import Chat, Drawing, Editing
-from nextscale.jobs.serve.order import Order
+from nextscale.jobs.generate.serve import engine as serving
+from nextscale.jobs.generate.serve import image_store
+from nextscale.jobs.generate.serve.bodies import Chat, Drawing, Editing
+from nextscale.jobs.generate.serve.order import Order
 
 TOOLS = [{"type": "function", "function": {"name": "get_time", "parameters": {"type": "object"}}}]
 

@@ -4,7 +4,7 @@ import pytest
 from PIL import Image
 
 from nextscale.jobs.curate.understanding.tasks import DESCRIBE
-from nextscale.jobs.serve.conversation import DecodedMessage, to_training_format
+from nextscale.jobs.generate.serve.conversation import DecodedMessage, to_training_format
 
 A, B = Image.new("L", (1, 1)), Image.new("L", (2, 2))
 

@@ -5,10 +5,10 @@ import asyncio
 import numpy as np
 import torch
 from fastapi.testclient import TestClient
-from tests.jobs.serve.support import PROMPT, SEED, Together, opened
+from tests.jobs.generate.serve.support import PROMPT, SEED, Together, opened
 
-from nextscale.jobs.serve.api import create_api
-from nextscale.jobs.serve.order import Order
+from nextscale.jobs.generate.serve.api import create_api
+from nextscale.jobs.generate.serve.order import Order
 
 
 def room_for(positions, engine):

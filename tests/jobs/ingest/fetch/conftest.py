@@ -20,14 +20,14 @@ import pytest
 from PIL import Image
 from tests.waiting import wait_until
 
+from nextscale.infra.files.storage import list_files
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.infra.storage import list_files
-from nextscale.jobs.fetch.run import run
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import Fetch, FetchSettings, Source
-from nextscale.jobs.sources.shards import publish_shards
+from nextscale.jobs.ingest.fetch.run import run
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import Fetch, FetchSettings, Source
+from nextscale.jobs.ingest.sources.shards import publish_shards
 
 MAX_BYTES = 20_000
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.jobs.fetch.addresses import PrivateAddressError, guarded_sockets, is_public
+from nextscale.jobs.ingest.fetch.addresses import PrivateAddressError, guarded_sockets, is_public
 
 PRIVATE = [
     "127.0.0.1",

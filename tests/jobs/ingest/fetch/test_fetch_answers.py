@@ -7,8 +7,8 @@ import time
 
 import pytest
 
-from nextscale.jobs.fetch.answers import check_robots, retry_after, suffix_of
-from nextscale.jobs.fetch.outcome import RefusedError
+from nextscale.jobs.ingest.fetch.answers import check_robots, retry_after, suffix_of
+from nextscale.jobs.ingest.fetch.outcome import RefusedError
 
 
 @pytest.mark.parametrize(

@@ -12,21 +12,20 @@ import pyarrow as pa
 import pytest
 from pydantic import ValidationError
 
-from nextscale.assets import fetch
 from nextscale.assets.checks import Check, Published
-from nextscale.assets.fetch import AS_LISTED, ENOUGH, WITHIN_LIMITS
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
+from nextscale.assets.ingest import fetch
+from nextscale.assets.ingest.fetch import AS_LISTED, ENOUGH, WITHIN_LIMITS
 from nextscale.assets.planner.plan import materialize_stale
-from nextscale.infra.catalogue import count_rows
-from nextscale.infra.manifest import Manifest, Output, read_table
-from nextscale.infra.settings import prepare_dagster_home
-from nextscale.jobs.extract.settings import FrameLevel
-from nextscale.jobs.fetch.outcome import LEDGER_SCHEMA
-from nextscale.jobs.models.settings import Model
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.fetched import Link, picture_members, pictures_tar
-from nextscale.jobs.sources.settings import (
+from nextscale.infra.config.settings import prepare_dagster_home
+from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.manifest import Manifest, Output, read_table
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.ingest.fetch.outcome import LEDGER_SCHEMA
+from nextscale.jobs.ingest.sources.fetched import Link, picture_members, pictures_tar
+from nextscale.jobs.ingest.sources.settings import (
     Fetch,
     FetchSettings,
     FolderSource,
@@ -37,7 +36,8 @@ from nextscale.jobs.sources.settings import (
     Sources,
     without_fetch,
 )
-from nextscale.jobs.tokenizer.settings import Tokenizer, TokenizerStage
+from nextscale.jobs.tokenize.extract.settings import FrameLevel
+from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer, TokenizerStage
 
 URLS = ReLaionSource(uri="/lists")
 FILES = FolderSource(uri="/files")

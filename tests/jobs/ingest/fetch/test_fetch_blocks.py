@@ -10,14 +10,14 @@ import pytest
 from pydantic import ValidationError
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.curate.catalogue import read_catalogue
-from nextscale.jobs.fetch.client import Client, parse_url
-from nextscale.jobs.fetch.domains import BlockedDomains
-from nextscale.jobs.fetch.robots import MAX_BYTES
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.sources.read import read_pictures
-from nextscale.jobs.sources.settings import Fetch, UrlListSource
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.fetch.client import Client, parse_url
+from nextscale.jobs.ingest.fetch.domains import BlockedDomains
+from nextscale.jobs.ingest.fetch.robots import MAX_BYTES
+from nextscale.jobs.ingest.sources.read import read_pictures
+from nextscale.jobs.ingest.sources.settings import Fetch, UrlListSource
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 PRIVATE = b"User-agent: *\nDisallow: /any/private\n"
 

@@ -21,12 +21,12 @@ from tests.clocks import RequestTimeouts
 from tests.platforms import needs_linux
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fetch import client as client_module
-from nextscale.jobs.fetch import hosts
-from nextscale.jobs.fetch.addresses import Address
-from nextscale.jobs.fetch.client import Client, parse_url, user_agent
-from nextscale.jobs.fetch.outcome import Outcome
-from nextscale.jobs.sources.settings import Fetch
+from nextscale.jobs.ingest.fetch import client as client_module
+from nextscale.jobs.ingest.fetch import hosts
+from nextscale.jobs.ingest.fetch.addresses import Address
+from nextscale.jobs.ingest.fetch.client import Client, parse_url, user_agent
+from nextscale.jobs.ingest.fetch.outcome import Outcome
+from nextscale.jobs.ingest.sources.settings import Fetch
 
 
 def fetch_all(

@@ -13,14 +13,14 @@ import pyarrow.compute as pc
 import pytest
 from PIL import Image
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import read_manifest, read_table
 from nextscale.jobs.curate.catalogue import read_catalogue
-from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_pictures
-from nextscale.jobs.sources.settings import (
+from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_pictures
+from nextscale.jobs.ingest.sources.settings import (
     CoyoSource,
     Fetch,
     FolderSource,
@@ -32,7 +32,7 @@ from nextscale.jobs.sources.settings import (
     UrlListSource,
     WebDatasetSource,
 )
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 RunFetch = Callable[..., str]
 MakeLimits = Callable[..., Fetch]

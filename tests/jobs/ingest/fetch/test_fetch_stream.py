@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from nextscale.jobs.fetch import stream
-from nextscale.jobs.fetch.client import Client
-from nextscale.jobs.fetch.outcome import Outcome
-from nextscale.jobs.fetch.stream import Fetched, fetch_in_order
-from nextscale.jobs.sources.fetched import Link
-from nextscale.jobs.sources.settings import Fetch
+from nextscale.jobs.ingest.fetch import stream
+from nextscale.jobs.ingest.fetch.client import Client
+from nextscale.jobs.ingest.fetch.outcome import Outcome
+from nextscale.jobs.ingest.fetch.stream import Fetched, fetch_in_order
+from nextscale.jobs.ingest.sources.fetched import Link
+from nextscale.jobs.ingest.sources.settings import Fetch
 
 
 def fetch(

@@ -1,11 +1,11 @@
 """Downloads for tables, whose records may have several images."""
 
-from sources.listed_files import lines, put
+from ingest.sources.listed_files import lines, put
 
 from nextscale.jobs.curate.catalogue import read_catalogue
-from nextscale.jobs.sources.read import read_edits
-from nextscale.jobs.sources.settings import EditTableSource
-from nextscale.jobs.sources.shards import read_shards
+from nextscale.jobs.ingest.sources.read import read_edits
+from nextscale.jobs.ingest.sources.settings import EditTableSource
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 
 def test_an_edit_needs_all_its_images_and_a_later_round_requests_only_failed_edits(

@@ -12,11 +12,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from PIL import Image
 
-from nextscale.infra.manifest import Output
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.fetch.shard import TarWriter
-from nextscale.jobs.sources.fetched import Link, iter_pictures
-from nextscale.jobs.sources.shards import Shard
+from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.ingest.fetch.shard import TarWriter
+from nextscale.jobs.ingest.sources.fetched import Link, iter_pictures
+from nextscale.jobs.ingest.sources.shards import Shard
 
 
 def write(folder: Path, pictures: list[bytes], tar_bytes: int) -> list[str]:

@@ -12,25 +12,25 @@ import pytest
 from yt_dlp.extractor.generic import GenericIE
 from yt_dlp.utils import ExtractorError
 
-from nextscale.infra.catalogue import CATALOGUE, Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.runtime.units import Unit
+from nextscale.jobs.common.vlm.settings import SourceText
 from nextscale.jobs.curate.originals import ShardRows
 from nextscale.jobs.curate.video import track
 from nextscale.jobs.curate.video.interleave import Interleaver
 from nextscale.jobs.curate.video.originals import read_again
 from nextscale.jobs.curate.video.settings import DisFlow, InterleaveSettings, TrackSettings
 from nextscale.jobs.curate.video.track import Tracker
-from nextscale.jobs.fetch.videos import fetch_video
-from nextscale.jobs.runtime.units import Unit
-from nextscale.jobs.sources import VideoRecord
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_videos
-from nextscale.jobs.sources.settings import KoalaSource
-from nextscale.jobs.sources.shards import publish_shards
-from nextscale.jobs.vlm.settings import SourceText
+from nextscale.jobs.ingest.fetch.videos import fetch_video
+from nextscale.jobs.ingest.sources import VideoRecord
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_videos
+from nextscale.jobs.ingest.sources.settings import KoalaSource
+from nextscale.jobs.ingest.sources.shards import publish_shards
 
 VIDEO = b"\0\0\0\x18ftypmp42" + bytes(500)
 

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from nextscale.jobs.fetch.client import parse_url
-from nextscale.jobs.fetch.outcome import RefusedError
-from nextscale.jobs.fetch.robots import Robots
+from nextscale.jobs.ingest.fetch.client import parse_url
+from nextscale.jobs.ingest.fetch.outcome import RefusedError
+from nextscale.jobs.ingest.fetch.robots import Robots
 
 ALL = "User-agent: *\n"
 

@@ -2,9 +2,9 @@
 
 import json
 
-from nextscale.infra.storage import list_files
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import reader_of
+from nextscale.infra.files.storage import list_files
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import reader_of
 
 
 def put(folder, files):

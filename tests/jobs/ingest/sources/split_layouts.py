@@ -10,12 +10,12 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from PIL import Image
 from pydantic import TypeAdapter
-from tests.jobs.sources.listed_files import lines, put
+from tests.jobs.ingest.sources.listed_files import lines, put
 
-from nextscale.jobs.sources import describe_text
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_records
-from nextscale.jobs.sources.settings import Sources
+from nextscale.jobs.ingest.sources import describe_text
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_records
+from nextscale.jobs.ingest.sources.settings import Sources
 
 KEYWORDS = {
     "train": ["train", "training"],

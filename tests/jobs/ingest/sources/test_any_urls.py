@@ -7,11 +7,11 @@ import json
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from tests.jobs.sources.listed_files import ignored, lines, listing_of, put, read_all
+from tests.jobs.ingest.sources.listed_files import ignored, lines, listing_of, put, read_all
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources.read import read_links
-from nextscale.jobs.sources.settings import CoyoSource, ReLaionSource, UrlListSource
+from nextscale.jobs.ingest.sources.read import read_links
+from nextscale.jobs.ingest.sources.settings import CoyoSource, ReLaionSource, UrlListSource
 
 URLS = ["http://a.example/0.jpg", "https://a.example/w_1,h_2/1", "http://b.example/2.png?w=3"]
 CAPTIONS = ['"Kite", she said', "two boats at a café", 'a 12" record']

@@ -11,17 +11,17 @@ import pyarrow.parquet as pq
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.fetched import pictures_tar
-from nextscale.jobs.sources.read import read_links, read_pictures
-from nextscale.jobs.sources.settings import (
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.fetched import pictures_tar
+from nextscale.jobs.ingest.sources.read import read_links, read_pictures
+from nextscale.jobs.ingest.sources.settings import (
     FolderSource,
     ParquetSource,
     Source,
     UrlListSource,
     WebDatasetSource,
 )
-from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.ingest.sources.shards import Shard
 
 CHANGED = "source_changed"
 

@@ -11,10 +11,10 @@ import pyarrow.parquet as pq
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import list_files
-from nextscale.jobs.sources.read import reader_of
-from nextscale.jobs.sources.readers.url_lists import links
-from nextscale.jobs.sources.settings import (
+from nextscale.infra.files.storage import list_files
+from nextscale.jobs.ingest.sources.read import reader_of
+from nextscale.jobs.ingest.sources.readers.url_lists import links
+from nextscale.jobs.ingest.sources.settings import (
     CommonCatalogSource,
     CoyoSource,
     LlavaOneVisionSource,

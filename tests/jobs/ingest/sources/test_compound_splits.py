@@ -3,8 +3,8 @@
 import re
 
 import pytest
-from tests.jobs.sources.listed_files import put
-from tests.jobs.sources.split_layouts import (
+from tests.jobs.ingest.sources.listed_files import put
+from tests.jobs.ingest.sources.split_layouts import (
     LAYOUTS,
     card,
     fates,
@@ -15,12 +15,12 @@ from tests.jobs.sources.split_layouts import (
 )
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.sources.classes import find_classes
-from nextscale.jobs.sources.discover import discover, inventory_of, raw_outputs
-from nextscale.jobs.sources.selection.split_names import find_keyword, ignore_compounds, is_split
-from nextscale.jobs.sources.survey.scan import scan, tree_of
-from nextscale.jobs.sources.survey.setting import Setting
+from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.ingest.sources.classes import find_classes
+from nextscale.jobs.ingest.sources.discover import discover, inventory_of, raw_outputs
+from nextscale.jobs.ingest.sources.selection.split_names import find_keyword, ignore_compounds, is_split
+from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
+from nextscale.jobs.ingest.sources.survey.setting import Setting
 from nextscale.pipelines import recipes
 
 TESTS = (

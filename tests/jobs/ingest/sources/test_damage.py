@@ -13,11 +13,11 @@ from damage import write_damaged_parquet
 from fsspec.exceptions import FSTimeoutError
 from tests.platforms import needs_linux
 
-from nextscale.infra.storage import list_files
-from nextscale.jobs.sources.files import why_damaged
-from nextscale.jobs.sources.read import reader_of
-from nextscale.jobs.sources.readers.url_lists import links
-from nextscale.jobs.sources.settings import (
+from nextscale.infra.files.storage import list_files
+from nextscale.jobs.ingest.sources.files import why_damaged
+from nextscale.jobs.ingest.sources.read import reader_of
+from nextscale.jobs.ingest.sources.readers.url_lists import links
+from nextscale.jobs.ingest.sources.settings import (
     CommonCatalogSource,
     LlavaOneVisionSource,
     MegaMathSource,

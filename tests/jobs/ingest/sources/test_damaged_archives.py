@@ -8,14 +8,14 @@ import tarfile
 from functools import partial
 
 import pytest
-from tests.jobs.sources.listed_files import put
-from tests.jobs.sources.split_layouts import image, parse_source, read_all, zipped
+from tests.jobs.ingest.sources.listed_files import put
+from tests.jobs.ingest.sources.split_layouts import image, parse_source, read_all, zipped
 
-from nextscale.infra.document import Document, TextSegment
-from nextscale.jobs.formats.curated_tars import iter_documents, iter_unit, tar_bytes
-from nextscale.jobs.sources.layouts.tars import iter_headers, open_tar
-from nextscale.jobs.sources.survey.scan import scan, tree_of
-from nextscale.jobs.sources.survey.setting import Setting
+from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.jobs.common.formats.curated_tars import iter_documents, iter_unit, tar_bytes
+from nextscale.jobs.ingest.sources.layouts.tars import iter_headers, open_tar
+from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
+from nextscale.jobs.ingest.sources.survey.setting import Setting
 
 FORMATS = {"ustar": tarfile.USTAR_FORMAT, "gnu": tarfile.GNU_FORMAT, "pax": tarfile.PAX_FORMAT}
 READINGS = {

@@ -11,7 +11,7 @@ import pandas as pd
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources.text_files.delimited import open_table
+from nextscale.jobs.ingest.sources.text_files.delimited import open_table
 
 NAMES = ["file", "caption", "score"]
 CLEAN = 'file,caption,score\n0.jpg,"a café, by day",1\n1.jpg,a 12" record,2\n2.jpg,a child’s kite,3\n'

@@ -10,11 +10,17 @@ import unicodedata
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from tests.jobs.sources.listed_files import ignored, lines, listing_of, put, read_all
+from tests.jobs.ingest.sources.listed_files import ignored, lines, listing_of, put, read_all
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources import settings as kinds
-from nextscale.jobs.sources.read import read_dialogues, read_edits, read_pictures, read_texts, read_videos
+from nextscale.jobs.ingest.sources import settings as kinds
+from nextscale.jobs.ingest.sources.read import (
+    read_dialogues,
+    read_edits,
+    read_pictures,
+    read_texts,
+    read_videos,
+)
 
 LIMIT = 1000
 TEXTS = ["a café", "two\u2028lines", "a child’s kite"]

@@ -3,10 +3,10 @@ from pathlib import Path
 
 import pytest
 
-from nextscale.infra.storage import FileInfo, list_files
-from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record
-from nextscale.jobs.sources.readers.folder import list_shards, read
-from nextscale.jobs.sources.settings import FolderSource
+from nextscale.infra.files.storage import FileInfo, list_files
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, Record
+from nextscale.jobs.ingest.sources.readers.folder import list_shards, read
+from nextscale.jobs.ingest.sources.settings import FolderSource
 
 LIMIT = 1000
 

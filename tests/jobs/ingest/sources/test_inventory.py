@@ -15,8 +15,8 @@ from tests.platforms import needs_linux
 
 from nextscale.assets.execution.sources import raw_key, report_drops
 from nextscale.assets.home.locate import latest
-from nextscale.infra.formats import NewerFormatError
-from nextscale.jobs.sources.discover import discover, inventory_of, raw_outputs
+from nextscale.infra.outputs.formats import NewerFormatError
+from nextscale.jobs.ingest.sources.discover import discover, inventory_of, raw_outputs
 from nextscale.pipelines.cli.status import status
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.drafting import begin, draft

@@ -5,8 +5,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.jobs.sources.text_files import json_array
-from nextscale.jobs.sources.text_files.json_array import DamagedError, iter_elements
+from nextscale.jobs.ingest.sources.text_files import json_array
+from nextscale.jobs.ingest.sources.text_files.json_array import DamagedError, iter_elements
 
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.text(),

@@ -11,10 +11,10 @@ import pyarrow as pa
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import list_files
-from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.readers.jsonl import list_shards, read
-from nextscale.jobs.sources.settings import JsonlSource
+from nextscale.infra.files.storage import list_files
+from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.readers.jsonl import list_shards, read
+from nextscale.jobs.ingest.sources.settings import JsonlSource
 
 LIMIT = 1000
 

@@ -12,13 +12,19 @@ import pyarrow.parquet as pq
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Output, read_table
-from nextscale.infra.storage import list_files
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_pictures, read_videos
-from nextscale.jobs.sources.readers import folder
-from nextscale.jobs.sources.settings import FolderSource, VideoFolderSource
-from nextscale.jobs.sources.shards import SHARDS, contents, publish_shards, read_shards, without_versions
+from nextscale.infra.files.storage import list_files
+from nextscale.infra.outputs.manifest import Output, read_table
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_pictures, read_videos
+from nextscale.jobs.ingest.sources.readers import folder
+from nextscale.jobs.ingest.sources.settings import FolderSource, VideoFolderSource
+from nextscale.jobs.ingest.sources.shards import (
+    SHARDS,
+    contents,
+    publish_shards,
+    read_shards,
+    without_versions,
+)
 
 KITE, BOATS = "a red kite, flying", "two boats at a pier"
 POINTER = f"version https://git-lfs.github.com/spec/v1\noid sha256:{'0' * 64}\nsize 1234567\n"

@@ -3,13 +3,13 @@
 import json
 
 import pytest
-from tests.jobs.sources.listed_files import lines, put
-from tests.jobs.sources.split_layouts import card, image, parse_source, read_all, table, tar
+from tests.jobs.ingest.sources.listed_files import lines, put
+from tests.jobs.ingest.sources.split_layouts import card, image, parse_source, read_all, table, tar
 
-from nextscale.jobs.sources.caption_marks import remove_marks
-from nextscale.jobs.sources.readers import webdataset
-from nextscale.jobs.sources.survey.scan import scan, tree_of
-from nextscale.jobs.sources.survey.setting import Setting
+from nextscale.jobs.ingest.sources.caption_marks import remove_marks
+from nextscale.jobs.ingest.sources.readers import webdataset
+from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
+from nextscale.jobs.ingest.sources.survey.setting import Setting
 
 IMAGES = {f"images/{name}.png": image(0) for name in ("a1", "a2", "a3")}
 TEXTS = {"kind": "table", "columns": {"text": "text"}}

@@ -8,10 +8,10 @@ import pyarrow.parquet as pq
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import list_files
-from nextscale.jobs.sources import DialogueRecord
-from nextscale.jobs.sources.readers.parquet import list_shards, read
-from nextscale.jobs.sources.settings import LlavaOneVisionSource
+from nextscale.infra.files.storage import list_files
+from nextscale.jobs.ingest.sources import DialogueRecord
+from nextscale.jobs.ingest.sources.readers.parquet import list_shards, read
+from nextscale.jobs.ingest.sources.settings import LlavaOneVisionSource
 
 TURNS = pa.list_(pa.struct([("from", pa.string()), ("value", pa.string())]))
 ASKED = {"from": "human", "value": "What is it?"}

@@ -6,15 +6,15 @@ import json
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from ingest.sources.listed_files import lines, put
 from PIL import Image
-from sources.listed_files import lines, put
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.understanding import check
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.mapped.turns import parse_dialogue
-from nextscale.jobs.sources.read import read_records
-from nextscale.jobs.sources.settings import Sources
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.mapped.turns import parse_dialogue
+from nextscale.jobs.ingest.sources.read import read_records
+from nextscale.jobs.ingest.sources.settings import Sources
 
 EDIT = {"before": "a", "after": "b", "instruction": "c"}
 TALK = [{"from": "human", "value": "What is it?"}, {"from": "gpt", "value": "A kite."}]

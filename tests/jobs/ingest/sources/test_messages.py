@@ -10,18 +10,18 @@ from tests.published import SMOLLM
 from text_curation import Curation
 from transformers import AutoTokenizer
 
-from nextscale.infra.document import Document, TextSegment
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import file_info
+from nextscale.infra.files.storage import file_info
+from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.jobs.common.formats.schemas import from_row
+from nextscale.jobs.common.formats.sequences import as_dialogue
+from nextscale.jobs.common.models.load import load_text
 from nextscale.jobs.curate.catalogue import read_catalogue
-from nextscale.jobs.extract.encode import Encoder
-from nextscale.jobs.formats.schemas import from_row
-from nextscale.jobs.formats.sequences import as_dialogue
-from nextscale.jobs.models.load import load_text
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_texts
-from nextscale.jobs.sources.settings import MessagesSource, Mix, TextJsonlSource
-from nextscale.jobs.sources.survey.contents import contents_of
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_texts
+from nextscale.jobs.ingest.sources.settings import MessagesSource, Mix, TextJsonlSource
+from nextscale.jobs.ingest.sources.survey.contents import contents_of
+from nextscale.jobs.tokenize.extract.encode import Encoder
 from nextscale.model.hub import local_folder
 
 SYSTEM, USER, ASSISTANT = ("system", "Be brief."), ("user", "2 + 2?"), ("assistant", "4")

@@ -9,11 +9,11 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from nextscale.infra.manifest import Output, read_manifest
-from nextscale.jobs.sources import UNREADABLE
-from nextscale.jobs.sources.discover import discover, list_shards, raw_outputs
-from nextscale.jobs.sources.read import read_pictures
-from nextscale.jobs.sources.settings import FolderSource, ParquetSource, WebDatasetSource
+from nextscale.infra.outputs.manifest import Output, read_manifest
+from nextscale.jobs.ingest.sources import UNREADABLE
+from nextscale.jobs.ingest.sources.discover import discover, list_shards, raw_outputs
+from nextscale.jobs.ingest.sources.read import read_pictures
+from nextscale.jobs.ingest.sources.settings import FolderSource, ParquetSource, WebDatasetSource
 from nextscale.pipelines.workspace.drafting import draft
 
 SAID = {"license": "All rights reserved", "punsafe": 0.99}

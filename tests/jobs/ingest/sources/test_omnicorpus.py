@@ -7,10 +7,10 @@ import pyarrow.parquet as pq
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import list_files
-from nextscale.jobs.sources.fetched import Link
-from nextscale.jobs.sources.readers.url_lists import links, list_shards
-from nextscale.jobs.sources.settings import OmniCorpusSource
+from nextscale.infra.files.storage import list_files
+from nextscale.jobs.ingest.sources.fetched import Link
+from nextscale.jobs.ingest.sources.readers.url_lists import links, list_shards
+from nextscale.jobs.ingest.sources.settings import OmniCorpusSource
 
 ABOUT = {"aesthetic_prob": 0.75, "unsafe_prob": 0.0, "width": 640, "height": 480, "d_hash": "ab"}
 PAGES: list[dict[str, Any]] = [

@@ -7,13 +7,13 @@ import json
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from ingest.sources.listed_files import lines, put
 from PIL import Image
-from sources.listed_files import lines, put
 
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_records
-from nextscale.jobs.sources.settings import Sources
-from nextscale.jobs.sources.survey.proposal import propose
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_records
+from nextscale.jobs.ingest.sources.settings import Sources
+from nextscale.jobs.ingest.sources.survey.proposal import propose
 from nextscale.pipelines.cli.inspect import inspect
 
 Image.new("RGB", (8, 8)).save(_buffer := io.BytesIO(), "PNG")

@@ -2,10 +2,10 @@
 
 import pytest
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources.readers import pairs
-from nextscale.jobs.sources.settings import PairsSource, Sources
+from nextscale.infra.files import storage
+from nextscale.jobs.ingest.sources.readers import pairs
+from nextscale.jobs.ingest.sources.settings import PairsSource, Sources
 
 
 def records(root, files, **settings):

@@ -5,10 +5,10 @@ import pyarrow.parquet as pq
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import list_files
-from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.readers.parquet import list_shards, read
-from nextscale.jobs.sources.settings import ParquetSource
+from nextscale.infra.files.storage import list_files
+from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.readers.parquet import list_shards, read
+from nextscale.jobs.ingest.sources.settings import ParquetSource
 
 LIMIT = 1000
 

@@ -4,10 +4,10 @@ from pathlib import Path
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import list_files
-from nextscale.jobs.sources import EditRecord
-from nextscale.jobs.sources.published.realedit import list_shards, read
-from nextscale.jobs.sources.settings import RealEditSource
+from nextscale.infra.files.storage import list_files
+from nextscale.jobs.ingest.sources import EditRecord
+from nextscale.jobs.ingest.sources.published.realedit import list_shards, read
+from nextscale.jobs.ingest.sources.settings import RealEditSource
 
 LIMIT = 100
 HEADER = "input_image_name,instruction,output_image_name\n"

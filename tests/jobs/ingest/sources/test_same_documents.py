@@ -14,8 +14,8 @@ import pyarrow.parquet as pq
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from ingest.sources.listed_files import lines, put
 from PIL import Image
-from sources.listed_files import lines, put
 
 from nextscale.jobs.curate.edit import documents as edit_documents
 from nextscale.jobs.curate.edit.score import score_row
@@ -23,9 +23,9 @@ from nextscale.jobs.curate.edit.settings import EditLimits
 from nextscale.jobs.curate.originals import ShardRows
 from nextscale.jobs.curate.understanding import check, dialogues
 from nextscale.jobs.curate.understanding.settings import Dialogues
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_records
-from nextscale.jobs.sources.settings import Sources
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_records
+from nextscale.jobs.ingest.sources.settings import Sources
 
 pytestmark = pytest.mark.integration
 

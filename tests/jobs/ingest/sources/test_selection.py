@@ -3,13 +3,13 @@
 import json
 
 import pytest
-from tests.jobs.sources.listed_files import lines, put
-from tests.jobs.sources.split_layouts import fates, image, parquet, read_all, table, tar, zipped
-from tests.jobs.sources.test_splits import PHOTOS, TEXTS, images, summary_of
+from tests.jobs.ingest.sources.listed_files import lines, put
+from tests.jobs.ingest.sources.split_layouts import fates, image, parquet, read_all, table, tar, zipped
+from tests.jobs.ingest.sources.test_splits import PHOTOS, TEXTS, images, summary_of
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.sources.classes import describe_class, find_classes
+from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.ingest.sources.classes import describe_class, find_classes
 
 NAMES = ("cats/1.png", "cats/old/2.png", "dogs/1.png", "dogs/2.jpg")
 

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 from crafted_tars import CRAFTED
 
-from nextscale.infra.storage import list_files
-from nextscale.jobs.sources import EditRecord
-from nextscale.jobs.sources.published.sharegpt4o import list_shards, read
-from nextscale.jobs.sources.readers.edit_files import MAX_PICTURES
-from nextscale.jobs.sources.settings import ShareGpt4oSource
+from nextscale.infra.files.storage import list_files
+from nextscale.jobs.ingest.sources import EditRecord
+from nextscale.jobs.ingest.sources.published.sharegpt4o import list_shards, read
+from nextscale.jobs.ingest.sources.readers.edit_files import MAX_PICTURES
+from nextscale.jobs.ingest.sources.settings import ShareGpt4oSource
 
 LIMIT = 100
 INDEX = "text_and_image_to_image.json"

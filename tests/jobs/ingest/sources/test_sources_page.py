@@ -9,12 +9,12 @@ import pytest
 import yaml
 from pydantic import ValidationError
 
-from nextscale.infra.section import Section
-from nextscale.jobs.sources import settings as kinds
-from nextscale.jobs.sources.read import reader_of
-from nextscale.jobs.sources.settings import Sources
+from nextscale.infra.config.section import Section
+from nextscale.jobs.ingest.sources import settings as kinds
+from nextscale.jobs.ingest.sources.read import reader_of
+from nextscale.jobs.ingest.sources.settings import Sources
 
-PAGE = (Path(__file__).parents[3] / "docs" / "sources.md").read_text()
+PAGE = (Path(__file__).parents[4] / "docs" / "sources.md").read_text()
 
 
 def examples(page: str) -> list[Sources]:

@@ -4,8 +4,8 @@ import logging
 import random
 
 import pytest
-from tests.jobs.sources.listed_files import lines, put
-from tests.jobs.sources.split_layouts import (
+from tests.jobs.ingest.sources.listed_files import lines, put
+from tests.jobs.ingest.sources.split_layouts import (
     FORMS,
     KEYWORDS,
     LAYOUTS,
@@ -22,12 +22,12 @@ from tests.jobs.sources.split_layouts import (
 )
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.sources.classes import find_classes
-from nextscale.jobs.sources.discover import discover, inventory_of, list_shards, raw_outputs
-from nextscale.jobs.sources.read import read_links
-from nextscale.jobs.sources.survey.scan import scan, tree_of
-from nextscale.jobs.sources.survey.setting import Setting
+from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.ingest.sources.classes import find_classes
+from nextscale.jobs.ingest.sources.discover import discover, inventory_of, list_shards, raw_outputs
+from nextscale.jobs.ingest.sources.read import read_links
+from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
+from nextscale.jobs.ingest.sources.survey.setting import Setting
 from nextscale.pipelines import recipes
 
 FATES = {"train": "train", "validation": "validation", "test": "test_split"}

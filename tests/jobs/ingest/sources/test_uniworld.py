@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import list_files
-from nextscale.jobs.sources import EditRecord
-from nextscale.jobs.sources.published.uniworld import list_shards, read
-from nextscale.jobs.sources.settings import UniWorldSource
-from nextscale.jobs.sources.shards import Shard
+from nextscale.infra.files.storage import list_files
+from nextscale.jobs.ingest.sources import EditRecord
+from nextscale.jobs.ingest.sources.published.uniworld import list_shards, read
+from nextscale.jobs.ingest.sources.settings import UniWorldSource
+from nextscale.jobs.ingest.sources.shards import Shard
 
 LIMIT = 100
 JSON = "json/imgedit/laion_add_part0_edit.json"

@@ -7,10 +7,10 @@ import pyarrow.parquet as pq
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import list_files
-from nextscale.jobs.sources.fetched import Link
-from nextscale.jobs.sources.readers.url_lists import links, list_shards
-from nextscale.jobs.sources.settings import CoyoSource, MegalithSource, ReLaionSource, UrlSource
+from nextscale.infra.files.storage import list_files
+from nextscale.jobs.ingest.sources.fetched import Link
+from nextscale.jobs.ingest.sources.readers.url_lists import links, list_shards
+from nextscale.jobs.ingest.sources.settings import CoyoSource, MegalithSource, ReLaionSource, UrlSource
 
 MEGALITH = {
     "url": ["http://f/0.jpg", "http://f/1.jpg", None],

@@ -6,7 +6,7 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from nextscale.jobs.sources.tabular.values import metadata_json, plain
+from nextscale.jobs.ingest.sources.tabular.values import metadata_json, plain
 
 ODD = [
     pa.scalar(1 << 60, pa.timestamp("ms")),

@@ -3,17 +3,17 @@
 import json
 
 import pytest
+from ingest.sources.listed_files import listing_of, put, read_all
 from made_videos import make_video, moving
-from sources.listed_files import listing_of, put, read_all
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.video.clips import read_clips
 from nextscale.jobs.curate.video.score import clips_of
 from nextscale.jobs.curate.video.settings import SourceScores
-from nextscale.jobs.sources import UNREADABLE
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_pictures, read_videos
-from nextscale.jobs.sources.settings import FolderSource, VideoFolderSource
+from nextscale.jobs.ingest.sources import UNREADABLE
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_pictures, read_videos
+from nextscale.jobs.ingest.sources.settings import FolderSource, VideoFolderSource
 
 LIMIT = 1 << 20
 

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import VideoRecord
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_videos
-from nextscale.jobs.sources.readers import videos
-from nextscale.jobs.sources.readers.videos import FULL
-from nextscale.jobs.sources.settings import (
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import VideoRecord
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_videos
+from nextscale.jobs.ingest.sources.readers import videos
+from nextscale.jobs.ingest.sources.readers.videos import FULL
+from nextscale.jobs.ingest.sources.settings import (
     Mix,
     OneVideo,
     SceneVideosSource,

@@ -8,12 +8,12 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.jobs.sources import VideoRecord
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_videos
-from nextscale.jobs.sources.settings import KoalaSource, OmniCorpusYtSource, VideoListSource
+from nextscale.infra.files import storage
+from nextscale.jobs.ingest.sources import VideoRecord
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_videos
+from nextscale.jobs.ingest.sources.settings import KoalaSource, OmniCorpusYtSource, VideoListSource
 
 LIMIT = 1000
 HEADER = [

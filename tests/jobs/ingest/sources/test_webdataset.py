@@ -16,10 +16,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import list_files
-from nextscale.jobs.sources import Record
-from nextscale.jobs.sources.readers.webdataset import list_shards, read
-from nextscale.jobs.sources.settings import WebDatasetSource
+from nextscale.infra.files.storage import list_files
+from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.readers.webdataset import list_shards, read
+from nextscale.jobs.ingest.sources.settings import WebDatasetSource
 
 LIMIT = 5000
 

@@ -17,21 +17,21 @@ import torch.distributed as dist
 from tests.model.tokenizer import var_reference
 from tests.platforms import require_cuda_build
 
-from nextscale.jobs.estimate import activations
-from nextscale.jobs.estimate.activations import Learner, tokenizer_inference_bytes, transformer_step
-from nextscale.jobs.estimate.gpu_cards import H100, Hardware
-from nextscale.jobs.estimate.inference_loads import image_generation_bytes
-from nextscale.jobs.estimate.loads import Setup
-from nextscale.jobs.estimate.network_sizes import shapes_of, tokenizer_shapes
-from nextscale.jobs.estimate.training_memory import (
+from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.evaluate.settings import Sampling
+from nextscale.jobs.plan.estimate import activations
+from nextscale.jobs.plan.estimate.activations import Learner, tokenizer_inference_bytes, transformer_step
+from nextscale.jobs.plan.estimate.gpu_cards import H100, Hardware
+from nextscale.jobs.plan.estimate.inference_loads import image_generation_bytes
+from nextscale.jobs.plan.estimate.loads import Setup
+from nextscale.jobs.plan.estimate.network_sizes import shapes_of, tokenizer_shapes
+from nextscale.jobs.plan.estimate.training_memory import (
     TokenizerTraining,
     TransformerTraining,
     count_transformer_parameters,
 )
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.tokenizer.gradient import GradientAccumulator
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.tokenize.tokenizer.gradient import GradientAccumulator
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.world import ALONE
 from nextscale.model.memory import GIB

@@ -5,7 +5,7 @@ import torch
 from torch import nn
 from torch.utils.flop_counter import FlopCounterMode
 
-from nextscale.jobs.estimate.networks import counted
+from nextscale.jobs.plan.estimate.networks import counted
 
 
 @pytest.mark.parametrize("frozen", [0, 2])

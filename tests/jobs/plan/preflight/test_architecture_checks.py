@@ -1,11 +1,11 @@
 """An encoder whose architecture does not suit its job is refused before anything runs."""
 
 import pytest
-from tests.assets.test_encoder_stages import BY_PICTURE, folder_recipe, named
+from tests.assets.curate.test_encoder_stages import BY_PICTURE, folder_recipe, named
 from tiny_encoders import publish_encoder
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.preflight.model_checks import check_models
+from nextscale.jobs.plan.preflight.model_checks import check_models
 
 
 @pytest.mark.parametrize(

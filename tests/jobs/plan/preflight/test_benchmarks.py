@@ -9,10 +9,10 @@ from tests.jobs.benchmarks import official_files
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.benchmarks.settings import Judge, PromptSettings, ScoreSettings
-from nextscale.jobs.preflight.benchmarks import require_benchmarks, retired_models
+from nextscale.jobs.plan.preflight.benchmarks import require_benchmarks, retired_models
 
 LOCAL = "http://127.0.0.1/v1"
-PAGE = (Path(__file__).parents[3] / "docs/benchmarks.md").read_text()
+PAGE = (Path(__file__).parents[4] / "docs/benchmarks.md").read_text()
 SECTION = PAGE.split("\n## Judges")[1].split("\n## ")[0]
 
 

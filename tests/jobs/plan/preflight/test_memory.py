@@ -16,17 +16,17 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.status import StageStatus
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.launch import InProcessLauncher
-from nextscale.infra.machines import Gpu, Machine
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.hardware.machines import Gpu, Machine
+from nextscale.infra.launching.launch import InProcessLauncher
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.estimate.gpu_cards import Card, Hardware, parse_card
-from nextscale.jobs.estimate.memory_fit import Fitter
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.generation.device import job_device
-from nextscale.jobs.preflight.memory import hardware_of
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.generate.device import job_device
+from nextscale.jobs.plan.estimate.gpu_cards import Card, Hardware, parse_card
+from nextscale.jobs.plan.estimate.memory_fit import Fitter
+from nextscale.jobs.plan.preflight.memory import hardware_of
 from nextscale.pipelines.api.announcements import describe_training_caveats
 from nextscale.pipelines.api.build import build
 from nextscale.pipelines.cli.plan import plan
@@ -159,7 +159,7 @@ def test_what_no_setting_helps_is_refused_unless_the_check_is_off(project_of, ma
 @pytest.mark.parametrize("error", [UserError("no such model"), ImportError("no such library"), KeyError(1)])
 def test_a_job_whose_memory_cannot_be_counted_runs_with_a_warning(project_of, machine, monkeypatch, error):
     machine(8)
-    monkeypatch.setattr("nextscale.jobs.estimate.loads.shapes_of", Mock(side_effect=error))
+    monkeypatch.setattr("nextscale.jobs.plan.estimate.loads.shapes_of", Mock(side_effect=error))
     project = project_of("one-gpu", "tokens.device=cpu")
     assert any("training/alignment: its memory is not checked" in line for line in check(project))
     asset, settings = told(project, "training/alignment")
@@ -331,7 +331,7 @@ def test_plan_needs_neither_gpus_nor_the_hub(name, tmp_path, capsys):
 @pytest.mark.integration
 def test_a_plan_on_a_t4_counts_time_and_memory_in_fp32(tmp_path, capsys, monkeypatch):
     gpus = [Gpu(name="Tesla T4", gib=14.6, capability=(7, 5))]
-    monkeypatch.setattr("nextscale.infra.machines.local_gpus", lambda: gpus)
+    monkeypatch.setattr("nextscale.infra.hardware.machines.local_gpus", lambda: gpus)
     plan("one-gpu", ["expected.t2i.count=1e5"], str(tmp_path), as_json=True)
     found = json.loads(capsys.readouterr().out)
     assert found["memory"]["precision"] == "float32"

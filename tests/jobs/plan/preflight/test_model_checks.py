@@ -14,7 +14,7 @@ from transformers import AutoModel, LlamaConfig
 
 from nextscale.assets.execution.build import build_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints.places import find_weights
+from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.model.pretrained import load_published
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run
@@ -108,7 +108,7 @@ def test_another_text_tokenizer_than_the_language_models(published, tmp_path):
 
 @pytest.mark.usefixtures("ray_session")
 def test_a_training_from_dagster_checks_the_later_steps_of_its_run(tmp_path):
-    home, tiny = str(tmp_path / "home"), str(Path(__file__).parents[2] / "pipelines/cli/tiny.yaml")
+    home, tiny = str(tmp_path / "home"), str(Path(__file__).parents[3] / "pipelines/cli/tiny.yaml")
     run(tiny, ["sources.t2i.count=4", f"{TEACHER}=./nowhere"], "t2i/captioned", home)
     workspace = resume(home)
     assets = build_assets(workspace.project())

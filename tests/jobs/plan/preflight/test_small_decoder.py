@@ -9,11 +9,11 @@ from tests.autoencoders import save_autoencoder
 from tests.published import SD_VAE
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.models.small_decoder import find_small_decoder
-from nextscale.jobs.preflight.small_decoder import check_small_decoder
-from nextscale.jobs.tokenizer.pretrained import config_of
-from nextscale.jobs.tokenizer.settings import Tokenizer
+from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.models.small_decoder import find_small_decoder
+from nextscale.jobs.plan.preflight.small_decoder import check_small_decoder
+from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
+from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer
 from nextscale.model.tokenizer.autoencoder import weights_file
 from nextscale.model.tokenizer.small_decoder import SmallDecoder
 from nextscale.model.tokenizer.small_decoder_files import SmallDecoderFiles

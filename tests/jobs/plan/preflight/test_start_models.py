@@ -13,12 +13,12 @@ from tests.jobs.train.test_train_base import tokenizers as tokenizers
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
-from nextscale.jobs.fingerprints.places import find_weights
-from nextscale.jobs.models.load import load_transformer
-from nextscale.jobs.preflight.start_models import check_starts
-from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.common.fingerprints.places import find_weights
+from nextscale.jobs.common.models.load import load_transformer
+from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.plan.preflight.start_models import check_starts
 
-RECIPES = Path(__file__).parents[3] / "pipelines/recipes"
+RECIPES = Path(__file__).parents[4] / "pipelines/recipes"
 BUILTIN = find_weights("builtin/")
 
 

@@ -9,17 +9,17 @@ from safetensors.torch import load_file, save_file
 from transformers import LlamaConfig, LlamaForCausalLM, PreTrainedTokenizerFast
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints.places import find_weights
-from nextscale.jobs.models.load import (
+from nextscale.jobs.common.fingerprints.places import find_weights
+from nextscale.jobs.common.models.load import (
     load_text,
     load_tokenizer,
     load_transformer,
     new_transformer,
     transformer_config,
 )
-from nextscale.jobs.models.settings import Model
-from nextscale.jobs.preflight.transformer import check_transformer
-from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.plan.preflight.transformer import check_transformer
 from nextscale.model.text import BUILTIN_FILE, END_TOKEN
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.pipelines.workspace.drafting import begin, draft

@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from nextscale.jobs.fingerprints.pins import find_pin, pin
-from nextscale.jobs.fingerprints.places import find_weights
-from nextscale.jobs.models.settings import Model
-from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.common.fingerprints.pins import find_pin, pin
+from nextscale.jobs.common.fingerprints.places import find_weights
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
 MODEL = Model(pretrained="we/model")

@@ -13,17 +13,17 @@ from tests.jobs.pack.conftest import WriteTokens, tokenizer, write_tokens
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, load_job, spec_type
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.pack.inputs import Choice, find_files
 from nextscale.jobs.pack.packers import PACKERS
 from nextscale.jobs.pack.portions import Mixture
 from nextscale.jobs.pack.records import FAMILIES, Cost
 from nextscale.jobs.pack.run import run as pack
 from nextscale.jobs.pack.settings import Packing, PackSettings
-from nextscale.jobs.what_if.packers import choose, read_sample, run
-from nextscale.jobs.what_if.settings import ComparePackersSettings
+from nextscale.jobs.plan.what_if.packers import choose, read_sample, run
+from nextscale.jobs.plan.what_if.settings import ComparePackersSettings
 
 __all__ = ["tokenizer", "write_tokens"]  # fixtures of packing's own tests
 
@@ -128,4 +128,4 @@ def test_a_family_that_cannot_be_packed_is_one_line(
 
 
 def test_the_launcher_knows_the_job() -> None:
-    assert spec_type(load_job("nextscale.jobs.what_if.packers:run")) is JobSpec[ComparePackersSettings]
+    assert spec_type(load_job("nextscale.jobs.plan.what_if.packers:run")) is JobSpec[ComparePackersSettings]

@@ -20,11 +20,11 @@ from tests.waiting import DEADLINE_SECONDS, child_process, wait_until
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.edit.tasks import task_by_words
-from nextscale.jobs.example_data.datasets import PUBLISHED
-from nextscale.jobs.example_data.edits import Photo, compute_edits
-from nextscale.jobs.example_data.selection import choose_photos, list_media
-from nextscale.jobs.example_data.write import write_example_data
-from nextscale.jobs.sources.survey.file_types import FileType
+from nextscale.jobs.ingest.sources.survey.file_types import FileType
+from nextscale.jobs.sample_data.example_data.datasets import PUBLISHED
+from nextscale.jobs.sample_data.example_data.edits import Photo, compute_edits
+from nextscale.jobs.sample_data.example_data.selection import choose_photos, list_media
+from nextscale.jobs.sample_data.example_data.write import write_example_data
 
 GREEN, PETALS = (40, 110, 40), ((230, 200, 20), (220, 30, 40))
 
@@ -152,7 +152,7 @@ def test_a_killed_download_continues_unless_the_file_has_changed(server, tmp_pat
     server.stalls[DOG] = release = threading.Event()
     (tmp_path / "arguments").write_bytes(pickle.dumps((tmp_path / "a", {}, server.datasets)))
     program = (
-        "import pickle, sys; from nextscale.jobs.example_data.write import write_example_data;"
+        "import pickle, sys; from nextscale.jobs.sample_data.example_data.write import write_example_data;"
         "write_example_data(*pickle.load(open(sys.argv[1], 'rb')))"
     )
     half = len(server.files[DOG]) // 2

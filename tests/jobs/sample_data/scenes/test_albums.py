@@ -13,18 +13,18 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from PIL import Image
 
-from nextscale.jobs.scenes.albums import (
+from nextscale.jobs.ingest.sources.read import read_pictures
+from nextscale.jobs.ingest.sources.settings import SceneAlbumsSource
+from nextscale.jobs.sample_data.scenes.albums import (
     MAX_PICTURES,
     AlbumTruth,
     album_scene,
     make_album_sample,
     sample_album,
 )
-from nextscale.jobs.scenes.source import list_shards
-from nextscale.jobs.scenes.truth import Truth
-from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.sources.read import read_pictures
-from nextscale.jobs.sources.settings import SceneAlbumsSource
+from nextscale.jobs.sample_data.scenes.source import list_shards
+from nextscale.jobs.sample_data.scenes.truth import Truth
+from nextscale.jobs.sample_data.scenes.verify import verify
 
 seeds = st.integers(0, 2**31)
 lengths = st.integers(2, MAX_PICTURES)

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nextscale.jobs.scenes.captions import caption, phrase
-from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, KINDS, SIZES, Shape, sample_scene
+from nextscale.jobs.sample_data.scenes.captions import caption, phrase
+from nextscale.jobs.sample_data.scenes.world import BACKGROUNDS, COLORS, KINDS, SIZES, Shape, sample_scene
 
 NUMBERS = {"a": 1, "an": 1, "two": 2, "three": 3, "four": 4}
 NOUN = re.compile(

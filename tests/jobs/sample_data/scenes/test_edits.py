@@ -14,16 +14,16 @@ from hypothesis import strategies as st
 from PIL import Image
 
 from nextscale.jobs.curate.edit.settings import TASKS
-from nextscale.jobs.scenes.draw import draw
-from nextscale.jobs.scenes.editing.edit import SceneEdit
-from nextscale.jobs.scenes.edits import EditSample, draw_edit, make_edit, sample_edit
-from nextscale.jobs.scenes.source import CARELESS, wrong_shares
-from nextscale.jobs.scenes.truth import Truth, truth_of
-from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.scenes.world import COLORS, KINDS, SIZES, Scene, random_for, sample_scene
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.read import read_edits
-from nextscale.jobs.sources.settings import EditTask, SceneEditsSource
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import read_edits
+from nextscale.jobs.ingest.sources.settings import EditTask, SceneEditsSource
+from nextscale.jobs.sample_data.scenes.draw import draw
+from nextscale.jobs.sample_data.scenes.editing.edit import SceneEdit
+from nextscale.jobs.sample_data.scenes.edits import EditSample, draw_edit, make_edit, sample_edit
+from nextscale.jobs.sample_data.scenes.source import CARELESS, wrong_shares
+from nextscale.jobs.sample_data.scenes.truth import Truth, truth_of
+from nextscale.jobs.sample_data.scenes.verify import verify
+from nextscale.jobs.sample_data.scenes.world import COLORS, KINDS, SIZES, Scene, random_for, sample_scene
 
 SEEDS = st.integers(0, 2**31)
 EXTREMES = {

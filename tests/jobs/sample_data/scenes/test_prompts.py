@@ -9,11 +9,18 @@ from itertools import pairwise
 
 import pytest
 
-from nextscale.jobs.scenes.find import Found, Region
-from nextscale.jobs.scenes.prompts import chance_level, fixed_prompts, random_prompts
-from nextscale.jobs.scenes.truth import RELATIONS, Truth, truth_of
-from nextscale.jobs.scenes.verify import judge
-from nextscale.jobs.scenes.world import CENTRES, COLORS, KINDS, is_held_out, place_name, sample_scene
+from nextscale.jobs.sample_data.scenes.find import Found, Region
+from nextscale.jobs.sample_data.scenes.prompts import chance_level, fixed_prompts, random_prompts
+from nextscale.jobs.sample_data.scenes.truth import RELATIONS, Truth, truth_of
+from nextscale.jobs.sample_data.scenes.verify import judge
+from nextscale.jobs.sample_data.scenes.world import (
+    CENTRES,
+    COLORS,
+    KINDS,
+    is_held_out,
+    place_name,
+    sample_scene,
+)
 
 
 def test_prompts_cover_all_tags_in_a_fixed_order() -> None:

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nextscale.jobs.scenes.riddles import MARKS, THINGS, riddle
-from nextscale.jobs.scenes.truth import truth_of
-from nextscale.jobs.scenes.world import COLORS, KINDS, sample_scene
+from nextscale.jobs.sample_data.scenes.riddles import MARKS, THINGS, riddle
+from nextscale.jobs.sample_data.scenes.truth import truth_of
+from nextscale.jobs.sample_data.scenes.world import COLORS, KINDS, sample_scene
 
 NUMBERS = {"a": 1, "an": 1, "two": 2, "three": 3, "four": 4}
 COUNTED = re.compile(rf"\b({'|'.join(NUMBERS)}) ({'|'.join(COLORS)}) ({'|'.join(KINDS)})(?:e?s)?\b")

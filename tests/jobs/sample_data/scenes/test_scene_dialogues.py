@@ -7,9 +7,9 @@ from itertools import pairwise
 import pytest
 from PIL import Image
 
-from nextscale.jobs.scenes.find import find_shapes
-from nextscale.jobs.scenes.source import dialogues
-from nextscale.jobs.scenes.world import COLORS, KINDS, is_held_out, place_name
+from nextscale.jobs.sample_data.scenes.find import find_shapes
+from nextscale.jobs.sample_data.scenes.source import dialogues
+from nextscale.jobs.sample_data.scenes.world import COLORS, KINDS, is_held_out, place_name
 
 LOOK = rf"({'|'.join(COLORS)}) ({'|'.join(KINDS)})"
 

@@ -8,12 +8,12 @@ import json
 import pytest
 from PIL import Image
 
-from nextscale.jobs.scenes.find import find_shapes
-from nextscale.jobs.scenes.source import list_shards, read
-from nextscale.jobs.scenes.videos import sample_video
-from nextscale.jobs.scenes.world import is_held_out
-from nextscale.jobs.sources import EditRecord, Record, VideoRecord
-from nextscale.jobs.sources.settings import SceneEditsSource, ScenesSource, SceneVideosSource
+from nextscale.jobs.ingest.sources import EditRecord, Record, VideoRecord
+from nextscale.jobs.ingest.sources.settings import SceneEditsSource, ScenesSource, SceneVideosSource
+from nextscale.jobs.sample_data.scenes.find import find_shapes
+from nextscale.jobs.sample_data.scenes.source import list_shards, read
+from nextscale.jobs.sample_data.scenes.videos import sample_video
+from nextscale.jobs.sample_data.scenes.world import is_held_out
 
 pytestmark = pytest.mark.integration
 

@@ -9,8 +9,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
-from nextscale.jobs.scenes.truth import RELATIONS, Relation, Truth, holds, relation_between, truth_of
-from nextscale.jobs.scenes.world import Shape, sample_scene
+from nextscale.jobs.sample_data.scenes.truth import (
+    RELATIONS,
+    Relation,
+    Truth,
+    holds,
+    relation_between,
+    truth_of,
+)
+from nextscale.jobs.sample_data.scenes.world import Shape, sample_scene
 
 INDICES = st.integers(0, 2**31)
 

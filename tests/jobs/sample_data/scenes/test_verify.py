@@ -12,12 +12,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from PIL import Image, ImageDraw, ImageFilter
 
-from nextscale.jobs.scenes.draw import draw
-from nextscale.jobs.scenes.find import Found, find_shapes
-from nextscale.jobs.scenes.prompts import fixed_prompts
-from nextscale.jobs.scenes.truth import Clause, Truth, truth_of
-from nextscale.jobs.scenes.verify import Verdict, judge, verify
-from nextscale.jobs.scenes.world import KINDS, Scene, Shape, sample_scene
+from nextscale.jobs.sample_data.scenes.draw import draw
+from nextscale.jobs.sample_data.scenes.find import Found, find_shapes
+from nextscale.jobs.sample_data.scenes.prompts import fixed_prompts
+from nextscale.jobs.sample_data.scenes.truth import Clause, Truth, truth_of
+from nextscale.jobs.sample_data.scenes.verify import Verdict, judge, verify
+from nextscale.jobs.sample_data.scenes.world import KINDS, Scene, Shape, sample_scene
 
 RED = (220, 30, 40)
 WHITE = (245, 245, 245)

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.jobs.scenes.videos import KEEP, frames, sample_video, transition
+from nextscale.jobs.sample_data.scenes.videos import KEEP, frames, sample_video, transition
 
 
 @given(st.integers(0, 2**31), st.integers(0, 2**31))

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.jobs.scenes.draw import draw, png_bytes
-from nextscale.jobs.scenes.sample import make_sample
-from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, KINDS, SIZES, Scene, sample_scene
+from nextscale.jobs.sample_data.scenes.draw import draw, png_bytes
+from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.jobs.sample_data.scenes.world import BACKGROUNDS, COLORS, KINDS, SIZES, Scene, sample_scene
 
 scenes = st.builds(sample_scene, st.integers(0, 2**31), st.integers(0, 2**31))
 

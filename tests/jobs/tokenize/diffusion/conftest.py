@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 import torch
-from tests.jobs.diffusion.published_backbones import tiny_flux, tiny_unet
 from tests.jobs.support import publish_captioned, publish_tokenizer
+from tests.jobs.tokenize.diffusion.published_backbones import tiny_flux, tiny_unet
 
 from nextscale.infra.job import JobSpec
-from nextscale.jobs.diffusion.settings import (
+from nextscale.jobs.tokenize.diffusion.settings import (
     BackboneSettings,
     DiffusionSettings,
     DiffusionStage,
@@ -20,7 +20,7 @@ from nextscale.jobs.diffusion.settings import (
     Small,
     Unet,
 )
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 
 
 @pytest.fixture(autouse=True)

@@ -16,7 +16,7 @@ import diffusers
 import pytest
 import torch
 from safetensors.torch import load_file, save_file
-from tests.jobs.diffusion.published_backbones import (
+from tests.jobs.tokenize.diffusion.published_backbones import (
     STABLE_DIFFUSION_2,
     change,
     large_flux,
@@ -28,11 +28,11 @@ from tests.model.pretend_gpu import PretendGpu, pretend_gpu
 from torch import Tensor
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.diffusion.backbones import CONDITION_WIDTH, build_backbone
-from nextscale.jobs.diffusion.decoder import DecoderConfig, DiffusionDecoder, outline, require_memory
-from nextscale.jobs.diffusion.published import Published
-from nextscale.jobs.diffusion.settings import BackboneSettings, Denoising, Flux, Small, Unet
-from nextscale.jobs.estimate.networks import diffusion_pass
+from nextscale.jobs.plan.estimate.networks import diffusion_pass
+from nextscale.jobs.tokenize.diffusion.backbones import CONDITION_WIDTH, build_backbone
+from nextscale.jobs.tokenize.diffusion.decoder import DecoderConfig, DiffusionDecoder, outline, require_memory
+from nextscale.jobs.tokenize.diffusion.published import Published
+from nextscale.jobs.tokenize.diffusion.settings import BackboneSettings, Denoising, Flux, Small, Unet
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 
@@ -262,7 +262,9 @@ def test_on_a_gpu_it_draws_and_learns_from_the_same(backbones: Backbones, kind: 
 def test_frozen_parts_in_bfloat16_pass_gradients_to_weights_in_float32(
     backbones: Backbones, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nextscale.jobs.diffusion.decoder.mixed_precision", lambda *_: torch.autocast("cpu"))
+    monkeypatch.setattr(
+        "nextscale.jobs.tokenize.diffusion.decoder.mixed_precision", lambda *_: torch.autocast("cpu")
+    )
     decoder = disturbed(DiffusionDecoder(backbones[kind], CONFIG, "cuda"))
     assert decoder.draw(normal(1, 5, 2, 3), SCHEDULE, "a", 0, Denoising(steps=2)).dtype == torch.float32
     decoder.backbone.network.enable_gradient_checkpointing()

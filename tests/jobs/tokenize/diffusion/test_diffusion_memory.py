@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 import torch
 
-from nextscale.jobs.diffusion.decoder import DecoderConfig, DiffusionDecoder
-from nextscale.jobs.estimate.activations import diffusion_step
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.plan.estimate.activations import diffusion_step
+from nextscale.jobs.tokenize.diffusion.decoder import DecoderConfig, DiffusionDecoder
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.memory import MemoryCounter
 from nextscale.model.tokenizer import TokenizerConfig
 

@@ -11,19 +11,24 @@ from safetensors.torch import load_file
 from tests.jobs.support import KillAt, KilledError, curated_scene
 from torch import Tensor
 
-from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
+from nextscale.infra.outputs.document import format_id
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.diffusion import assess
-from nextscale.jobs.diffusion.decoder import DiffusionDecoder
-from nextscale.jobs.diffusion.settings import Denoising, DiffusionEvaluationSettings, Refinement, Unet
-from nextscale.jobs.diffusion.train import run
-from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.models.load import load_tokenizer
-from nextscale.jobs.scenes.draw import draw
-from nextscale.jobs.scenes.world import sample_scene
-from nextscale.jobs.tokenizer.settings import Level, TokenizerEvaluation
+from nextscale.jobs.common.media.tensors import to_tensor
+from nextscale.jobs.common.models.load import load_tokenizer
+from nextscale.jobs.sample_data.scenes.draw import draw
+from nextscale.jobs.sample_data.scenes.world import sample_scene
+from nextscale.jobs.tokenize.diffusion import assess
+from nextscale.jobs.tokenize.diffusion.decoder import DiffusionDecoder
+from nextscale.jobs.tokenize.diffusion.settings import (
+    Denoising,
+    DiffusionEvaluationSettings,
+    Refinement,
+    Unet,
+)
+from nextscale.jobs.tokenize.diffusion.train import run
+from nextscale.jobs.tokenize.tokenizer.settings import Level, TokenizerEvaluation
 
 pytestmark = pytest.mark.integration
 

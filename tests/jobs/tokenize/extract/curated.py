@@ -11,8 +11,9 @@ from typing import Any
 from PIL import Image
 from tests.jobs.support import LEVEL
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import (
+from nextscale.infra.job import JobSpec, Resources
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import (
     Document,
     Family,
     ImageSegment,
@@ -21,14 +22,13 @@ from nextscale.infra.document import (
     format_id,
     sample_id,
 )
-from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter, SilentReporter
-from nextscale.jobs.extract.run import run
-from nextscale.jobs.extract.settings import SelfCorrection, Tokens, TokensSettings
-from nextscale.jobs.formats.curated_tars import Media, tar_bytes
-from nextscale.jobs.scenes.sample import make_sample
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.common.formats.curated_tars import Media, tar_bytes
+from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.jobs.tokenize.extract.run import run
+from nextscale.jobs.tokenize.extract.settings import SelfCorrection, Tokens, TokensSettings
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 
 Pair = tuple[Document, Media]
 

@@ -16,20 +16,20 @@ from typing import Any
 import pytest
 from ray import cloudpickle
 from tests.forked_workers import kill_group, warm_python
-from tests.jobs.extract.curated import SETTINGS, document, extract, of_family, picture, publish
 from tests.jobs.support import publish_captioned, publish_tokenizer
+from tests.jobs.tokenize.extract.curated import SETTINGS, document, extract, of_family, picture, publish
 from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process, wait_for_thread, wait_until
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Manifest, Output, find_manifest, read_table
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output, find_manifest, read_table
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.extract.encode import Encoder
-from nextscale.jobs.extract.plan import Plan, tar_units
-from nextscale.jobs.extract.settings import TokensSettings
-from nextscale.jobs.extract.unit import Extractor
-from nextscale.jobs.runtime.attempts import Attempts, Span
+from nextscale.jobs.common.runtime.attempts import Attempts, Span
+from nextscale.jobs.tokenize.extract.encode import Encoder
+from nextscale.jobs.tokenize.extract.plan import Plan, tar_units
+from nextscale.jobs.tokenize.extract.settings import TokensSettings
+from nextscale.jobs.tokenize.extract.unit import Extractor
 from nextscale.model.text import Markers, TextTokenizer
 
 # Workers cannot import test modules by name.
@@ -109,7 +109,7 @@ def test_a_document_that_kills_is_errored_and_its_neighbours_are_kept(
     deadly = document("t2i", text, picture(99))
     with_deadly = {**good, "b": [*good["b"], deadly]}
     undisturbed = extract(publish(tmp_path / "good", good), tokenizer, tmp_path / "undisturbed", workers=2)
-    monkeypatch.setattr("nextscale.jobs.extract.run.Extractor", TouchyExtractor)
+    monkeypatch.setattr("nextscale.jobs.tokenize.extract.run.Extractor", TouchyExtractor)
     report = Log()
     curated = publish(tmp_path / "curated", with_deadly)
     manifest = extract(curated, tokenizer, tmp_path / "out", workers=2, report=report)
@@ -135,7 +135,7 @@ def test_a_document_that_kills_is_errored_and_its_neighbours_are_kept(
 def test_an_exception_is_the_document_s_and_not_the_unit_s(
     ray_session: None, tokenizer: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nextscale.jobs.extract.run.Extractor", TouchyExtractor)
+    monkeypatch.setattr("nextscale.jobs.tokenize.extract.run.Extractor", TouchyExtractor)
     faulty = document("t2i", FAULTY, picture(99))
     curated = publish(tmp_path / "curated", {"a": [of_family("t2i", 0), faulty, of_family("edit", 1)]})
     manifest = extract(curated, tokenizer, tmp_path / "out")
@@ -198,7 +198,7 @@ def start(spec: JobSpec[Any], folder: Path) -> subprocess.Popen[bytes]:
         "-m",
         "nextscale.jobs.main",
         "--job",
-        "nextscale.jobs.extract.run:run",
+        "nextscale.jobs.tokenize.extract.run:run",
         "--spec",
         str(path),
     ]

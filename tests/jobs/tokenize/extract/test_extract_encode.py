@@ -14,10 +14,13 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 from PIL import Image
-from tests.jobs.extract.curated import Pair, damaged, document, of_family, picture
+from tests.jobs.tokenize.extract.curated import Pair, damaged, document, of_family, picture
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.extract.codes import (
+from nextscale.jobs.common.formats.schemas import from_row
+from nextscale.jobs.common.runtime import ahead as ahead_module
+from nextscale.jobs.common.runtime.ahead import Load, ahead
+from nextscale.jobs.tokenize.extract.codes import (
     COMPUTE_TOKENS,
     Codes,
     PictureEncoder,
@@ -25,12 +28,9 @@ from nextscale.jobs.extract.codes import (
     bucketed,
     to_pixels,
 )
-from nextscale.jobs.extract.encode import Encoder
-from nextscale.jobs.extract.figures import changed_by_scale
-from nextscale.jobs.extract.prepare import Picture, Prepared, prepare
-from nextscale.jobs.formats.schemas import from_row
-from nextscale.jobs.runtime import ahead as ahead_module
-from nextscale.jobs.runtime.ahead import Load, ahead
+from nextscale.jobs.tokenize.extract.encode import Encoder
+from nextscale.jobs.tokenize.extract.figures import changed_by_scale
+from nextscale.jobs.tokenize.extract.prepare import Picture, Prepared, prepare
 from nextscale.model.scales import ScaleSchedule, nearest, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig

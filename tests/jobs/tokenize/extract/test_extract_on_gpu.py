@@ -9,13 +9,13 @@ import torch
 from tests.autoencoders import save_autoencoder
 from tests.model.pretend_gpu import pretend_gpu
 
-from nextscale.infra.inference import Inference
-from nextscale.jobs.extract import views
-from nextscale.jobs.extract.codes import PictureEncoder, to_pixels
-from nextscale.jobs.extract.prepare import Picture
-from nextscale.jobs.extract.settings import Views
-from nextscale.jobs.runtime.batch_runner import Runner
-from nextscale.jobs.tokenizer.latents import cache_latents
+from nextscale.infra.config.inference import Inference
+from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.tokenize.extract import views
+from nextscale.jobs.tokenize.extract.codes import PictureEncoder, to_pixels
+from nextscale.jobs.tokenize.extract.prepare import Picture
+from nextscale.jobs.tokenize.extract.settings import Views
+from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 from nextscale.model.tokenizer.autoencoder import config_for

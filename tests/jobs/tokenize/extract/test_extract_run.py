@@ -12,19 +12,24 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image
-from tests.jobs.extract.curated import SETTINGS, document, extract, of_family, picture, publish
 from tests.jobs.support import publish_captioned, publish_tokenizer
+from tests.jobs.tokenize.extract.curated import SETTINGS, document, extract, of_family, picture, publish
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Manifest, Output, read_manifest, read_table
-from nextscale.jobs.extract.plan import Plan, iter_span, shortened, tar_units
-from nextscale.jobs.extract.unit import load_encoder
-from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, DocumentTokens, read_provenance, read_schedules
-from nextscale.jobs.formats.token_readers import DocumentReader, read_on
-from nextscale.jobs.runtime.attempts import Span
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest, read_table
+from nextscale.jobs.common.formats.schemas import (
+    TOKENS_SCHEMA,
+    DocumentTokens,
+    read_provenance,
+    read_schedules,
+)
+from nextscale.jobs.common.formats.token_readers import DocumentReader, read_on
+from nextscale.jobs.common.runtime.attempts import Span
+from nextscale.jobs.tokenize.extract.plan import Plan, iter_span, shortened, tar_units
+from nextscale.jobs.tokenize.extract.unit import load_encoder
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.text import load_text_tokenizer
 
 UNITS = {"a": range(5), "b": range(5, 9), "c": range(9, 14)}

@@ -5,15 +5,15 @@ import pytest
 import yaml
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.jobs.extract.curated import document, picture, publish
 from tests.jobs.support import LEVEL
+from tests.jobs.tokenize.extract.curated import document, picture, publish
 
 import nextscale
 from nextscale.infra.job import JobSpec
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.extract import find_used
-from nextscale.jobs.extract.settings import StageUse, UsedSettings
-from nextscale.jobs.extract.used_documents import is_read, is_used, read_used, share_for
+from nextscale.jobs.tokenize.extract import find_used
+from nextscale.jobs.tokenize.extract.settings import StageUse, UsedSettings
+from nextscale.jobs.tokenize.extract.used_documents import is_read, is_used, read_used, share_for
 from nextscale.jobs.train.settings import Stage
 
 LENGTH = LEVEL.schedules()[0].tokens

@@ -7,16 +7,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from PIL import Image
 from tests.autoencoders import save_autoencoder
-from tests.jobs.extract.curated import document, of_family, picture
+from tests.jobs.tokenize.extract.curated import document, of_family, picture
 
-from nextscale.jobs.extract.codes import PictureEncoder
-from nextscale.jobs.extract.encode import Encoder
-from nextscale.jobs.extract.settings import Views
-from nextscale.jobs.extract.views import canvas, first_view
-from nextscale.jobs.formats.schemas import DocumentTokens, SegmentTokens, from_row, to_row
-from nextscale.jobs.media.images import decode, fit_to
-from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.tokenizer.latents import cache_latents
+from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens, from_row, to_row
+from nextscale.jobs.common.media.images import decode, fit_to
+from nextscale.jobs.common.media.tensors import to_tensor
+from nextscale.jobs.tokenize.extract.codes import PictureEncoder
+from nextscale.jobs.tokenize.extract.encode import Encoder
+from nextscale.jobs.tokenize.extract.settings import Views
+from nextscale.jobs.tokenize.extract.views import canvas, first_view
+from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
 from nextscale.model.scales import square
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import Correction, ImageTokenizer

@@ -9,18 +9,18 @@ import pytest
 import torch
 
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Output
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.pictures.settings import Duplicates, Filters, ScoreSettings
 from nextscale.jobs.curate.t2i import filter as filter_job
 from nextscale.jobs.curate.t2i import score as score_job
 from nextscale.jobs.curate.t2i.settings import FilterSettings
-from nextscale.jobs.semantic.dataset import Drop
-from nextscale.jobs.semantic.settings import SemanticEncoder, SemanticSettings
-from nextscale.jobs.semantic.train import run
-from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import ScenesSource, Source
-from nextscale.jobs.sources.shards import publish_shards
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.settings import ScenesSource, Source
+from nextscale.jobs.ingest.sources.shards import publish_shards
+from nextscale.jobs.tokenize.semantic.dataset import Drop
+from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder, SemanticSettings
+from nextscale.jobs.tokenize.semantic.train import run
 
 Spec = JobSpec[SemanticSettings]
 MakeSpec = Callable[..., Spec]

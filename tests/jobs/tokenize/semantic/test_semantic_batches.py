@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.jobs.semantic.dataset import batches
+from nextscale.jobs.tokenize.semantic.dataset import batches
 
 CAPTIONS = st.lists(st.sampled_from("abcdefgh"), min_size=2, max_size=40)
 

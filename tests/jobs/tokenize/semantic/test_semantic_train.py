@@ -15,16 +15,16 @@ from transformers import Siglip2Model
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, read_manifest
+from nextscale.infra.outputs.manifest import Manifest, read_manifest
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.encoders.encoder import load_encoder
+from nextscale.jobs.common.models.load import model_folder
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
-from nextscale.jobs.encoders.encoder import load_encoder
-from nextscale.jobs.models.load import model_folder
-from nextscale.jobs.scenes.sample import make_sample
-from nextscale.jobs.semantic.dataset import Drop, find_captioned, read_pairs
-from nextscale.jobs.semantic.settings import SemanticSettings
-from nextscale.jobs.semantic.train import run, sigmoid_loss
-from nextscale.jobs.sources.settings import FolderSource, ScenesSource, Source
+from nextscale.jobs.ingest.sources.settings import FolderSource, ScenesSource, Source
+from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.jobs.tokenize.semantic.dataset import Drop, find_captioned, read_pairs
+from nextscale.jobs.tokenize.semantic.settings import SemanticSettings
+from nextscale.jobs.tokenize.semantic.train import run, sigmoid_loss
 from nextscale.model.semantic import (
     embed_images,
     embed_texts,

@@ -14,8 +14,10 @@ from transformers.models.siglip2.tokenization_siglip2 import Siglip2Tokenizer
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.encoders.encoder import load_encoder
+from nextscale.jobs.common.models.load import model_folder
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.pictures import embed
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
@@ -23,11 +25,9 @@ from nextscale.jobs.curate.pictures.settings import Embedding, EmbedSettings, To
 from nextscale.jobs.curate.t2i import topics
 from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.curate.t2i.zero_shot import PictureClassifier, Verdict
-from nextscale.jobs.encoders.encoder import load_encoder
-from nextscale.jobs.models.load import model_folder
-from nextscale.jobs.semantic.dataset import Drop
-from nextscale.jobs.semantic.settings import SemanticSettings
-from nextscale.jobs.sources.settings import ScenesSource
+from nextscale.jobs.ingest.sources.settings import ScenesSource
+from nextscale.jobs.tokenize.semantic.dataset import Drop
+from nextscale.jobs.tokenize.semantic.settings import SemanticSettings
 from nextscale.model.semantic import new_semantic_encoder, save_semantic_encoder
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import TokenizerConfig

@@ -15,13 +15,18 @@ import torch
 from matplotlib.cbook import get_sample_data
 from PIL import Image
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id, sample_id
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output
-from nextscale.jobs.formats.curated_tars import LARGEST_SQUARE, Media, tar_bytes
-from nextscale.jobs.scenes.sample import make_sample
-from nextscale.jobs.tokenizer.settings import Level, TokenizerSettings, TokenizerShared, TokenizerStage
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id, sample_id
+from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.jobs.common.formats.curated_tars import LARGEST_SQUARE, Media, tar_bytes
+from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.jobs.tokenize.tokenizer.settings import (
+    Level,
+    TokenizerSettings,
+    TokenizerShared,
+    TokenizerStage,
+)
 
 WriteDrop = Callable[..., str]
 

@@ -12,15 +12,15 @@ import pytest
 from PIL import Image
 from tests.forked_workers import warm_python
 
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output, read_table
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Manifest, Output, read_table
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.tokenizer.assess import STAGES, run
-from nextscale.jobs.tokenizer.dataset import Pictures, find_pictures, hold_out
-from nextscale.jobs.tokenizer.metrics import psnr, to_8_bits
-from nextscale.jobs.tokenizer.settings import Level, TokenizerEvaluation, TokenizerEvaluationSettings
+from nextscale.jobs.tokenize.tokenizer.assess import STAGES, run
+from nextscale.jobs.tokenize.tokenizer.dataset import Pictures, find_pictures, hold_out
+from nextscale.jobs.tokenize.tokenizer.metrics import psnr, to_8_bits
+from nextscale.jobs.tokenize.tokenizer.settings import Level, TokenizerEvaluation, TokenizerEvaluationSettings
 from nextscale.model.scales import square, table14
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 
@@ -37,8 +37,8 @@ SCRIPT = """
 import os, signal, sys, torch
 from nextscale.infra.job import JobSpec
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.tokenizer.assess import run
-from nextscale.jobs.tokenizer.settings import TokenizerEvaluationSettings
+from nextscale.jobs.tokenize.tokenizer.assess import run
+from nextscale.jobs.tokenize.tokenizer.settings import TokenizerEvaluationSettings
 
 class Killer(SilentReporter):
     def progress(self, done, total, unit):

@@ -17,17 +17,17 @@ from matplotlib.cbook import get_sample_data
 from PIL import Image, ImageOps
 from tests.jobs.support import commit
 
-from nextscale.infra.catalogue import Counts
-from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id, sample_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.manifest import Manifest, Output, read_manifest, read_table
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id, sample_id
+from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest, read_table
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.formats.curated_tars import Media, tar_bytes
-from nextscale.jobs.runtime.units import Unit
-from nextscale.jobs.scenes.sample import make_sample
-from nextscale.jobs.tokenizer.faces import SUFFIX, FaceCounter, faces_by_member, find_faces, run
-from nextscale.jobs.tokenizer.settings import FaceSettings
+from nextscale.jobs.common.formats.curated_tars import Media, tar_bytes
+from nextscale.jobs.common.runtime.units import Unit
+from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.jobs.tokenize.tokenizer.faces import SUFFIX, FaceCounter, faces_by_member, find_faces, run
+from nextscale.jobs.tokenize.tokenizer.settings import FaceSettings
 
 FACE = (165, 130, 370, 335)
 """Where the face of `portrait` is, from ear to ear and from the hat to the chin; model-labelled."""

@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 import torch
 
-from nextscale.jobs.tokenizer.gradient import GradientAccumulator
-from nextscale.jobs.tokenizer.settings import Level, TokenizerShared
+from nextscale.jobs.tokenize.tokenizer.gradient import GradientAccumulator
+from nextscale.jobs.tokenize.tokenizer.settings import Level, TokenizerShared
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.gradient_checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer.losses import LossWeights, PatchDiscriminator, TokenizerLoss

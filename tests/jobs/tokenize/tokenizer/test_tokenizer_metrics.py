@@ -18,8 +18,14 @@ from torch_fidelity.feature_extractor_inceptionv3 import FeatureExtractorIncepti
 from torchmetrics.functional.image import structural_similarity_index_measure
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.media.tensors import to_images
-from nextscale.jobs.tokenizer.metrics import ALL, Figures, ReconstructionMetrics, load_inception, to_8_bits
+from nextscale.jobs.common.media.tensors import to_images
+from nextscale.jobs.tokenize.tokenizer.metrics import (
+    ALL,
+    Figures,
+    ReconstructionMetrics,
+    load_inception,
+    to_8_bits,
+)
 
 CODES = 16
 Array = np.ndarray[Any, np.dtype[np.float64]]

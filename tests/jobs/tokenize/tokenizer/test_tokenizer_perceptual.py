@@ -13,8 +13,8 @@ from torch.nn import functional
 from torchmetrics.functional.image import lpips as torchmetrics_lpips
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, to_8_bits
-from nextscale.jobs.tokenizer.perceptual import Lpips
+from nextscale.jobs.tokenize.tokenizer.metrics import ALL, ReconstructionMetrics, to_8_bits
+from nextscale.jobs.tokenize.tokenizer.perceptual import Lpips
 
 WIDTHS = {0: 64, 2: 64, 5: 128, 7: 128, 10: 256, 12: 256, 14: 256} | dict.fromkeys(
     (17, 19, 21, 24, 26, 28), 512

@@ -12,8 +12,8 @@ import torch
 from support import iter_documents
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.media.images import decode
-from nextscale.jobs.tokenizer.dataset import (
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.tokenize.tokenizer.dataset import (
     CACHE_BYTES,
     Batch,
     Bucket,

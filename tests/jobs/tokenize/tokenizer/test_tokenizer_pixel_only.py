@@ -11,13 +11,13 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.planner.grouping import grouped
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, load_job
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.models.load import load_tokenizer
-from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.tokenizer.check import check_tokenizer
-from nextscale.jobs.tokenizer.pretrained import config_of
+from nextscale.jobs.common.media.tensors import to_tensor
+from nextscale.jobs.common.models.load import load_tokenizer
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.tokenize.tokenizer.check import check_tokenizer
+from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
 
 SIZES = {"codebook_size": 50, "pixel_width": 4, "stem": 4, "multipliers": [1, 2], "decoder_blocks": 0}
 STEPS = {"steps": 1}

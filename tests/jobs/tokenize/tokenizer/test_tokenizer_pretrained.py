@@ -18,16 +18,16 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.planner.grouping import grouped
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, load_job
-from nextscale.infra.manifest import read_manifest
 from nextscale.infra.notices import Notice
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.fingerprints.pins import apply_pins
-from nextscale.jobs.fingerprints.places import find_weights
-from nextscale.jobs.models.load import load_tokenizer, load_transformer, new_transformer
-from nextscale.jobs.preflight.model_checks import check_models
-from nextscale.jobs.recipe import Recipe, read_recipe
-from nextscale.jobs.tokenizer.check import check_tokenizer
-from nextscale.jobs.tokenizer.pretrained import config_of
+from nextscale.jobs.common.fingerprints.pins import apply_pins
+from nextscale.jobs.common.fingerprints.places import find_weights
+from nextscale.jobs.common.models.load import load_tokenizer, load_transformer, new_transformer
+from nextscale.jobs.common.recipe import Recipe, read_recipe
+from nextscale.jobs.plan.preflight.model_checks import check_models
+from nextscale.jobs.tokenize.tokenizer.check import check_tokenizer
+from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
 BUILTIN = find_weights("builtin/")

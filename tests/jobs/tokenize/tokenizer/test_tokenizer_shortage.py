@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 from tests.jobs.short_of_memory import run_out_and_resume
 
-from nextscale.jobs.tokenizer.train import run
+from nextscale.jobs.tokenize.tokenizer.train import run
 
 
 @pytest.mark.chaos

@@ -17,13 +17,13 @@ from tiny_encoders import publish_encoder
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output, read_table
+from nextscale.infra.outputs.manifest import Manifest, Output, read_table
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.models.load import load_tokenizer
-from nextscale.jobs.tokenizer import dataset, faces
-from nextscale.jobs.tokenizer.evaluate import code_uses
-from nextscale.jobs.tokenizer.settings import FaceSettings, Level, TokenizerSettings
-from nextscale.jobs.tokenizer.train import run
+from nextscale.jobs.common.models.load import load_tokenizer
+from nextscale.jobs.tokenize.tokenizer import dataset, faces
+from nextscale.jobs.tokenize.tokenizer.evaluate import code_uses
+from nextscale.jobs.tokenize.tokenizer.settings import FaceSettings, Level, TokenizerSettings
+from nextscale.jobs.tokenize.tokenizer.train import run
 from nextscale.jobs.train.publish import UNIT
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 

@@ -1,0 +1,1 @@
+"""This package declares the samples, metrics and benchmarks of trained models."""

@@ -1,0 +1,1 @@
+"""This package declares the packs and the data card of each training stage."""

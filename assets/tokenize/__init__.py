@@ -1,0 +1,1 @@
+"""This package declares the image tokenizer, the diffusion decoder and token extraction."""

@@ -1,0 +1,1 @@
+"""This package declares the trainings of the transformer: the stages, their replay data, and GRPO."""

@@ -1,0 +1,1 @@
+"""Parse YAML into typed sections, and locate the home. Read `section.py` first."""

@@ -1,0 +1,1 @@
+"""Manage child processes and their environment, and protect terminals and web servers from bad input."""
