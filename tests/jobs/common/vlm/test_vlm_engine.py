@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 import ray
-import vlm.questions
 import vlm.server
 from common.vlm.questions import picture, question
 from common.vlm.server import Seen, VlmServer
