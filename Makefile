@@ -48,13 +48,13 @@ chaos: setup  ## test kills, injected faults and the tutorials; takes PART, and 
 
 test-all: test test-integration chaos  ## run all three tiers
 
-gpu-test: setup  ## compare your GPU with the CPU, and its speed and memory with the plan; see docs/gpus.md
+gpu-test: setup  ## compare your GPU with the CPU, and its speed and memory with the plan; see docs/reference/gpus.md
 	$(BIN)/python -m bench.gpu.gpu_test
 
 cluster-test: setup  ## run a recipe on several hosts that fail; needs Linux, root, iproute2, PostgreSQL, rclone and Slurm
 	$(BIN)/python -m pytest -q --capture=no -m cluster tests/cluster
 
-deploy-test: setup  ## run what infra/deploy describes, without a container engine; see docs/cluster.md#kubernetes
+deploy-test: setup  ## run what infra/deploy describes, without a container engine; see docs/reference/cluster.md#kubernetes
 	$(BIN)/python -m pytest -v -m deploy tests/deploy
 
 image:  ## build the last commit as nextscale:<commit>

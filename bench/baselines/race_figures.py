@@ -1,4 +1,4 @@
-"""Render the charts for docs/findings.md: scores against training time, and a sample sheet.
+"""Render the charts for docs/results/baselines.md: scores against training time, and a sample sheet.
 
 Shapes: N images, C channels, H W pixels.
 """

@@ -4,7 +4,7 @@
 
 The script compares every network's results with the CPU's, and runs two small recipes on both devices. It
 also measures speed and memory beside the estimates of `nextscale plan`. Each group of checks runs in its own
-process, so a crash in one does not stop the others. See docs/gpus.md.
+process, so a crash in one does not stop the others. See docs/reference/gpus.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Format the scorecard's results as the table in docs/curation.md. A test checks that the page has it."""
+"""Format the scorecard's results as the table in docs/reference/curation.md. A test checks that the page has it."""
 
 from __future__ import annotations
 

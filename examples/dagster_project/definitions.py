@@ -2,7 +2,7 @@
 
     dagster dev -f definitions.py
 
-docs/scheduling.md explains it. Results go to `$EXAMPLE_HOMES`, or to `.nextscale` beside this file.
+docs/reference/scheduling.md explains it. Results go to `$EXAMPLE_HOMES`, or to `.nextscale` beside this file.
 """
 
 import os

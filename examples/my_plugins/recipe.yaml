@@ -4,7 +4,7 @@
 #     pip install .    # optional: a package beside the recipe is found as it is
 #     nextscale run --recipe recipe.yaml --select t2i/captioned    # without --select: all of it
 #
-# See docs/extending.md.
+# See docs/reference/extending.md.
 
 format: 2
 name: my_plugins

@@ -123,7 +123,7 @@ def _read(spec: JobSpec[Any], left_out: Counter[str]) -> Iterator[tuple[Case, Se
         what = f"cannot be read as {settings.kind} ({type(error).__name__}: {one_line(error)})"
         places = (settings.repository, getattr(settings, "subject_repository", None), settings.dataset)
         where = " and ".join(filter(None, places))
-        raise UserError(what, where, "docs/benchmarks.md names the files and their versions") from error
+        raise UserError(what, where, "docs/reference/benchmarks.md names the files and their versions") from error
 
 
 def _require_samples(cases: Sequence[Case], left_out: Counter[str], asset: str) -> None:
@@ -180,7 +180,7 @@ def _check_version(cases: Sequence[Case], settings: PromptSettings) -> list[str]
     else:
         return []
     if settings.official:
-        fix = "Use the version that docs/benchmarks.md names, or set `official: false`"
+        fix = "Use the version that docs/reference/benchmarks.md names, or set `official: false`"
         raise UserError(f"has {difference}", where, fix)
     return [difference]
 

@@ -66,7 +66,7 @@ class ServedReward(Reward):
     """A reward model behind an HTTP server.
 
     The server receives `{"prompts": [...], "images": [PNG as base64, ...]}`, and answers with `{"scores":
-    [...]}`. docs/reinforcement.md describes the whole protocol.
+    [...]}`. docs/reference/reinforcement.md describes the whole protocol.
     """
 
     kind: Literal["http"] = "http"
@@ -207,7 +207,7 @@ class VlmReward(Reward):
 class PluginReward(Reward, Plugin):
     """A reward from your own function, which takes lists of images and prompts, and returns their scores.
 
-    See docs/extending.md.
+    See docs/reference/extending.md.
     """
 
     kind: Literal["plugin"] = "plugin"

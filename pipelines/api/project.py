@@ -332,7 +332,7 @@ class Project:
     ) -> dg.Definitions:
         """Return the recipe's assets, checks, jobs, sensors and schedules, for your own Dagster project.
 
-        Loading them changes neither the home nor your executor, resources and jobs; see docs/scheduling.md.
+        Loading them changes neither the home nor your executor, resources and jobs; see docs/reference/scheduling.md.
 
         Args:
             key_prefix: a prefix for every asset key (`cats/t2i/filtered`), and for the name of every job,

@@ -1,7 +1,7 @@
 """Give a home from before release 0.5.0 the shipped recipes as it ran them, so an upgrade repeats no work.
 
 A recipe that has changed much keeps its earlier file in `pipelines/recipes/`. Smaller changes are kept as
-settings. docs/upgrading.md#shipped-recipes-in-an-existing-home lists both kinds.
+settings. docs/reference/upgrading.md#shipped-recipes-in-an-existing-home lists both kinds.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@
 #
 #     nextscale run --recipe ablation-backbone --home ./backbone
 #
-# docs/evaluation.md explains variants and seeds. As written, the trainings are too short to beat chance,
+# docs/reference/evaluation.md explains variants and seeds. As written, the trainings are too short to beat chance,
 # so raise `steps`.
 
 format: 3

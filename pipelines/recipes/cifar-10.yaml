@@ -6,7 +6,7 @@
 #     nextscale run --recipe cifar-10
 #     nextscale generate ship -o ship.png
 #
-# docs/findings.md#against-var-and-diffusion has the results; demo.yaml explains each section.
+# docs/results/baselines.md#against-var-and-diffusion has the results; demo.yaml explains each section.
 
 format: 3
 name: cifar-10

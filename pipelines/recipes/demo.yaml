@@ -253,7 +253,7 @@ evaluation:
     temperature: 0.8        # for the coarsest scale, which decides the layout
     final_temperature: 0.1  # for the finest scale, which adds the details
 
-# Benchmarks, run after the same stages as the evaluation. For GenEval, DPG, WISE and the others, see docs/benchmarks.md.
+# Benchmarks, run after the same stages as the evaluation. For GenEval, DPG, WISE and the others, see docs/reference/benchmarks.md.
 benchmarks:
   scenes: {kind: scenes, limit: 8, samples: 2}   # GenEval's protocol on scenes; 8 prompts of each kind
 

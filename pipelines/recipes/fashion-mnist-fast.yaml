@@ -5,7 +5,7 @@
 #     nextscale run --recipe fashion-mnist-fast
 #     nextscale generate "ankle boot" -o boot.png
 #
-# docs/findings.md#against-var-and-diffusion has the results; demo.yaml explains each section.
+# docs/results/baselines.md#against-var-and-diffusion has the results; demo.yaml explains each section.
 
 format: 3
 name: fashion-mnist-fast

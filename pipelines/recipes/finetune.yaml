@@ -5,7 +5,7 @@
 #     nextscale generate "a caption like yours" -o out.png
 #
 # The image tokenizer, the levels, the dialogue format and the sampling settings come from the model.
-# See docs/pretrained.md.
+# See docs/reference/pretrained.md.
 
 format: 3
 name: finetune
@@ -66,7 +66,7 @@ evaluation:
   prompts: captions     # a sample of your captions
   samples_per_prompt: 4
 
-fit:                    # adapts the values above to the model, the sources and the GPUs: docs/recipes.md
+fit:                    # adapts the values above to the model, the sources and the GPUs: docs/reference/fit.md
   recommendations: true # the model's finetune.json, if it has one
   pad: true             # pad images with a plain background, instead of cropping them
   rules:

@@ -12,7 +12,7 @@
 #
 # The sections above `fit` are the paper's pipeline at 256 pixels, which is slow on a CPU. `fit` adapts them to your
 # images and your machine or cluster: on a CPU, it chooses 64 pixels and a training of minutes, and with GPUs, it uses
-# all of them. `--fit off` skips it. See docs/recipes.md.
+# all of them. `--fit off` skips it. See docs/reference/fit.md.
 
 format: 3        # selects the defaults; keep this line in a copy, so that later releases use the same ones
 name: folder
@@ -27,7 +27,7 @@ sources:
     # Other kinds of source:
     #   {kind: webdataset, uri: s3://bucket/tars}, with key.jpg and key.txt in each tar
     #   {kind: parquet, uri: ./tables, image_column: jpg, caption_column: caption}
-    # For published datasets in their own schemas, and for more families, see docs/sources.md.
+    # For published datasets in their own schemas, and for more families, see docs/reference/sources.md.
   # video: {uri: ./videos}   # interleaved frames and text; add `video` to a stage's mixture
   subject: t2i          # searches each folder of the t2i images for pairs that show the same subject
 

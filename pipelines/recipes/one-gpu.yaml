@@ -6,7 +6,7 @@
 #     nextscale run --recipe one-gpu --set sources.t2i.uri=./mine
 #
 # Both models are downloaded from Hugging Face. On a smaller GPU, `run` turns on settings that save memory, or
-# tells you what to change; see docs/gpus.md. The language model has never seen an image, so it learns only what
+# tells you what to change; see docs/reference/gpus.md. The language model has never seen an image, so it learns only what
 # your images show, and needs many of them. The learning rates and training lengths are starting points: this
 # recipe has not run on a GPU yet.
 
@@ -17,7 +17,7 @@ device: cuda
 
 sources:
   t2i:
-    kind: folder        # for other kinds, see docs/sources.md
+    kind: folder        # for other kinds, see docs/reference/sources.md
     uri: ./pictures
     shard_records: 512
 

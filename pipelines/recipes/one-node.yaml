@@ -6,7 +6,7 @@
 #     nextscale run --recipe one-node --set sources.t2i.uri=/data/tars
 #
 # All models are downloaded from Hugging Face. On smaller GPUs, `run` turns on settings that save memory, or
-# tells you what to change; see docs/gpus.md. The learning rates and training lengths are starting points: this
+# tells you what to change; see docs/reference/gpus.md. The learning rates and training lengths are starting points: this
 # recipe has not run on GPUs yet.
 
 format: 3
@@ -16,17 +16,17 @@ device: cuda
 
 sources:
   t2i:
-    kind: webdataset    # key.jpg and key.txt in each tar, as img2dataset writes them; for other kinds, see docs/sources.md
+    kind: webdataset    # key.jpg and key.txt in each tar, as img2dataset writes them; for other kinds, see docs/reference/sources.md
     uri: ./tars
 
 curation:
   t2i:
     filters: {min_side: 256}
-    scores:             # safety filters; see docs/safety.md
+    scores:             # safety filters; see docs/reference/safety.md
       unsafe: {target: "builtin:unsafe", gpus: 0.25}
       watermark: {target: "builtin:watermark", max: 0.94, gpus: 0.25}
       unlicensed: {target: "builtin:licence"}   # rejects nothing; records each licence, so that a stage can select by it
-      # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`: docs/safety.md#decontamination
+      # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`: docs/reference/safety.md#decontamination
       # foreign: {target: "builtin:language", options: {allow: [en]}}
 
 levels:                 # the schedules that the tokenizer was trained with; images are cropped to squares

@@ -7,7 +7,7 @@
 #
 # It is meant for a cluster (`ray_address`) with data in a bucket. Copy this file, and fill in your own
 # addresses. The learning rates and the numbers of tokens and documents come from Table 2. Where the paper leaves
-# a setting open, or we depart from it, our choice is marked with `ours`; docs/paper-notes.md#data has the reasons.
+# a setting open, or we depart from it, our choice is marked with `ours`; docs/reference/paper-notes.md#data has the reasons.
 # Numbers such as (6.4) are sections of the paper.
 
 format: 3
@@ -33,7 +33,7 @@ sources:
     kind: mix
     parts:
       uniworld: {kind: uniworld, uri: s3://data/uniworld-v1}
-      realedit: {kind: realedit, uri: s3://data/realedit}   # download its images first: see docs/sources.md
+      realedit: {kind: realedit, uri: s3://data/realedit}   # download its images first: see docs/reference/sources.md
       sharegpt4o: {kind: sharegpt4o, uri: s3://data/sharegpt-4o-image}
   subject: {kind: omnicorpus, uri: s3://data/omnicorpus-cc, fetch: *fetch}   # ours: 5.3.2 names no dataset
   video:                              # ours: without the interleaved web pages of OmniCorpus-CC
@@ -61,11 +61,11 @@ expected:
 curation:
   redact: {}                          # ours: e-mail addresses and phone numbers are removed from all texts
   understanding:                      # ours: the default fractions of rewritten captions and knowledge questions, and OCR
-    scores: &safety                   # ours: docs/safety.md
+    scores: &safety                   # ours: docs/reference/safety.md
       unsafe: {target: "builtin:unsafe", gpus: 0.25}
       watermark: {target: "builtin:watermark", max: 0.94, gpus: 0.25}
       # blocked: {target: "builtin:hashes", options: {path: FILE}}
-      # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`, also for text: docs/safety.md#decontamination
+      # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`, also for text: docs/reference/safety.md#decontamination
       # foreign: {target: "builtin:language", options: {allow: [en, zh]}}
   edit:                               # 5.3.1; ours: tasks come from keywords, and have equal weights
     scores: *safety
@@ -78,7 +78,7 @@ curation:
   video:                              # 5.4; the limits on Koala's scores and the two halved classes are the defaults
     scores: *safety                   # ours: long clips are split, not discarded; captions decide the classes, not SigLIP
     flow: {kind: raft, model: large}  # the size is ours
-    motion: {mode: paper}             # the thresholds are ours; docs/curation.md#videos compares this rule with our own
+    motion: {mode: paper}             # the thresholds are ours; docs/reference/curation.md#videos compares this rule with our own
   t2i:
     filters: {min_side: 256}          # ours, like the other heuristic filters and the aesthetic model
     scores:
@@ -271,6 +271,6 @@ evaluation:
   stages: [pretrain_256, pretrain_512, pretrain_1024, continued, reasoning, sft, rl]
   prompts: [a red panda in the snow, a street in Lisbon at dusk, a glass of lemonade on a wooden table]
 
-# The paper reports its results without the diffusion decoder of 3.3. To add one, see docs/diffusion.md.
+# The paper reports its results without the diffusion decoder of 3.3. To add one, see docs/reference/diffusion.md.
 # The benchmarks of section 6 need clones of their repositories, and judge models. To add them, see
-# docs/benchmarks.md.
+# docs/reference/benchmarks.md.

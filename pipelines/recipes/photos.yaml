@@ -3,10 +3,10 @@
 #
 #     nextscale run --recipe photos --set sources.t2i.uri=./holiday
 #
-# No tokenizer is trained: a published autoencoder gets a multi-scale codebook. See docs/photos.md; demo.yaml
+# No tokenizer is trained: a published autoencoder gets a multi-scale codebook. See docs/guide/photos.md; demo.yaml
 # explains each section.
 #
-# The section `fit` at the end adapts the other values to your photos, and to your machine or cluster: see docs/recipes.md.
+# The section `fit` at the end adapts the other values to your photos, and to your machine or cluster: see docs/reference/fit.md.
 
 format: 3
 name: photos

@@ -3,7 +3,7 @@
 #
 #     python -m bench.base.train DATASETS ./round-1 ./home-1 ./model-1
 #
-# That script adds the data's paths and credits, and exports the model. See docs/unified-base.md.
+# That script adds the data's paths and credits, and exports the model. See docs/results/unified-base.md.
 
 format: 3
 name: unified-base

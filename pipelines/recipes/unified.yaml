@@ -5,10 +5,10 @@
 #         --set sources.subject.uri=data/subjects --set sources.video.uri=data/videos
 #
 # Any subset of these sources will do, and so will `sources.understanding` and `sources.text`. See
-# docs/tutorials/unified.md; demo.yaml explains each section.
+# docs/guide/unified.md; demo.yaml explains each section.
 #
 # The values here suit a cluster of CPUs. The section `fit` at the end adapts them to GPUs or to a single CPU
-# machine, and sets the mixture from the sources: see docs/recipes.md. Without a GPU, it also makes the run
+# machine, and sets the mixture from the sources: see docs/reference/fit.md. Without a GPU, it also makes the run
 # continue the shipped model `unified-base`. To train from scratch, add --set model.pretrained=null.
 
 format: 3

@@ -1,4 +1,4 @@
-"""Generate images and text with next-scale transformers, and train them: see docs/python.md.
+"""Generate images and text with next-scale transformers, and train them: see docs/guide/python.md.
 
     model = nextscale.load("builtin")
     images = model.generate("a red circle", seed=0)

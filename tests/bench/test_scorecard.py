@@ -14,7 +14,7 @@ PARTS = json.loads((ROOT / "bench/results/scorecard-cpu.json").read_text())["fig
 
 def test_the_manual_has_the_table_of_the_results():
     table = format_table(PARTS)
-    assert table in (ROOT / "docs/curation.md").read_text(), f"put this table into docs/curation.md:\n{table}"
+    assert table in (ROOT / "docs/reference/curation.md").read_text(), f"put this table into docs/reference/curation.md:\n{table}"
 
 
 def test_a_goal_that_is_not_reached_is_marked():

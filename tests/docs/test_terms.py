@@ -77,9 +77,9 @@ def test_messages_pages_recipes_and_docs_have_the_standard_terms():
     found = []
     for file in files:
         path = file.relative_to(ROOT).as_posix()
-        if not path.startswith((*MODEL_INPUTS, "docs/glossary.md")):
+        if not path.startswith((*MODEL_INPUTS, "docs/reference/glossary.md")):
             found += avoided_in(path, file.read_text(encoding="utf-8"))
-    assert not found, "\n".join(["use the terms of docs/glossary.md:", *found])
+    assert not found, "\n".join(["use the terms of docs/reference/glossary.md:", *found])
 
 
 @pytest.mark.parametrize(

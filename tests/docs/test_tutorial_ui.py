@@ -1,4 +1,4 @@
-"""docs/tutorials/web-ui.md in a real browser. Everything that is clicked must be in bold on that page."""
+"""docs/guide/web-ui.md in a real browser. Everything that is clicked must be in bold on that page."""
 
 import re
 from types import SimpleNamespace

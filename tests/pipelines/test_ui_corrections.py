@@ -1,4 +1,4 @@
-"""docs/tutorials/correct-data.md in a real browser, on images that are small enough to train on at once."""
+"""docs/guide/correct-data.md in a real browser, on images that are small enough to train on at once."""
 
 import json
 import os

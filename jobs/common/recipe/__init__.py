@@ -99,7 +99,7 @@ class Recipe(Section):
 
     format: int = DEFAULT_FORMAT
     """The recipe format, which decides the defaults. 1: those of release 0.1.0; 2: those of 0.1.1 to 0.4.0;
-    3: today's, for new recipes. See docs/upgrading.md.
+    3: today's, for new recipes. See docs/reference/upgrading.md.
     """
     name: str
     """The project's name, shown in the UI and the model card."""
@@ -113,7 +113,7 @@ class Recipe(Section):
     variants: Variants = Field(default={}, exclude_if=_is_empty)
     """Ablations by name. Each lists the settings in which it differs from this recipe (the baseline), with
     the dotted keys of `--set`: `{two_heads: {model.separate_heads: true}}`. Each variant runs with all
-    `seeds`. See docs/evaluation.md.
+    `seeds`. See docs/reference/evaluation.md.
     """
     launcher: Literal["in_process", "ray_jobs"] = "in_process"
     """The launcher for jobs: this process with a local Ray instance, or a cluster's Ray Jobs API."""
@@ -124,14 +124,14 @@ class Recipe(Section):
     inference: Inference = Field(default=Inference(), exclude_if=lambda section: section == Inference())
     """The device, batch size and precision for batch inference over records."""
     sources: Sources
-    """The raw datasets, by family (task type): docs/sources.md."""
+    """The raw datasets, by family (task type): docs/reference/sources.md."""
     expected: dict[Family, Records] = Field(default={})
     """The expected sizes of sources that `nextscale plan` should not list, such as data that does not exist
     yet. No other command uses them.
     """
     curation: Curation = Curation()
     vlm: VlmSettings = SourceText()
-    """The vision-language model (VLM) that captions and judges images: docs/vlm.md."""
+    """The vision-language model (VLM) that captions and judges images: docs/reference/vlm.md."""
     levels: dict[str, FrameLevel]
     """Resolution levels by name, each with its multi-scale schedules. Fine-tuning inherits the levels of
     `model.pretrained`.
@@ -164,7 +164,7 @@ class Recipe(Section):
     overview: bool = Field(default=False, exclude_if=lambda is_on: not is_on)
     """Whether the run ends with one image that shows a record of each family, and the model's result."""
     benchmarks: Benchmarks = Field(default={})
-    """Benchmarks to run, by a name of your choice: docs/benchmarks.md."""
+    """Benchmarks to run, by a name of your choice: docs/reference/benchmarks.md."""
     card: Card | None = Field(default=None, exclude_if=is_none)
     """Credits, licence and limits for the model card of an export."""
     data_cards: bool = True
@@ -173,7 +173,7 @@ class Recipe(Section):
     a home that has already run without data cards.
     """
     nightly: Nightly = Field(default=Nightly(), exclude_if=lambda section: section == Nightly())
-    """The times at which Dagster's schedule `nightly` updates the packs, once enabled: docs/scheduling.md."""
+    """The times at which Dagster's schedule `nightly` updates the packs, once enabled: docs/reference/scheduling.md."""
     forgotten: list[SampleId] = Field(default_factory=list)
     """Sample ids to exclude from all packs. `nextscale forget` adds to a separate list in the home."""
     fit: FitSection | None = Field(default=None, exclude_if=is_none)

@@ -1,6 +1,6 @@
 """Define the recipe's `sources` section, which says where each family's raw data comes from.
 
-docs/sources.md has an example of every kind of source.
+docs/reference/sources.md has an example of every kind of source.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ Where = dict[str, Condition | _Values]
 
 
 class Splits(Section):
-    """The uses of a dataset's own splits: docs/sources.md#splits. A split without a use is left out."""
+    """The uses of a dataset's own splits: docs/reference/sources.md#splits. A split without a use is left out."""
 
     train: Names | None = None
     """The splits to train on. Null: those whose names say so."""
@@ -98,12 +98,12 @@ class Listed(Section):
     """A source that is read from files. It is split into shards (units of work) and drops (partitions)."""
 
     uri: str
-    """The source's local folder or URI, such as `s3://bucket/prefix`: docs/sources.md#storage."""
+    """The source's local folder or URI, such as `s3://bucket/prefix`: docs/reference/sources.md#storage."""
     drop_shards: int = Field(default=64, ge=1)
     """The number of shards per drop (data partition)."""
     include: Names | None = Field(default=None, exclude_if=is_none)
     """The patterns of the files to read, such as `cats/**` or `*.png`:
-    docs/sources.md#choosing-files-and-rows.
+    docs/reference/sources.md#choosing-files-and-rows.
     Null: all files.
     """
     exclude: Names | None = Field(default=None, exclude_if=is_none)
@@ -130,7 +130,7 @@ class Listed(Section):
 
 
 class FolderSource(Listed):
-    """A folder of images, with captions in `.txt` files of the same name or in lists: docs/sources.md."""
+    """A folder of images, with captions in `.txt` files of the same name or in lists: docs/reference/sources.md."""
 
     kind: Literal["folder"] = "folder"
     shard_records: int = Field(default=256, ge=1)
@@ -249,7 +249,7 @@ class MessagesSource(Listed):
 
 
 class PluginSource(Plugin):
-    """Your own generator of records, for any family: docs/extending.md. The yielded records are stored."""
+    """Your own generator of records, for any family: docs/reference/extending.md. The yielded records are stored."""
 
     kind: Literal["plugin"] = "plugin"
     shards: int = Field(default=1, ge=1, le=1_000_000)
@@ -693,7 +693,7 @@ class _TableWithImages(TableSource):
 
 
 class ImageTableSource(_TableWithImages):
-    """Tables of images, with any column names: docs/sources.md#tables-of-any-schema."""
+    """Tables of images, with any column names: docs/reference/sources.md#tables-of-any-schema."""
 
     kind: Literal["table"] = "table"
     columns: ImageColumns
@@ -704,28 +704,28 @@ class ImageTableSource(_TableWithImages):
 
 
 class EditTableSource(_TableWithImages):
-    """Tables of image edits, with any column names: docs/sources.md#tables-of-any-schema."""
+    """Tables of image edits, with any column names: docs/reference/sources.md#tables-of-any-schema."""
 
     kind: Literal["table"] = "table"
     columns: EditColumns
 
 
 class DialogueTableSource(_TableWithImages):
-    """Tables of dialogues about images, with any column names: docs/sources.md#tables-of-any-schema."""
+    """Tables of dialogues about images, with any column names: docs/reference/sources.md#tables-of-any-schema."""
 
     kind: Literal["table"] = "table"
     columns: DialogueColumns
 
 
 class TripletTableSource(_TableWithImages):
-    """Tables of instructions, reasoning and images: docs/sources.md#tables-of-any-schema."""
+    """Tables of instructions, reasoning and images: docs/reference/sources.md#tables-of-any-schema."""
 
     kind: Literal["table"] = "table"
     columns: TripletColumns
 
 
 class VideoTableSource(TableSource):
-    """Tables of videos or their spans, with any column names: docs/sources.md#tables-of-any-schema."""
+    """Tables of videos or their spans, with any column names: docs/reference/sources.md#tables-of-any-schema."""
 
     kind: Literal["table"] = "table"
     columns: VideoColumns
@@ -734,7 +734,7 @@ class VideoTableSource(TableSource):
 
 
 class TextTableSource(TableSource):
-    """Tables of texts, with any column names: docs/sources.md#tables-of-any-schema."""
+    """Tables of texts, with any column names: docs/reference/sources.md#tables-of-any-schema."""
 
     kind: Literal["table"] = "table"
     columns: TextColumns

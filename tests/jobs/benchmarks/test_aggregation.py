@@ -162,7 +162,7 @@ def test_each_row_of_the_paper_that_does_not_add_up_is_marked(number: int) -> No
 
 
 def test_the_example_in_the_docs_is_valid() -> None:
-    page = (Path(__file__).parents[3] / "docs/benchmarks.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference/benchmarks.md").read_text()
     example = yaml.safe_load(page.split("```yaml")[1].split("```")[0])["benchmarks"]
     assert {one.kind for one in TypeAdapter(Benchmarks).validate_python(example).values()} > OFFICIAL.keys()
 

@@ -1,4 +1,4 @@
-"""docs/curation.md: every example is a recipe's, and the reasons of the filters are those that there are."""
+"""docs/reference/curation.md: every example is a recipe's, and the reasons of the filters are those that there are."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from nextscale.jobs.curate.video.settings import (
 )
 from nextscale.jobs.ingest.sources.settings import Sources
 
-PAGE = (Path(__file__).parents[3] / "docs" / "curation.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[3] / "docs/reference/curation.md").read_text(encoding="utf-8")
 SECTIONS = {"sources": Sources, "curation": Curation, "vlm": VlmSettings}
 
 
@@ -70,8 +70,8 @@ def test_an_example_is_a_recipes(example: str) -> None:
 def test_the_page_has_every_rule_as_it_is(rules: Sequence[Rule], defaults: Section) -> None:
     lines = [rule.describe(defaults) for rule in rules]
     missing = "\n".join(line for line in lines if line not in PAGE)
-    assert not missing, f"add to the family's table of rules in docs/curation.md:\n{missing}"
-    assert "\n".join(lines) in PAGE, "docs/curation.md lists these rules in another order"
+    assert not missing, f"add to the family's table of rules in docs/reference/curation.md:\n{missing}"
+    assert "\n".join(lines) in PAGE, "docs/reference/curation.md lists these rules in another order"
 
 
 def test_the_filters_reasons_are_all_there() -> None:

@@ -1,4 +1,4 @@
-"""The notebook in a real kernel, the code of docs/python.md as a script, and a folder after kills."""
+"""The notebook in a real kernel, the code of docs/guide/python.md as a script, and a folder after kills."""
 
 import json
 import re
@@ -60,7 +60,7 @@ def test_the_notebook_runs_in_a_kernel_also_after_an_interrupt(tmp_path):
 @pytest.mark.chaos
 def test_the_code_of_the_manual_runs_as_a_script_without_a_guard(tmp_path):
     shutil.copy(EXAMPLE / "recipe.yaml", tmp_path)
-    blocks = re.findall(r"```python\n(.*?)```", (ROOT / "docs" / "python.md").read_text(), re.DOTALL)
+    blocks = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guide/python.md").read_text(), re.DOTALL)
     (tmp_path / "manual.py").write_text("\n".join(['print("started")', *blocks]))
     done = subprocess.run([sys.executable, "manual.py"], cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

@@ -1,4 +1,4 @@
-"""Rewards and benchmarks as users meet them: the example package on a cluster, and docs/extending.md."""
+"""Rewards and benchmarks as users meet them: the example package on a cluster, and docs/reference/extending.md."""
 
 import json
 import re
@@ -50,7 +50,7 @@ def made(said):
 
 
 def shown(heading, language):
-    section = (PACKAGE.parents[1] / "docs/extending.md").read_text().partition(f"\n## {heading}\n")[2]
+    section = (PACKAGE.parents[1] / "docs/reference/extending.md").read_text().partition(f"\n## {heading}\n")[2]
     return re.search(rf"```{language}\n(.*?)```", section, re.S)[1]
 
 

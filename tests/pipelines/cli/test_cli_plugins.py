@@ -1,4 +1,4 @@
-"""Plug-ins as their users meet them: docs/extending.md, the example package, edits, moves, kills, sliders."""
+"""Plug-ins as their users meet them: docs/reference/extending.md, the example package, edits, moves, kills, sliders."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from nextscale.pipelines.workspace.home import resume
 
 pytestmark = [pytest.mark.chaos, pytest.mark.usefixtures("ray_session")]
 
-PAGE = (PACKAGE.parents[1] / "docs" / "extending.md").read_text()
+PAGE = (PACKAGE.parents[1] / "docs/reference/extending.md").read_text()
 BLUE = "curation.t2i.scores.blue"
 
 COUNTED = """

@@ -1,4 +1,4 @@
-"""docs/sources.md: an example of every kind of source, and every example is a recipe's."""
+"""docs/reference/sources.md: an example of every kind of source, and every example is a recipe's."""
 
 import re
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from nextscale.jobs.ingest.sources import settings as kinds
 from nextscale.jobs.ingest.sources.read import reader_of
 from nextscale.jobs.ingest.sources.settings import Sources
 
-PAGE = (Path(__file__).parents[4] / "docs" / "sources.md").read_text()
+PAGE = (Path(__file__).parents[4] / "docs/reference/sources.md").read_text()
 
 
 def examples(page: str) -> list[Sources]:

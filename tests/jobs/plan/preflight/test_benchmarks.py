@@ -12,7 +12,7 @@ from nextscale.jobs.benchmarks.settings import Judge, PromptSettings, ScoreSetti
 from nextscale.jobs.plan.preflight.benchmarks import require_benchmarks, retired_models
 
 LOCAL = "http://127.0.0.1/v1"
-PAGE = (Path(__file__).parents[4] / "docs/benchmarks.md").read_text()
+PAGE = (Path(__file__).parents[4] / "docs/reference/benchmarks.md").read_text()
 SECTION = PAGE.split("\n## Judges")[1].split("\n## ")[0]
 
 
