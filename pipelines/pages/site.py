@@ -19,6 +19,7 @@ from nextscale.infra.errors import UserError
 from nextscale.pipelines.pages.catalogues import Catalogues
 from nextscale.pipelines.pages.commands import Commands
 from nextscale.pipelines.pages.home import Home
+from nextscale.pipelines.pages.navigation import build_navigation
 from nextscale.pipelines.pages.recounts import Recounts
 from nextscale.pipelines.workspace.comparison import format_yaml
 from nextscale.pipelines.workspace.series import FINAL_VALUES
@@ -92,5 +93,10 @@ _TEMPLATES = jinja2.Environment(
     trim_blocks=True,
     lstrip_blocks=True,
 )
-_TEMPLATES.globals |= {"link": link, "DAGSTER": DAGSTER, "FINAL_VALUES": FINAL_VALUES}
+_TEMPLATES.globals |= {
+    "link": link,
+    "build_navigation": build_navigation,
+    "DAGSTER": DAGSTER,
+    "FINAL_VALUES": FINAL_VALUES,
+}
 _TEMPLATES.filters |= {"readable": _readable, "first_few": islice, "yaml": format_yaml}

@@ -71,3 +71,7 @@ document.addEventListener("click", async ({ target }) => {
   await (navigator.clipboard?.writeText(source.textContent) ?? document.execCommand("copy"));
   target.textContent = "Copied";
 });
+
+// On a phone, the current tab can lie beyond the edge of the screen.
+const tab = document.querySelector("#top [aria-current=page]");
+tab?.parentElement.scrollTo(tab.offsetLeft - innerWidth / 2, 0);
