@@ -171,7 +171,7 @@ def _train_with_muon(device: str, dtype: torch.dtype) -> Tensor:
         )
 
     before = flatten_weights()
-    engine = start_engine(model, World(0, 1, place, print), None, 0.0, 1, dtype, muon=True)
+    engine = start_engine(model, World(0, 1, place, print), None, 0.0, 1, dtype, optimizer="muon")
     for _ in range(_MUON_STEPS):
         engine.update([batch], float(batch.weights_T.sum()), 1e-3)
     assert products == {dtype}, f"the model multiplied in {products}, and not in {dtype}"

@@ -42,7 +42,7 @@ def build_step(
     )
     model = load_transformer(project.folders("training/pretrain")[0]).train()
     loader = PackLoader(reader, 0, model.config, stage.caption_dropout, stage.scale_reweight, None, parts)
-    engine = start_engine(model, world, None, stage.weight_decay, 1, dtype, muon=True, threads=parts)
+    engine = start_engine(model, world, None, stage.weight_decay, 1, dtype, optimizer="muon", threads=parts)
     steps = count()
 
     def step() -> None:

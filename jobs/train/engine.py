@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any, Protocol
 
 import torch
@@ -27,8 +28,16 @@ from nextscale.jobs.train.deepspeed_setup import (
     overlapped_bucket,
 )
 from nextscale.jobs.train.loop import is_sound
-from nextscale.jobs.train.optimizer import BETAS, BY_MUON, MOMENTS, AdamWAndMuon, parameter_groups, set_rates
-from nextscale.jobs.train.sharded_muon import MATRICES, update_shard
+from nextscale.jobs.train.optimizer import (
+    BETAS,
+    MOMENTS,
+    OPTIMIZER,
+    GroupedOptimizer,
+    parameter_groups,
+    set_rates,
+)
+from nextscale.jobs.train.optimizer_settings import ADAMW, OPTIMIZERS
+from nextscale.jobs.train.sharded_muon import MATRICES
 from nextscale.jobs.train.world import World
 from nextscale.model.meta_init import allocate
 from nextscale.model.transformer.checkpoint import save_model
@@ -104,6 +113,7 @@ def start_engine(
     muon: bool = False,
     weights: Mapping[str, Tensor] | None = None,
     threads: int = 1,
+    optimizer: str = ADAMW,
 ) -> Engine:
     """Create the `Engine` that trains a transformer.
 
@@ -121,20 +131,28 @@ def start_engine(
         loss: the function to minimise, given the model and a batch. None uses the standard loss on packs.
         decay_embeddings: whether `weight_decay` also applies to embeddings.
         embedding_rate: the learning rate of the text embeddings, relative to that of the other weights.
-        muon: whether Muon updates the decoder's matrices. It supports neither `zero_stage` 3 nor
-            `offload`.
+        muon: the earlier way to pass `optimizer="sharded_muon"`.
         weights: on rank 0, the original fp32 weights, if the model has already been cast to a lower
             precision.
         threads: the number of batches that a CPU processes at once, with one thread each. It applies only
             without DeepSpeed.
+        optimizer: the name of an entry of `OPTIMIZERS`.
+
+    Raises:
+        ValueError: the optimizer is unknown, or does not support `zero_stage` or `offload`.
     """
-    assert not (muon and zero_stage and (zero_stage == 3 or offload))
+    optimizer = "sharded_muon" if muon else optimizer
+    if (spec := OPTIMIZERS.get(optimizer)) is None:
+        raise ValueError(f"unknown optimizer {optimizer!r}; choose from {', '.join(OPTIMIZERS)}")
+    can_shard = optimizer == ADAMW or spec.update_shard is not None
+    if zero_stage is not None and not (can_shard and spec.accepts(zero_stage, offload)):
+        raise ValueError(f"optimizer {optimizer} does not support {zero_stage=} with {offload=}")
     if weights is None:
         weights = {name: p.data for name, p in model.named_parameters() if world.rank == 0}
     stored = torch.float32 if zero_stage is None else dtype
     allocate(model, world.device, stored)
     model.to(world.device, stored)
-    groups = parameter_groups(model, weight_decay, new_rate, embedding_rate, decay_embeddings, muon)
+    groups = parameter_groups(model, weight_decay, new_rate, embedding_rate, decay_embeddings, optimizer)
     if zero_stage is None:
         return _LocalEngine(model, groups, world, dtype, loss, threads)
     return _ZeroEngine(model, groups, world, zero_stage, batches, dtype, offload, loss, weights)
@@ -158,7 +176,7 @@ class _LocalEngine:
         self._model, self._world, self._dtype, self._loss = model, world, dtype, loss
         self._threads = BatchThreads(threads) if threads > 1 else None
         world.copy_from_first(model.parameters())
-        self._optimizer = AdamWAndMuon(groups, dtype, stacked=threads > 1)
+        self._optimizer = GroupedOptimizer(groups, dtype, stacked=threads > 1)
         # Each process computes Muon's updates itself, and different GPU models round them differently.
         self._replicas_drift = world.size > 1 and world.has_mixed_devices()
 
@@ -202,14 +220,13 @@ class _LocalEngine:
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
         for name, parameter in _trainable(self._model).items():
             yield name, parameter
-            for moment, value in self._optimizer.moments(parameter).items():
+            for moment, value in self._optimizer.export_state(parameter).items():
                 yield f"{name}/{moment}", value
 
     def restore(self, tensors: Mapping[str, Tensor], steps: int) -> None:
         for name, parameter in _trainable(self._model).items():
             parameter.data.copy_(tensors[name])
-            moments = {moment: tensors[f"{name}/{moment}"].to(parameter.device) for moment in MOMENTS}
-            self._optimizer.restore(parameter, moments, steps)
+            self._optimizer.restore_state(name, parameter, tensors, steps)
 
     def save_model(self, folder: str) -> None:
         if self._world.rank == 0:
@@ -257,11 +274,11 @@ class _GuardedAdamW(torch.optim.AdamW):
     """An AdamW that skips its update if the gradient norm is too large.
 
     The check must happen here, because DeepSpeed knows the norm only just before it calls `step`. The
-    parameter groups of Muon are passed on to `update_with_muon`.
+    parameter groups of other optimizers are passed on to their functions in `shard_updates`.
     """
 
     is_sound: Callable[[], bool]
-    update_with_muon: Callable[[dict[str, Any], Mapping[Tensor, Any]], None]
+    shard_updates: Mapping[str, Callable[[dict[str, Any], Mapping[Tensor, Any]], None]]
 
     def step(self, closure: Any = None) -> Any:
         """Update the weights, unless `is_sound` rejects the current gradient."""
@@ -269,9 +286,9 @@ class _GuardedAdamW(torch.optim.AdamW):
             return None
         # Depending on the precision, DeepSpeed calls this with all groups or with one at a time.
         groups = self.param_groups
-        for group in (one for one in groups if one[BY_MUON]):
-            self.update_with_muon(group, self.state)
-        self.param_groups = [one for one in groups if not one[BY_MUON]]
+        for group in (one for one in groups if one[OPTIMIZER] != ADAMW):
+            self.shard_updates[group[OPTIMIZER]](group, self.state)
+        self.param_groups = [one for one in groups if one[OPTIMIZER] == ADAMW]
         try:
             return super().step(closure)
         finally:
@@ -310,10 +327,17 @@ class _ZeroEngine:
         # in fp32 get the same settings as CPUs.
         overlapped = overlapped_bucket(sizes) if world.size > 1 and dtype != torch.float32 else None
         self._most_norm = math.inf
-        groups = [group | {MATRICES: list(group["params"])} if group[BY_MUON] else group for group in groups]
+        groups = [
+            group | {MATRICES: list(group["params"])} if group[OPTIMIZER] != ADAMW else group
+            for group in groups
+        ]
         guarded = _GuardedAdamW(groups, betas=BETAS, fused=offload or world.device.type == "cuda")
         guarded.is_sound = lambda: bool(self._engine.optimizer._global_grad_norm <= self._most_norm)
-        guarded.update_with_muon = partial(update_shard, world=world, dtype=dtype)
+        guarded.shard_updates = {
+            name: partial(resolve_name(spec.update_shard), world=world, dtype=dtype)
+            for name, spec in OPTIMIZERS.items()
+            if spec.update_shard
+        }
         config = zero_config(zero_stage, batches, dtype, sum(sizes), offload, overlapped)
         self._engine = initialize(model, guarded, config)  # also broadcasts rank 0's model to the other ranks
         optimizer = self._engine.optimizer

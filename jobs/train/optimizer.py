@@ -1,14 +1,16 @@
-"""Assign each transformer weight a learning rate, a weight decay and an optimizer: AdamW or Muon."""
+"""Assign each transformer weight a learning rate, a weight decay and an optimizer from `OPTIMIZERS`."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pkgutil import resolve_name
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
 from nextscale.jobs.train.muon import Muon
+from nextscale.jobs.train.optimizer_settings import ADAMW, OPTIMIZERS
 from nextscale.model.transformer.model import NextScaleTransformer
 
 BETAS = (0.9, 0.95)
@@ -16,8 +18,8 @@ BETAS = (0.9, 0.95)
 MOMENTS = ("exp_avg", "exp_avg_sq")
 """The names of AdamW's two state tensors, which are also their names in checkpoints."""
 
-_RELATIVE_RATE, BY_MUON = "relative_rate", "by_muon"
-"""The keys in a parameter group for its learning rate multiplier, and for whether Muon updates the group."""
+_RELATIVE_RATE, OPTIMIZER = "relative_rate", "optimizer"
+"""The keys in a parameter group for its learning rate multiplier, and for the name of its optimizer."""
 
 
 def parameter_groups(
@@ -26,7 +28,7 @@ def parameter_groups(
     new_rate: float,
     embedding_rate: float,
     decay_embeddings: bool,
-    muon: bool,
+    optimizer: str,
 ) -> list[dict[str, Any]]:
     """Group the trainable parameters by weight decay, learning rate multiplier and optimizer.
 
@@ -35,16 +37,17 @@ def parameter_groups(
     embeddings = {module.weight for module in model.modules() if isinstance(module, nn.Embedding)}
     rates: dict[Tensor, float] = dict.fromkeys(model.new_parameters().values(), new_rate)
     rates[model.model.embed_tokens.weight] = embedding_rate
-    matrices = {p for p in model.model.layers.parameters() if muon and p.ndim == 2}
-    groups: dict[tuple[float, float, bool], list[nn.Parameter]] = {}
+    matrices = {p for p in model.model.layers.parameters() if p.ndim == 2}
+    groups: dict[tuple[float, float, str], list[nn.Parameter]] = {}
     for parameter in model.parameters():
         if parameter.requires_grad:
             decays = parameter.ndim >= 2 and (decay_embeddings or parameter not in embeddings)
-            kind = weight_decay if decays else 0.0, rates.get(parameter, 1.0), parameter in matrices
+            owner = ADAMW if OPTIMIZERS[optimizer].matrices_only and parameter not in matrices else optimizer
+            kind = weight_decay if decays else 0.0, rates.get(parameter, 1.0), owner
             groups.setdefault(kind, []).append(parameter)
     return [
-        {"params": found, "weight_decay": decay, _RELATIVE_RATE: rate, BY_MUON: by_muon}
-        for (decay, rate, by_muon), found in groups.items()
+        {"params": found, "weight_decay": decay, _RELATIVE_RATE: rate, OPTIMIZER: owner}
+        for (decay, rate, owner), found in groups.items()
     ]
 
 
@@ -54,43 +57,60 @@ def set_rates(optimizer: Any, rate: float) -> None:
         group["lr"] = rate * group[_RELATIVE_RATE]
 
 
-class AdamWAndMuon:
-    """An optimizer that updates each group from `parameter_groups` with either AdamW or Muon.
+def build_adamw(groups: list[dict[str, Any]], _dtype: torch.dtype, _stacked: bool) -> torch.optim.Optimizer:
+    """Build AdamW for the given parameter groups."""
+    return torch.optim.AdamW(groups, betas=BETAS, fused=True)
 
-    The state of both is saved and restored in the form of AdamW's two moments. Muon orthogonalises its
-    updates in `dtype`, and all of one shape together if `stacked` is set.
-    """
+
+def build_muon(groups: list[dict[str, Any]], dtype: torch.dtype, stacked: bool) -> torch.optim.Optimizer:
+    """Build Muon, which orthogonalises its updates in `dtype`, and all of one shape together if `stacked`."""
+    return Muon(groups, momentum=BETAS[0], dtype=dtype, stacked=stacked)
+
+
+class GroupedOptimizer:
+    """An optimizer that updates each group from `parameter_groups` with the group's own optimizer."""
 
     def __init__(
         self, groups: list[dict[str, Any]], dtype: torch.dtype = torch.float32, stacked: bool = False
     ) -> None:
-        self._optimizers: list[torch.optim.Optimizer] = []
-        if by_adamw := [group for group in groups if not group[BY_MUON]]:
-            self._optimizers.append(torch.optim.AdamW(by_adamw, betas=BETAS, fused=True))
-        if by_muon := [group for group in groups if group[BY_MUON]]:
-            self._optimizers.append(Muon(by_muon, momentum=BETAS[0], dtype=dtype, stacked=stacked))
-        self.param_groups = [group for one in self._optimizers for group in one.param_groups]
-        self._owners = {
-            p: one for one in self._optimizers for group in one.param_groups for p in group["params"]
-        }
+        self._optimizers: dict[str, torch.optim.Optimizer] = {}
+        for name, spec in OPTIMIZERS.items():
+            if own := [group for group in groups if group[OPTIMIZER] == name]:
+                self._optimizers[name] = resolve_name(spec.build)(own, dtype, stacked)
+        self.param_groups = [group for one in self._optimizers.values() for group in one.param_groups]
+        self._owners = {p: group[OPTIMIZER] for group in groups for p in group["params"]}
 
     def step(self) -> None:
         """Update all weights that have a gradient."""
-        for optimizer in self._optimizers:
+        for optimizer in self._optimizers.values():
             optimizer.step()
 
-    def moments(self, parameter: nn.Parameter) -> dict[str, Tensor]:
-        """Return a parameter's optimizer state as AdamW's two moments: zeros if it was never updated."""
-        state = self._owners[parameter].state[parameter]
-        if (mean := state.get("momentum_buffer")) is not None:
-            # With a second moment of zero, AdamW's first step from this checkpoint could be of any size.
-            return dict(zip(MOMENTS, (mean, mean.square()), strict=True))
-        return {moment: state.get(moment, torch.zeros_like(parameter)) for moment in MOMENTS}
+    def export_state(self, parameter: nn.Parameter) -> dict[str, Tensor]:
+        """Return a parameter's optimizer state by its names in a checkpoint: zeros if it was never updated.
 
-    def restore(self, parameter: nn.Parameter, moments: Mapping[str, Tensor], steps: int) -> None:
-        """Restore a parameter's optimizer state after `steps` updates, whether AdamW or Muon saved it."""
+        The result always includes AdamW's two moments, so that a training can resume with another optimizer.
+        """
         owner = self._owners[parameter]
-        if isinstance(owner, Muon):
-            owner.state[parameter] = {"momentum_buffer": moments[MOMENTS[0]]}
-        else:
-            owner.state[parameter] = {"step": torch.tensor(float(steps), device=parameter.device), **moments}
+        state, zeros = self._optimizers[owner].state[parameter], torch.zeros_like(parameter)
+        saved = {
+            name: state[key] if key in state else zeros.clone()
+            for name, key in OPTIMIZERS[owner].state.items()
+        }
+        mean = saved.setdefault(MOMENTS[0], zeros)
+        if MOMENTS[1] not in saved:
+            # With a second moment of zero, AdamW's first step from this checkpoint could be of any size.
+            saved[MOMENTS[1]] = mean.square()
+        return saved
+
+    def restore_state(
+        self, name: str, parameter: nn.Parameter, tensors: Mapping[str, Tensor], steps: int
+    ) -> None:
+        """Restore the state of the parameter called `name` from a checkpoint after `steps` updates."""
+        owner = self._owners[parameter]
+        state = {"step": torch.tensor(float(steps), device=parameter.device)}
+        for saved_name, key in OPTIMIZERS[owner].state.items():
+            # A checkpoint of another optimizer has only AdamW's moments in common with this one.
+            is_saved = saved_name in MOMENTS or f"{name}/{saved_name}" in tensors
+            saved = tensors[f"{name}/{saved_name}"] if is_saved else torch.zeros_like(parameter)
+            state[key] = saved.to(parameter.device)
+        self._optimizers[owner].state[parameter] = state

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
+from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
 from nextscale.jobs.train.settings import Stage
 
 _GPU_ERROR = re.compile(r"CUDA|HIP|CUBLAS|CUDNN|NCCL")
@@ -55,7 +56,7 @@ def for_stage(name: str, stage: Stage, shortage: Shortage) -> str:
 
     The advice names the cheapest memory-saving change that the stage has not made yet.
     """
-    section, is_sharded = f"stages.{name}", stage.optimizer == "adamw"
+    section, optimizer = f"stages.{name}", OPTIMIZERS[stage.optimizer]
     if shortage.of == "host":
         return (
             _advise_setting(section, "offload_optimizer", "false")
@@ -66,9 +67,9 @@ def for_stage(name: str, stage: Stage, shortage: Shortage) -> str:
         return _advise_setting(section, "gradient_checkpointing", "true")
     if shortage.of == "cpu" and shortage.workers > 1:  # the workers may all share one machine's RAM
         return _advise_setting(section, "workers", shortage.workers // 2)
-    if shortage.of == "gpu" and is_sharded and shortage.workers > 1 and stage.zero_stage < 3:
+    if shortage.of == "gpu" and shortage.workers > 1 and stage.zero_stage < 3 <= optimizer.max_zero_stage:
         return _advise_setting(section, "zero_stage", 3)
-    if shortage.of == "gpu" and is_sharded and not stage.offload_optimizer:
+    if shortage.of == "gpu" and optimizer.can_offload and not stage.offload_optimizer:
         return _advise_setting(section, "offload_optimizer", "true")
     return _advise_restart(f"{section}.packing.max_tokens", shortage)
 

@@ -55,6 +55,7 @@ from nextscale.jobs.train.loop import (
 )
 from nextscale.jobs.train.merged_lora import FACTORS
 from nextscale.jobs.train.modality_losses import by_modality
+from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
 from nextscale.jobs.train.out_of_memory import for_stage
 from nextscale.jobs.train.publish import (
     METRICS,
@@ -235,7 +236,7 @@ class _Trainer:
             "trained_parameters": sum(p.numel() for p in self.model.parameters() if p.requires_grad),
         }
         alone = world.size == 1 and world.device.type == "cpu"
-        zero_stage = None if alone or stage.optimizer == "muon" else stage.zero_stage
+        zero_stage = None if alone or not OPTIMIZERS[stage.optimizer].max_zero_stage else stage.zero_stage
         new_rate, embedding_rate = (
             rate / stage.learning_rate if stage.learning_rate and rate is not None else 1.0
             for rate in (stage.new_learning_rate, stage.embedding_learning_rate)
@@ -251,7 +252,7 @@ class _Trainer:
             stage.offload_optimizer,
             decay_embeddings=stage.decay_embeddings,
             embedding_rate=embedding_rate,
-            muon=stage.optimizer != "adamw",
+            optimizer=stage.optimizer,
             threads=self._loader.max_batches_per_pack,
         )
         held_out = PackReader(task.inputs[f"packs/{task.settings.stage_name}"], held_out=True)

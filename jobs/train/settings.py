@@ -16,6 +16,7 @@ from nextscale.jobs.common.models.settings import Model, SmallDecoderName
 from nextscale.jobs.evaluate.settings import Evaluation
 from nextscale.jobs.pack.settings import Packing, Portion
 from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.jobs.train.optimizer_settings import OPTIMIZERS, OptimizerName
 
 Probability = Annotated[float, Field(ge=0, le=1)]
 
@@ -136,9 +137,7 @@ class Stage(Section):
 
     If most words are rare, try ten times `learning_rate`.
     """
-    optimizer: Literal["adamw", "muon", "sharded_muon"] = Field(
-        default="adamw", exclude_if=lambda name: name == "adamw"
-    )
+    optimizer: OptimizerName = Field(default="adamw", exclude_if=lambda name: name == "adamw")
     """The optimizer. `muon` updates the decoder's matrices with Muon, and all other weights with AdamW.
 
     Muon is meant for small models: every worker holds all weights in fp32, regardless of `zero_stage` and
@@ -235,11 +234,14 @@ class Stage(Section):
         return self
 
     @model_validator(mode="after")
-    def _check_sharded_muon(self) -> Self:
-        if self.optimizer == "sharded_muon" and (self.zero_stage == 3 or self.offload_optimizer):
-            raise ValueError(
-                "optimizer sharded_muon supports neither zero_stage 3 nor offload_optimizer. Use adamw"
+    def _check_optimizer(self) -> Self:
+        if not (spec := OPTIMIZERS[self.optimizer]).accepts(self.zero_stage, self.offload_optimizer):
+            setting = (
+                f"zero_stage {self.zero_stage}"
+                if self.zero_stage > spec.max_zero_stage
+                else "offload_optimizer"
             )
+            raise ValueError(f"optimizer {self.optimizer} does not support {setting}. Use adamw")
         return self
 
     @model_validator(mode="after")

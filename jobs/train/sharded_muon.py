@@ -31,8 +31,8 @@ def update_shard(
 
     Args:
         group: the optimizer's parameter group, whose only parameter is the flat fp32 shard [S].
-        state: the optimizer's state. The shard's two moments are kept as `AdamWAndMuon` saves them, so that a
-            training can resume with either optimizer.
+        state: the optimizer's state. The shard's two moments are kept as `GroupedOptimizer` saves them, so
+            that a training can resume with either optimizer.
         dtype: the dtype in which the updates are orthogonalised.
     """
     (shard_S,) = group["params"]

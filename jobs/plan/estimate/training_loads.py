@@ -33,6 +33,7 @@ from nextscale.jobs.reinforce.settings import (
 from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings, DiffusionStage
 from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder, SemanticSettings
 from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings, TokenizerShared
+from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
 from nextscale.jobs.train.run import PADDED_TO
 from nextscale.jobs.train.settings import Lora, Stage, TrainSettings
 from nextscale.model.memory import GIB
@@ -63,7 +64,7 @@ def _stage_load(setup: Setup, settings: TrainSettings) -> Load:
     knows_images = not is_first or bool(start and not known_backbone(start) and find_export(start))
 
     def need(stage: Stage) -> Need:
-        lora, muon = stage.lora, stage.optimizer == "muon"
+        lora, optimizer = stage.lora, OPTIMIZERS[stage.optimizer]
         workers = setup.workers(stage.min_workers or stage.workers)
         learner = Learner(
             config,
@@ -76,9 +77,9 @@ def _stage_load(setup: Setup, settings: TrainSettings) -> Load:
             learner,
             positions=_pad_length(stage.packing.max_tokens),
             checkpointing=stage.gradient_checkpointing,
-            zero_stage=None if muon else stage.zero_stage,
-            offload=stage.offload_optimizer and not muon,
-            muon=muon,
+            zero_stage=stage.zero_stage if optimizer.max_zero_stage else None,
+            offload=stage.offload_optimizer and optimizer.can_offload,
+            optimizer=stage.optimizer,
             workers=workers,
             batches=math.ceil(stage.packs_per_step / workers),
             dtype=setup.dtype,
@@ -86,7 +87,7 @@ def _stage_load(setup: Setup, settings: TrainSettings) -> Load:
         return setup.of_training(training.peak, workers, *training.host)
 
     ways = [(1, False), (2, False), (1, True), (2, True), (3, False), (3, True)]
-    ways = [way for way in ways if way[0] < 3 or own.optimizer != "sharded_muon"]
+    ways = [way for way in ways if OPTIMIZERS[own.optimizer].accepts(way[0], offload=False)]
     defaults = [{"zero_stage": zero, "gradient_checkpointing": on} for zero, on in ways]
     return Load(need, own, f"stages.{settings.stage_name}", "stage", defaults, _stage_remedies(setup, own))
 
@@ -103,7 +104,7 @@ def _stage_remedies(setup: Setup, stage: Stage) -> list[Changes]:
     return [
         {**optimizer, **state, **batch}
         for state, optimizer, batch in product(states, optimizers, batches)
-        if optimizer or stage.optimizer != "sharded_muon" or "offload_optimizer" not in state
+        if optimizer or OPTIMIZERS[stage.optimizer].accepts(stage.zero_stage, "offload_optimizer" in state)
     ]
 
 

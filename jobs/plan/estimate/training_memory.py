@@ -12,6 +12,7 @@ from torch import Tensor
 from nextscale.jobs.plan.estimate import activations
 from nextscale.jobs.plan.estimate.activations import Learner, count_parameters
 from nextscale.jobs.train.deepspeed_setup import MOST_IN_BUCKET
+from nextscale.jobs.train.optimizer_settings import ADAMW, OPTIMIZERS
 from nextscale.model.meta_init import init_on_meta
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import TokenizerConfig
@@ -64,7 +65,7 @@ class TransformerTraining:
     zero_stage: int | None = 1
     """The ZeRO stage, or None without DeepSpeed, where every worker holds the full state in fp32."""
     offload: bool = False
-    muon: bool = False
+    optimizer: str = ADAMW
     workers: int = 1
     batches: int = 1
     """The number of batches that each worker accumulates in one step."""
@@ -115,7 +116,11 @@ class TransformerTraining:
         weights = count_transformer_parameters(self.learner)
         whole, learning = weights.whole, weights.learning
         if self.zero_stage is None:
-            return 4 * whole + 12 * learning - 4 * weights.matrices * self.muon
+            spec = OPTIMIZERS[self.optimizer]
+            own = weights.matrices if spec.matrices_only else learning
+            return 4 * (
+                whole + learning + len(spec.state) * own + len(OPTIMIZERS[ADAMW].state) * (learning - own)
+            )
         sharded, bucket = (4 if self.offload else 16) * learning / self.workers, min(learning, MOST_IN_BUCKET)
         size = self.dtype.itemsize
         if self.workers > 1 and self.dtype == torch.bfloat16:

@@ -97,7 +97,9 @@ def train_transformer(training):
     batch = pack(
         [[TextPart([1] * 9), ImagePart(SCHEDULE, codes, codes)]] * (training.positions // 32), how.config
     )
-    engine = start_engine(model, ALONE, training.zero_stage, 0.0, 2, training.dtype, muon=training.muon)
+    engine = start_engine(
+        model, ALONE, training.zero_stage, 0.0, 2, training.dtype, optimizer=training.optimizer
+    )
     engine.update([batch], 1.0, 1e-3)  # the first step makes the moments
     engine.update([batch, batch], 1.0, 1e-3)
 
@@ -111,9 +113,9 @@ def train_transformer(training):
         {"frozen": True},
         {"frozen": True, "images_learn": False, "rank": 8},
         {"frozen": True, "rank": 8, "targets": ("attention",), "checkpointing": True},
-        {"muon": True, "positions": 64},
-        {"muon": True, "dtype": torch.bfloat16},
-        {"muon": True, "dtype": torch.bfloat16, "frozen": True, "images_learn": False, "rank": 8},
+        {"optimizer": "muon", "positions": 64},
+        {"optimizer": "muon", "dtype": torch.bfloat16},
+        {"optimizer": "muon", "dtype": torch.bfloat16, "frozen": True, "images_learn": False, "rank": 8},
         {"config": replace(TRANSFORMER, experts=8, active_experts=2)},
         {"config": replace(TRANSFORMER, text_vocabulary=4096, tie_embeddings=True, layers=1, qk_norm=True)},
     ],
