@@ -5,7 +5,7 @@ A family that makes its documents this way subclasses `Asker`, and its job calls
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
 
@@ -13,22 +13,19 @@ import pyarrow as pa
 
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.document import Document, Family, format_id, sample_id
-from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt
+from nextscale.infra.outputs.manifest import FileEntry, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import Media, iter_unit, tar_bytes
-from nextscale.jobs.common.runtime.units import Unit, run_units
-from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.common.vlm.question import Question
 from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.common.vlm.transcript import Transcript
-from nextscale.jobs.common.vlm.usage import merge_usage
-from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
-from nextscale.jobs.curate.catalogue import CATALOGUE, read_parts, unanswered
+from nextscale.jobs.curate.catalogue import CATALOGUE, unanswered
 from nextscale.jobs.curate.originals import tar_units
 from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.redaction.settings import Redaction
+from nextscale.jobs.curate.vlm_runner import UnitResult, VlmWorker, run_vlm_units
 
 Row = dict[str, Any]
 
@@ -43,7 +40,7 @@ class Plan:
     """The columns of the image's catalogue row that are known before the VLM answers."""
 
 
-class Asker(ABC):
+class Asker(VlmWorker[str]):
     """The base class of workers that query a VLM about each image of a tar and write the resulting documents.
 
     A worker keeps its connection to the model from one tar to the next.
@@ -66,8 +63,8 @@ class Asker(ABC):
         cache: str | None,
         inference: Inference | None = None,
     ) -> None:
-        self._output, self._captioned, self._model = output, captioned, vlm
-        self._vlm = open_vlm(vlm, cache, inference)
+        super().__init__(output, vlm, cache, inference)
+        self._captioned = captioned
 
     @abstractmethod
     def plan(self, parent: Document, image: bytes) -> Plan | None:
@@ -87,14 +84,13 @@ class Asker(ABC):
     def document(self, parent: Document, media: Media, row: Row) -> tuple[Document, Media]:
         """Build the document and its image files from a kept catalogue row and the curated image."""
 
-    def __call__(self, unit: Unit[str]) -> Receipt:
+    def process_unit(self, unit: Unit[str], transcript: Transcript) -> UnitResult:
         """Query the VLM about the images of one tar, and publish the documents and their catalogue rows."""
         pictures = []
         for parent, media in iter_unit(self._captioned, unit.payload):
             plan = self.plan(parent, next(iter(media.values())))
             pictures.append((parent, media if plan else {}, plan))
         questions = (plan.question for *_, plan in pictures if plan and plan.question)
-        transcript = Transcript(self._output, unit.name)
         replies = {reply.key: reply for reply in transcript.ask(self._vlm, self._model, questions)}
         documents: list[tuple[Document, Media]] = []
         rows: list[Row] = []
@@ -120,10 +116,8 @@ class Asker(ABC):
         entries = (
             self._output.publish(f"data/{unit.name}.tar", data, len(documents)),
             self._output.publish_table(f"data/{unit.name}.rows.parquet", table),
-            *transcript.publish(),
         )
-        spent = transcript.usage
-        return Receipt(unit=unit.name, files=entries, counts=count_rows(table), metadata={"vlm": spent})
+        return UnitResult(table, entries)
 
 
 def ask_about_pictures(
@@ -141,17 +135,8 @@ def ask_about_pictures(
         The catalogue, which has one row per image; the entries of all published files, starting with the
         catalogue's; and the VLM's usage statistics.
     """
-    output, captioned = Output(spec.output), only_input(spec, "t2i/captioned")
-    receipts = run_units(
-        output,
-        tar_units(captioned),
-        asker,
-        report,
-        limit_workers_to_memory(spec.resources, spec.settings.vlm),
-        arguments=(output, captioned, spec.settings.vlm, spec.cache, *arguments, spec.inference),
-        noun="images",
-    )
-    files = [file for receipt in receipts for file in receipt.files]
-    catalogue = read_parts(spec.output, files, asker.schema)
-    entry = output.publish_table(CATALOGUE, catalogue)
-    return catalogue, [entry, *files], merge_usage(receipt.metadata["vlm"] for receipt in receipts)
+    captioned, vlm = only_input(spec, "t2i/captioned"), spec.settings.vlm
+    arguments = (captioned, vlm, spec.cache, *arguments, spec.inference)
+    result = run_vlm_units(spec, report, tar_units(captioned), asker, arguments, [vlm], "images")
+    entry = Output(spec.output).publish_table(CATALOGUE, result.rows)
+    return result.rows, [entry, *result.files], result.usage

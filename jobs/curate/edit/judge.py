@@ -16,22 +16,19 @@ from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.document import format_id
-from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.common.vlm.answers import EditTask, EditVerdict
 from nextscale.jobs.common.vlm.open import open_vlm
 from nextscale.jobs.common.vlm.question import A, Question, Reply, Vlm
 from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
 from nextscale.jobs.common.vlm.transcript import Transcript
-from nextscale.jobs.common.vlm.usage import merge_usage
-from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
 from nextscale.jobs.curate.catalogue import (
     CHANGED_OUTCOME,
     kept_rows,
     publish_stage,
     read_catalogue,
-    read_parts,
     set_column,
     unanswered,
 )
@@ -40,6 +37,7 @@ from nextscale.jobs.curate.edit.measured import judged_by, measured_verdict, tas
 from nextscale.jobs.curate.edit.settings import TASKS, EditJudgeSettings
 from nextscale.jobs.curate.edit.tasks import task_by_words
 from nextscale.jobs.curate.originals import Row, ShardRows, list_unread, plan_units
+from nextscale.jobs.curate.vlm_runner import UnitResult, VlmWorker, run_vlm_units
 from nextscale.jobs.ingest.sources.shards import read_shards
 from nextscale.model.hub import PIN
 
@@ -68,11 +66,12 @@ def run(spec: JobSpec[EditJudgeSettings], report: Reporter) -> Manifest:
     folder = only_input(spec, "edit/size_matched")
     catalogue = kept_rows(read_catalogue(folder))
     units = plan_units(catalogue.to_pylist(), read_shards(folder), None)
-    arguments = (output, spec.settings, spec.cache, spec.inference)
-    resources = limit_workers_to_memory(spec.resources, spec.settings.judge, spec.settings.tasks)
-    receipts = run_units(output, units, Judge, report, resources, arguments=arguments, noun="edits")
-    made = [file for receipt in receipts for file in receipt.files]
-    verdicts = read_parts(spec.output, made, VERDICTS_SCHEMA)
+    arguments, models = (
+        (spec.settings, spec.cache, spec.inference),
+        [spec.settings.judge, spec.settings.tasks],
+    )
+    result = run_vlm_units(spec, report, units, Judge, arguments, models, "edits")
+    verdicts = result.rows
     assert verdicts["source"].equals(catalogue["source"])
     for field in VERDICTS_SCHEMA:
         catalogue = set_column(catalogue, field.name, verdicts[field.name].to_pylist(), field.type)
@@ -83,12 +82,14 @@ def run(spec: JobSpec[EditJudgeSettings], report: Reporter) -> Manifest:
         f"{name}s": {str(key): n for key, n in sorted(found.items())} for name, found in counts.items()
     }
     if not isinstance(spec.settings.judge, SourceText) or not isinstance(spec.settings.tasks, SourceText):
-        figures["vlm"] = merge_usage(receipt.metadata["usage"] for receipt in receipts)
-    return commit(spec, [*files, *made], count_rows(catalogue), figures)
+        figures["vlm"] = result.usage
+    return commit(spec, [*files, *result.files], count_rows(catalogue), figures)
 
 
-class Judge:
+class Judge(VlmWorker[ShardRows]):
     """A worker that re-reads the edits of a shard, and gets a task and a quality verdict for each edit."""
+
+    schema = VERDICTS_SCHEMA
 
     def __init__(
         self,
@@ -97,25 +98,23 @@ class Judge:
         cache: str | None,
         inference: Inference | None = None,
     ) -> None:
-        self._output, self._settings = output, settings
-        self._judge = open_vlm(settings.judge, cache, inference)
+        super().__init__(output, settings.judge, cache, inference)
+        self._settings = settings
         self._classify = (
-            self._judge if settings.tasks == settings.judge else open_vlm(settings.tasks, cache, inference)
+            self._vlm if settings.tasks == settings.judge else open_vlm(settings.tasks, cache, inference)
         )
 
-    def __call__(self, unit: Unit[ShardRows]) -> Receipt:
+    def process_unit(self, unit: Unit[ShardRows], transcript: Transcript) -> UnitResult:
         """Classify and judge the edits of one shard, and publish `data/<shard>.verdicts.parquet`."""
-        transcript = Transcript(self._output, unit.name)
         tasks = self._tasks(unit.payload.rows, transcript)
-        replies = _ask(self._judge, self._settings.judge, self._questions(unit.payload, tasks), transcript)
+        replies = _ask(self._vlm, self._settings.judge, self._questions(unit.payload, tasks), transcript)
         by_key = {format_id(row["sample_id"]): row for row in unit.payload.rows}
         rows = [self._row(by_key[reply.key], tasks[reply.key], reply) for reply in replies]
         changed = list_unread(unit.payload, (row["source"] for row in rows))
         rows += [{"source": source} | CHANGED_OUTCOME for source in changed]
         table = pa.Table.from_pylist(rows, schema=VERDICTS_SCHEMA).sort_by("source")
         entry = self._output.publish_table(f"data/{unit.name}.verdicts.parquet", table)
-        files, spent = (entry, *transcript.publish()), {"usage": transcript.usage}
-        return Receipt(unit=unit.name, files=files, counts=count_rows(table), metadata=spent)
+        return UnitResult(table, [entry])
 
     def _tasks(self, rows: tuple[Row, ...], transcript: Transcript) -> dict[str, tuple[str, str]]:
         """Return each edit's task, and the method that determined the task, by formatted sample id."""

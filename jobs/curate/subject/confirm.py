@@ -21,17 +21,14 @@ from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.document import format_id
-from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_manifest
+from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import tar_bytes
-from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.common.vlm.answers import SubjectVerdict
-from nextscale.jobs.common.vlm.open import open_vlm
 from nextscale.jobs.common.vlm.question import Question, Reply
 from nextscale.jobs.common.vlm.settings import SourceText
 from nextscale.jobs.common.vlm.transcript import Transcript
-from nextscale.jobs.common.vlm.usage import merge_usage
-from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
 from nextscale.jobs.curate.captions import judge_caption, normalise
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
@@ -40,7 +37,6 @@ from nextscale.jobs.curate.catalogue import (
     kept_rows,
     merge,
     read_catalogue,
-    read_parts,
     rejected_before,
     unanswered,
     with_stage,
@@ -55,6 +51,7 @@ from nextscale.jobs.curate.subject.own import Own, SubjectWords, Told, own_verdi
 from nextscale.jobs.curate.subject.rules import ADJUSTED
 from nextscale.jobs.curate.subject.settings import ConfirmSettings
 from nextscale.jobs.curate.subject.show import show_confirmed
+from nextscale.jobs.curate.vlm_runner import UnitResult, VlmWorker, run_vlm_units
 from nextscale.jobs.ingest.sources.shards import Shard, read_shards
 
 Row = dict[str, Any]
@@ -86,22 +83,20 @@ def run(spec: JobSpec[ConfirmSettings], report: Reporter) -> Manifest:
     encoder = read_manifest(folder).metadata.get(ENCODER, OWN)
     # The small encoder that a project trains is too weak to confirm a pair by itself.
     alike_from = math.inf if encoder == OWN else thresholds_of(encoder).subject
-    arguments = (output, spec.settings, spec.cache, alike_from, spec.inference)
-    resources = limit_workers_to_memory(spec.resources, spec.settings.vlm)
-    receipts = run_units(output, units, ConfirmWorker, report, resources, arguments=arguments, noun="pairs")
-    files = [file for receipt in receipts for file in receipt.files]
+    arguments = (spec.settings, spec.cache, alike_from, spec.inference)
+    result = run_vlm_units(spec, report, units, ConfirmWorker, arguments, [spec.settings.vlm], "pairs")
     # The verdicts replace the earlier status.
     known = candidates.drop_columns(["status", "reason", "detail"])
-    own = in_order(known.join(read_parts(spec.output, files, VERDICTS), "source").sort_by("source"))
+    own = in_order(known.join(result.rows, "source").sort_by("source"))
     catalogue = merge([with_stage(own, spec.asset), rejected_before(folder)])
-    files.insert(0, output.publish_table(CATALOGUE, catalogue))
+    files = [output.publish_table(CATALOGUE, catalogue), *result.files]
     show_confirmed(output, report, catalogue, only_input(spec, "subject/scored"), pictures)
     kept = kept_rows(own)
     figures = {
         "types": dict(sorted(Counter(kept["subject_type"].to_pylist()).items())),
         "subjects": len(set(kept["subject"].to_pylist())),
         "groups": len(set(kept["group"].to_pylist())),
-        "vlm": merge_usage(receipt.metadata for receipt in receipts),
+        "vlm": result.usage,
     }
     return commit(spec, files, count_rows(own), figures)
 
@@ -154,8 +149,10 @@ def _cut(pairs: Iterable[Row], known: dict[str, Row], unit_bytes: int) -> Iterat
     yield part
 
 
-class ConfirmWorker:
+class ConfirmWorker(VlmWorker[PairBatch]):
     """A worker that checks whether image pairs share a subject, keeping its VLM connection between units."""
+
+    schema = VERDICTS
 
     def __init__(
         self,
@@ -170,11 +167,11 @@ class ConfirmWorker:
         `alike_from` is the adjusted similarity at or above which a pair that lacks a caption counts as
         showing the same kind of subject.
         """
-        self._output, self._settings, self._alike_from = output, settings, alike_from
-        self._vlm = open_vlm(settings.vlm, cache, inference)
+        super().__init__(output, settings.vlm, cache, inference)
+        self._settings, self._alike_from = settings, alike_from
         self._words = SubjectWords(settings.words)
 
-    def __call__(self, unit: Unit[PairBatch]) -> Receipt:
+    def process_unit(self, unit: Unit[PairBatch], transcript: Transcript) -> UnitResult:
         """Judge a unit's pairs, and publish the verdicts and a tar with the confirmed pairs' documents.
 
         The verdicts are in `data/<unit>.verdicts.parquet`. `data/<unit>.tar` is written only if a pair is
@@ -199,7 +196,6 @@ class ConfirmWorker:
             else:
                 verdicts.append({"source": pair["source"]} | CHANGED_OUTCOME)
         asked = [self._ask(pair, part, images) for pair in pairs]
-        transcript = Transcript(self._output, unit.name)
         replies = transcript.ask(self._vlm, vlm, (question for question, _ in asked))
         for pair, reply, (_, own) in zip(pairs, replies, asked, strict=True):
             row = judge_pair(pair, part.pictures[pair["target"]], reply, own)
@@ -214,9 +210,7 @@ class ConfirmWorker:
                 blur_documents(redact_documents(documents, self._settings.redact), self._settings.blur_faces)
             )
             files.append(self._output.publish(f"data/{unit.name}.tar", data, len(documents)))
-        files += transcript.publish()
-        spent = transcript.usage
-        return Receipt(unit=unit.name, files=tuple(files), counts=count_rows(table), metadata=spent)
+        return UnitResult(table, files)
 
     def _ask(
         self, pair: Row, part: PairBatch, images: dict[str, bytes]

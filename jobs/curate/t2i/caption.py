@@ -12,7 +12,7 @@ has one row per input record of the drop, including the records that earlier sta
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Any
 
@@ -21,20 +21,17 @@ import pyarrow.compute as pc
 
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, commit, only_input
-from nextscale.infra.outputs.catalogue import Counts, count_rows
+from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.document import Document, ImageSegment, format_id
-from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import LARGEST_SQUARE, Media
 from nextscale.jobs.common.runtime.earlier import Earlier
-from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.common.vlm.answers import Caption
-from nextscale.jobs.common.vlm.open import open_vlm
 from nextscale.jobs.common.vlm.question import Question, Reply
 from nextscale.jobs.common.vlm.settings import TransformersModel, VlmSettings, fills_captions
 from nextscale.jobs.common.vlm.transcript import Transcript
-from nextscale.jobs.common.vlm.usage import merge_usage
-from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
 from nextscale.jobs.curate.asked_limit import limit_asked, report_not_asked
 from nextscale.jobs.curate.captions import Verdict, apply_template, fallback_caption, judge_caption
 from nextscale.jobs.curate.catalogue import (
@@ -44,7 +41,6 @@ from nextscale.jobs.curate.catalogue import (
     mark_changed,
     quantiles,
     read_catalogue,
-    read_parts,
     reject,
     set_column,
     unanswered,
@@ -71,6 +67,7 @@ from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.curate.t2i.show import show_captioned
 from nextscale.jobs.curate.t2i.tar_offsets import document_of, with_offsets
+from nextscale.jobs.curate.vlm_runner import StageResult, UnitResult, VlmWorker, run_vlm_units
 from nextscale.jobs.ingest.sources.settings import Source
 from nextscale.jobs.ingest.sources.shards import read_shards
 
@@ -115,37 +112,15 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         figures |= report_not_asked(
             report, left_out, len(wanted), "images", "curation.t2i.captions.max_asked"
         )
-        units = plan_units(wanted, read_shards(folder))
-        if isinstance(settings.vlm, TransformersModel):
-            units = _split_units(units)
-        units = [Unit(f"asked-{unit.name}", unit.payload, unit.size) for unit in units]
-        unblurred = None if settings.blur_faces else earlier
-        arguments = (output, settings, settings.vlm, spec.cache, spec.inference, unblurred)
-        resources = limit_workers_to_memory(spec.resources, settings.vlm) if units else spec.resources
-        receipts = run_units(
-            output, units, Describer, report, resources, arguments=arguments, noun="captions"
+        result = _request_captions(
+            spec, report, settings.vlm, plan_units(wanted, read_shards(folder)), earlier
         )
-        asked = [file for receipt in receipts for file in receipt.files]
-        figures["vlm"] = merge_usage(receipt.metadata for receipt in receipts)
+        asked, figures["vlm"] = result.files, result.usage
         answers = {
-            row["source"]: (row["text"], row["reason"], row["detail"])
-            for row in read_parts(spec.output, asked, _ANSWERS).to_pylist()
+            row["source"]: (row["text"], row["reason"], row["detail"]) for row in result.rows.to_pylist()
         }
         verdicts = [answers.get(row["source"], own) for row, own in zip(rows, verdicts, strict=True)]
-    classes = read_classes(folder)
-    verdicts = [
-        apply_template(
-            fallback_caption(classes[row["source"]], settings.captions) if own[1] == "no_caption" else own,
-            settings.captions,
-        )
-        for row, own in zip(rows, verdicts, strict=True)
-    ]
-    # Redact here and not in `write`, because documents must be reproducible from the catalogue.
-    if settings.redact:
-        verdicts = [
-            judge_caption(redact(one[0], settings.redact), None, settings.captions) if one[0] else one
-            for one in verdicts
-        ]
+    verdicts = _finish_captions(rows, verdicts, read_classes(folder), settings)
     texts, reasons, details = ([verdict[part] for verdict in verdicts] for part in range(3))
     own = reject(set_column(catalogue, "text", texts, pa.string()), reasons, details)
     documents = partial(image_documents, source=settings.source, earlier=earlier)
@@ -164,6 +139,42 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         "caption_characters": quantiles(lengths),
     }
     return commit(spec, [entry, *asked, *tars], count_rows(own), figures)
+
+
+def _request_captions(
+    spec: JobSpec[CaptionSettings],
+    report: Reporter,
+    vlm: VlmSettings,
+    units: list[Unit[ShardRows]],
+    earlier: Earlier[tuple[Document, Media]] | None,
+) -> StageResult:
+    """Query the VLM for the captions of the units' images."""
+    if isinstance(vlm, TransformersModel):
+        units = _split_units(units)
+    units = [Unit(f"asked-{unit.name}", unit.payload, unit.size) for unit in units]
+    unblurred = None if spec.settings.blur_faces else earlier
+    arguments = (spec.settings, vlm, spec.cache, spec.inference, unblurred)
+    return run_vlm_units(spec, report, units, Describer, arguments, [vlm], "captions")
+
+
+def _finish_captions(
+    rows: list[Row], verdicts: list[Verdict], classes: Mapping[str, str], settings: CaptionSettings
+) -> list[Verdict]:
+    """Apply the fallback caption, the template and the redaction to each row's caption."""
+    verdicts = [
+        apply_template(
+            fallback_caption(classes[row["source"]], settings.captions) if own[1] == "no_caption" else own,
+            settings.captions,
+        )
+        for row, own in zip(rows, verdicts, strict=True)
+    ]
+    # Redact here and not in `write`, because documents must be reproducible from the catalogue.
+    if settings.redact:
+        verdicts = [
+            judge_caption(redact(one[0], settings.redact), None, settings.captions) if one[0] else one
+            for one in verdicts
+        ]
+    return verdicts
 
 
 def _split_units(units: list[Unit[ShardRows]]) -> list[Unit[ShardRows]]:
@@ -201,8 +212,10 @@ def image_documents(
         yield document, {one.member: image for one in document.segments if isinstance(one, ImageSegment)}
 
 
-class Describer:
+class Describer(VlmWorker[ShardRows]):
     """A worker that requests captions from a VLM, and keeps its connection to the model between units."""
+
+    schema = _ANSWERS
 
     def __init__(
         self,
@@ -213,12 +226,11 @@ class Describer:
         inference: Inference | None = None,
         earlier: Earlier[tuple[Document, Media]] | None = None,
     ) -> None:
-        self._output, self._settings, self._model, self._earlier = output, settings, model, earlier
-        self._vlm = open_vlm(model, cache, inference)
+        super().__init__(output, model, cache, inference)
+        self._settings, self._earlier = settings, earlier
 
-    def __call__(self, unit: Unit[ShardRows]) -> Receipt:
+    def process_unit(self, unit: Unit[ShardRows], transcript: Transcript) -> UnitResult:
         """Caption a unit's images, and publish the captions (`data/<unit>.parquet`) and the raw replies."""
-        transcript = Transcript(self._output, unit.name)
         replies = transcript.ask(self._vlm, self._model, self._questions(unit.payload))
         by_id = {format_id(row["sample_id"]): row for row in unit.payload.rows}
         answers: list[Row] = []
@@ -230,9 +242,7 @@ class Describer:
         answers += [{"source": source} | CHANGED_OUTCOME for source in changed]
         table = pa.Table.from_pylist(answers, schema=_ANSWERS)
         entry = self._output.publish_table(f"data/{unit.name}.parquet", table)
-        counts = Counts(total=unit.size, kept=unit.size)
-        files = (entry, *transcript.publish())
-        return Receipt(unit=unit.name, files=files, counts=counts, metadata=transcript.usage)
+        return UnitResult(table, [entry])
 
     def _questions(self, part: ShardRows) -> Iterator[Question[Caption]]:
         # A caption must not name what the crop removes.

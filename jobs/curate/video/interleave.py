@@ -15,16 +15,14 @@ import pyarrow as pa
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.outputs.catalogue import count_rows
-from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
+from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.outputs.splits import SPLIT
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import tar_bytes
-from nextscale.jobs.common.runtime.units import Unit, run_units
-from nextscale.jobs.common.vlm.open import SourceVlm, open_vlm
+from nextscale.jobs.common.runtime.units import Unit
+from nextscale.jobs.common.vlm.open import SourceVlm
 from nextscale.jobs.common.vlm.question import Reply
 from nextscale.jobs.common.vlm.transcript import Transcript
-from nextscale.jobs.common.vlm.usage import merge_usage
-from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
 from nextscale.jobs.curate.asked_limit import limit_asked, report_not_asked
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
@@ -33,7 +31,6 @@ from nextscale.jobs.curate.catalogue import (
     kept_rows,
     merge,
     read_catalogue,
-    read_parts,
     rejected_before,
     set_column,
     unanswered,
@@ -47,6 +44,7 @@ from nextscale.jobs.curate.video.documents import Still, drop_useless_texts, int
 from nextscale.jobs.curate.video.originals import UNAVAILABLE, read_again, rows_of
 from nextscale.jobs.curate.video.settings import InterleaveSettings
 from nextscale.jobs.curate.video.show import show_documents
+from nextscale.jobs.curate.vlm_runner import UnitResult, VlmWorker, run_vlm_units
 from nextscale.jobs.ingest.sources import VideoRecord
 from nextscale.jobs.ingest.sources.settings import VideoTableSource, part_of
 from nextscale.jobs.ingest.sources.shards import read_shards
@@ -74,11 +72,9 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     described, left_out = limit_asked(rows, limit)
     units = plan_units(rows, read_shards(folder))
     chosen = frozenset(row["sample_id"] for row in described) if left_out else None
-    arguments = (output, spec.settings, spec.cache, spec.inference, chosen)
-    resources = limit_workers_to_memory(spec.resources, spec.settings.vlm)
-    receipts = run_units(output, units, Interleaver, report, resources, arguments=arguments, noun="clips")
-    files = [file for receipt in receipts for file in receipt.files]
-    outcomes = read_parts(spec.output, files, OUTCOMES)
+    arguments = (spec.settings, spec.cache, spec.inference, chosen)
+    result = run_vlm_units(spec, report, units, Interleaver, arguments, [spec.settings.vlm], "clips")
+    outcomes, files = result.rows, result.files
     assert outcomes["source"].equals(clips["source"]), "some clips have no outcome"
     for field in OUTCOMES:
         clips = set_column(clips, field.name, outcomes[field.name].to_pylist(), field.type)
@@ -88,9 +84,7 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     show_documents(output, report, catalogue, [file.path for file in files if file.path.endswith(".tar")])
     if not len(kept_rows(own)):
         report.log(f"none of {len(catalogue)} clips was kept: the chart `funnel` and the catalogue say why")
-    usages = [dict(receipt.metadata) for receipt in receipts]
-    useless = sum(usage.pop(USELESS_TEXTS, 0) for usage in usages)
-    replies = merge_usage(usages)
+    useless, replies = result.counters[USELESS_TEXTS], result.usage
     if spec.settings.vlm.kind == "source" and replies["no_answer"]:
         report.log(
             f"{replies['no_answer']} of {replies['asked']} frames have no text before them. A caption "
@@ -112,8 +106,10 @@ def _with_frame_bytes(clip: Row) -> Row:
     return clip | {"bytes": clip["width"] * clip["height"] * len(clip["frames"])}
 
 
-class Interleaver:
+class Interleaver(VlmWorker[ShardRows]):
     """A worker that turns clips into interleaved documents, and keeps its VLM connection between units."""
+
+    schema = OUTCOMES
 
     def __init__(
         self,
@@ -124,10 +120,10 @@ class Interleaver:
         described: Container[int] | None = None,
     ) -> None:
         """Connect to the VLM. `described` has the ids of the clips to ask about, or is None for all."""
-        self._output, self._settings, self._described = output, settings, described
-        self._vlm = open_vlm(settings.vlm, cache, inference)
+        super().__init__(output, settings.vlm, cache, inference)
+        self._settings, self._described = settings, described
 
-    def __call__(self, unit: Unit[ShardRows]) -> Receipt:
+    def process_unit(self, unit: Unit[ShardRows], transcript: Transcript) -> UnitResult:
         """Extract a unit's frames, get their texts from the VLM, and publish the outcomes and documents.
 
         The outcomes are in `data/<unit>.outcomes.parquet`. `data/<unit>.tar` is written only if there are
@@ -139,7 +135,6 @@ class Interleaver:
         clips = read_again(unit.payload, self._settings.source, self._settings.max_bytes, skip_changed=True)
         shown = [(row, _stills(clip, row["frames"])) for row, clip in clips]
         asked = [questions(row, stills) if stills else [] for row, stills in shown]
-        transcript = Transcript(self._output, unit.name)
         is_described = [self._described is None or row["sample_id"] in self._described for row, _ in shown]
         replies = transcript.ask(
             self._vlm, self._settings.vlm, chain.from_iterable(compress(asked, is_described))
@@ -167,9 +162,7 @@ class Interleaver:
                 blur_documents(redact_documents(documents, self._settings.redact), self._settings.blur_faces)
             )
             files.append(self._output.publish(f"data/{unit.name}.tar", data, len(documents)))
-        files += transcript.publish()
-        spent = transcript.usage | ({USELESS_TEXTS: useless} if useless else {})
-        return Receipt(unit=unit.name, files=tuple(files), counts=count_rows(table), metadata=spent)
+        return UnitResult(table, files, {USELESS_TEXTS: useless} if useless else {})
 
 
 def _stills(clip: VideoRecord, times: Sequence[float]) -> list[Still]:

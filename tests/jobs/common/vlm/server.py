@@ -109,7 +109,8 @@ class VlmServer:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        # Imported here because workers may import this module as `vlm.server`, and cannot import `tests`.
+        # Imported here because workers may import this module as `common.vlm.server`, and
+        # cannot import `tests`.
         from tests.waiting import wait_for_thread
 
         self._closing.set()

@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 import ray
-import vlm.server
+from common.vlm import questions as questions_module
+from common.vlm import server as server_module
 from common.vlm.questions import picture, question
 from common.vlm.server import Seen, VlmServer
 from ray import cloudpickle
@@ -30,7 +31,7 @@ from nextscale.jobs.common.vlm.open import open_vlm
 from nextscale.jobs.common.vlm.settings import InClusterVllm
 
 # Workers cannot import test modules by name.
-for module in (sys.modules[__name__], vlm.questions, vlm.server):
+for module in (sys.modules[__name__], questions_module, server_module):
     cloudpickle.register_pickle_by_value(module)
 
 SETTINGS = InClusterVllm(model="judge", batch_size=2)

@@ -38,7 +38,7 @@ def _in_this_process(monkeypatch):
         worker = work(*arguments) if isinstance(work, type) else work
         return [output.finish_unit(worker(unit)) for unit in units]
 
-    for module in ("curate.stages", "curate.pictures.embed", "curate.subject.confirm"):
+    for module in ("curate.stages", "curate.pictures.embed", "curate.vlm_runner"):
         monkeypatch.setattr(f"nextscale.jobs.{module}.run_units", run_units)
 
 
