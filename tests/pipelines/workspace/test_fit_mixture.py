@@ -186,7 +186,7 @@ def test_raft_is_available_if_its_server_has_the_file(tmp_path, monkeypatch):
         (["subject"], "curation.subject.encoder=null", "encoder needs captioned images"),
         (["subject"], "sources.subject.kind=tar", r"--set: sources\.subject\.kind: 'tar' is not one of"),
         (["edit"], "sources.subject=t2i", "reuses the source t2i"),
-        (["edit"], "stages.pretrain_large.zero_stage=3", "sharded_muon supports neither"),
+        (["edit"], "stages.pretrain_large.zero_stage=3", "sharded_muon does not support zero_stage 3"),
     ],
 )
 def test_what_cannot_work_is_refused_by_name(draft, families, setting, message):
