@@ -41,7 +41,7 @@ def add_missing_contents(home: str, key: str, drop: str | None) -> None:
         new = (
             one.model_copy(update={"contents": found.get(one.number, one.contents)}) for one in log.actions
         )
-        return Log(last_number=log.last_number, actions=tuple(new))
+        return Log(last_number=log.last_number, actions=tuple(new), withdrawn=log.withdrawn)
 
     if any(found[one.number] != one.contents for one in actions):
         change_log(home, complete)

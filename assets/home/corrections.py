@@ -62,35 +62,28 @@ def add_actions(
             )
             for number, (kind, records) in enumerate(actions, log.last_number + 1)
         ]
-        return Log(last_number=log.last_number + len(new), actions=(*log.actions, *new))
+        last_number = log.last_number + len(new)
+        return Log(last_number=last_number, actions=(*log.actions, *new), withdrawn=log.withdrawn)
 
     change_log(home, add)
 
 
-def undo_action(home: str, number: int, *, is_redo: bool = False) -> None:
-    """Remove a pending action, or mark an applied action as undone. With `is_redo`, take that mark back.
+def undo_action(home: str, number: int, *, is_redo: bool = False, revision: str = "") -> Action:
+    """Undo an action, or redo it with `is_redo`, and return it.
 
     Raises:
-        UserError: there is no such action, a later action has changed its texts again, or the file is
-            damaged.
+        UserError: there is no such action, a later action is in the way, the corrections no longer have the
+            given `revision`, or the file is damaged.
     """
 
-    def undo(log: Log) -> Log:
-        if not (action := next((one for one in log.actions if one.number == number), None)):
+    def change(log: Log) -> Log:
+        log.require_revision(revision)
+        known = (*log.actions, *log.withdrawn) if is_redo else log.actions
+        if not (action := next((one for one in known if one.number == number), None)):
             raise UserError(f"there is no correction {number}", fix="It may have been undone already")
-        if not is_redo and (later := _find_later_rewrite(log, action)):
-            raise UserError(
-                f"correction {later.number} has changed the same text again", fix="Undo that first"
-            )
-        left = [one for one in log.actions if is_redo or (one.number, one.state) != (number, "pending")]
-        old, new = ("undone", "applied") if is_redo else ("applied", "undone")
-        actions = (
-            one.model_copy(update={"state": new}) if (one.number, one.state) == (number, old) else one
-            for one in left
-        )
-        return Log(last_number=log.last_number, actions=tuple(actions))
+        return _redo(log, action) if is_redo else _undo(log, action)
 
-    change_log(home, undo)
+    return next(one for one in change_log(home, change).history if one.number == number)
 
 
 def mark_applied(home: str) -> None:
@@ -125,21 +118,56 @@ def with_corrections(recipe: Recipe, hashes: Mapping[str, str]) -> Recipe:
     return changed
 
 
-def _find_later_rewrite(log: Log, action: Action) -> Action | None:
-    """Return the last action that has changed one of an action's new texts again, if there is one.
-
-    Actions store whole texts, so the later text would still contain the change that is being undone.
-    """
-    for later in reversed(log.actions[log.actions.index(action) + 1 :]):
-        shared = later.records.keys() & action.records.keys() if later.family == action.family else ()
-        is_same = any(later.records[id_].texts.keys() & action.records[id_].texts.keys() for id_ in shared)
-        if is_same and later.state != "undone":
-            return later
-    return None
+def _undo(log: Log, action: Action) -> Log:
+    """Withdraw a pending action, or mark an applied action as undone."""
+    # Actions store whole texts, so a later text would still contain the change that is being undone.
+    if later := _find_later(log, action, _rewrites):
+        raise UserError(f"correction {later.number} has changed the same text again", fix="Undo that first")
+    if action.state != "pending":
+        return _store(log, action.model_copy(update={"state": "undone"}))
+    left = tuple(one for one in log.actions if one is not action)
+    return Log(last_number=log.last_number, actions=left, withdrawn=(*log.withdrawn, action))
 
 
-def change_log(home: str, change: Callable[[Log], Log]) -> None:
-    """Replace a home's corrections with the result of `change`, under the lock."""
+def _redo(log: Log, action: Action) -> Log:
+    """Make a withdrawn action pending again, or an undone action applied."""
+    if action.state != "pending":
+        return _store(log, action.model_copy(update={"state": "applied"}))
+    if later := _find_later(log, action, _overrules):
+        raise UserError(f"correction {later.number} would overrule it", fix="Undo that first")
+    return _store(log, action)
+
+
+def _store(log: Log, action: Action) -> Log:
+    """Return a log with the action at the position of its number, in place of any earlier version."""
+    actions = {one.number: one for one in (*log.actions, action)}
+    return Log(
+        last_number=log.last_number,
+        actions=tuple(actions[number] for number in sorted(actions)),
+        withdrawn=tuple(one for one in log.withdrawn if one.number != action.number),
+    )
+
+
+def _find_later(log: Log, action: Action, conflicts: Callable[[Action, Action], bool]) -> Action | None:
+    """Return the last of the later actions that is not undone and `conflicts` with an action."""
+    later = (one for one in reversed(log.actions) if one.number > action.number and one.state != "undone")
+    return next((one for one in later if one.family == action.family and conflicts(one, action)), None)
+
+
+def _rewrites(later: Action, action: Action) -> bool:
+    shared = later.records.keys() & action.records.keys()
+    return any(later.records[id_].texts.keys() & action.records[id_].texts.keys() for id_ in shared)
+
+
+def _overrules(later: Action, action: Action) -> bool:
+    if later.kind == "reset" or {later.kind, action.kind} == {"reject", "keep"}:
+        return not later.records.keys().isdisjoint(action.records)
+    return _rewrites(later, action)
+
+
+def change_log(home: str, change: Callable[[Log], Log]) -> Log:
+    """Replace a home's corrections with the result of `change`, under the lock, and return that result."""
     with _writing, in_turn(Path(prepare_dagster_home(home), "correcting")):
         log = change(read_corrections(home))
         storage.publish_bytes(storage.join(home, FILE), log.model_dump_json(indent=1).encode())
+    return log

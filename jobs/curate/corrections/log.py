@@ -2,7 +2,8 @@
 
 Records are stored by their sample ids, and by content keys that survive an edit of their texts (see
 `follow.py`). An action starts as `pending`, and affects the pipeline once it is `applied`. If an applied
-action is undone, it stays in effect with the state `undone` until the corrections are applied again.
+action is undone, it stays in effect with the state `undone` until the corrections are applied again. A
+pending action that is undone moves to `withdrawn`, from where it can be redone until then.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ MAX_TEXT = 100_000
 EDITION = 2
 """The `edition` of new actions."""
 
-_FORMAT = 2
+_FORMAT = 3
 
 _SampleId = Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
 
@@ -75,8 +76,21 @@ class Action(BaseModel, frozen=True, extra="forbid"):
     @property
     def description(self) -> str:
         """A phrase such as `reject 3 t2i records`."""
-        verb = {"text": "change the text of", "reset": "remove the corrections of"}.get(self.kind, self.kind)
-        return f"{verb} {len(self.records):,} {self.family} record{'s' * (len(self.records) != 1)}"
+        return f"{self._verb} {len(self.records):,} {self.family} record{'s' * (len(self.records) != 1)}"
+
+    @property
+    def record_name(self) -> str:
+        """The name of the action's only record, or "" if it has several."""
+        return next(iter(self.records.values())).name if len(self.records) == 1 else ""
+
+    @property
+    def title(self) -> str:
+        """The `description`, but with the record's name if there is only one: `reject cats/01.jpg`."""
+        return f"{self._verb} {self.record_name}" if self.record_name else self.description
+
+    @property
+    def _verb(self) -> str:
+        return {"text": "change the text of", "reset": "remove the corrections of"}.get(self.kind, self.kind)
 
 
 @dataclass(frozen=True)
@@ -109,6 +123,25 @@ class Log(BaseModel, frozen=True, extra="forbid"):
     last_number: int = 0
     """The number of the latest action. Numbers are not reused, so an old page cannot undo a new action."""
     actions: tuple[Action, ...] = ()
+    withdrawn: tuple[Action, ...] = Field(default=(), exclude_if=not_)
+    """The pending actions that were undone, in the order of their undoing. They have no effect."""
+
+    @cached_property
+    def revision(self) -> str:
+        """A hash that changes when an action is added, undone, redone or applied."""
+        return digest([self.last_number, [(one.number, one.state) for one in self.actions]])[:16]
+
+    @property
+    def history(self) -> list[Action]:
+        """All actions in the order of their numbers. A withdrawn action has the state `undone`."""
+        withdrawn = (one.model_copy(update={"state": "undone"}) for one in self.withdrawn)
+        return sorted((*self.actions, *withdrawn), key=lambda one: one.number)
+
+    def require_revision(self, revision: str) -> None:
+        """Raise a `UserError` if a page has shown another revision. An empty `revision` is not checked."""
+        if revision and revision != self.revision:
+            what = "Nothing was changed, because this page was out of date"
+            raise UserError(what, fix="Look at the latest corrections, and try again")
 
     @cached_property
     def applied(self) -> Corrections:
