@@ -5,6 +5,7 @@ The files are queried in place, so there is no index to build or to go stale.
 
 from __future__ import annotations
 
+import json
 import math
 import os
 import threading
@@ -40,9 +41,10 @@ _NOT_SCORES = ("sample_id", "duplicate_of", "perceptual_hash", "offset")
 """The numeric catalogue columns that identify or locate a record."""
 
 _SHOWN = "sample_id|source|status|reason|shard|unit|width|parents|intervals|candidate_times|reference|target"
-_SHOWN += "|duplicate_of|correction"
+_SHOWN += "|duplicate_of|correction|height|crop_side"
 _ON_WALLS = f"COLUMNS('^({_SHOWN}|{'|'.join(TEXTS)})$')"
 _IDS = "SELECT unnest(?::UBIGINT[])"
+_NAMES = "?::JSON::VARCHAR[]"
 _THREADS = min(8, os.cpu_count() or 1)
 
 Row = dict[str, Any]
@@ -155,13 +157,27 @@ class Catalogues:
                     raise UserError("A catalogue is damaged", storage.join(made.folder, path), fix) from error
             raise
 
-    def _search(
-        self, outputs: tuple[Made, ...], search: Search, facets: Mapping[str, str], start: int, number: int
-    ) -> Found:
-        facets = {name: value for name, value in facets.items() if name in self._any_columns(outputs)}
+    def list_matches(self, outputs: tuple[Made, ...], search: Search, facets: Mapping[str, str]) -> pa.Table:
+        """Return the `sample_id` and the `source` of all matching records."""
+        where, values = _where(self._any_columns(outputs), *self._prepare(outputs, search, facets))
+        query = f"SELECT sample_id, source FROM read_parquet(?, union_by_name = true) WHERE {where}"
+        with self._database.cursor() as cursor:
+            files = [self.local(*one) for one in self._files(outputs)]
+            return cursor.execute(query, [files, *values]).to_arrow_table()
+
+    def _prepare(
+        self, outputs: tuple[Made, ...], search: Search, facets: Mapping[str, str]
+    ) -> tuple[Search, dict[str, str]]:
+        """Give a search the text tables that it needs, and leave out the facets that the outputs lack."""
         if search.words:
             tables = (self._text_table(made) for made in outputs if made.has_further_texts)
             search = replace(search, text_tables=tuple(tables))
+        return search, {name: value for name, value in facets.items() if name in self._any_columns(outputs)}
+
+    def _search(
+        self, outputs: tuple[Made, ...], search: Search, facets: Mapping[str, str], start: int, number: int
+    ) -> Found:
+        search, facets = self._prepare(outputs, search, facets)
         files = self._files(outputs)
         in_file, others = Counter[int](), {name: Counter[str]() for name in FACETS}
         for group in self._tally(outputs, replace(search, order="", is_whole=False)):
@@ -189,15 +205,18 @@ class Catalogues:
     ) -> list[Record]:
         """Return one page of the matching records in the order of a score, or else of `search.among`."""
         files, (where, values) = self._files(outputs), _where(self._any_columns(outputs), search, facets)
+        tables, arguments = "read_parquet(?, union_by_name = true)", list[Any]()
         if search.order:
             direction = "DESC" if search.order[0] == "-" else "ASC"
             order = f"{_select_score(search.order.removeprefix('-'))} {direction}"
         else:
-            order, values = "list_position(?::VARCHAR[], source)", [*values, list(search.among or ())]
+            tables += f" JOIN unnest({_NAMES}) WITH ORDINALITY AS ranked(_name, _rank) ON source = _name"
+            order, arguments = "_rank", [json.dumps(list(dict.fromkeys(search.among or ())))]
         query = (
-            f"SELECT file_index, file_row_number FROM read_parquet(?, union_by_name = true) WHERE {where} "
+            f"SELECT file_index, file_row_number FROM {tables} WHERE {where} "
             f"ORDER BY {order} NULLS LAST, file_index, file_row_number LIMIT ? OFFSET ?"
         )
+        values = [*arguments, *values]
         page = [
             tuple(row.values())
             for row in self._ask(query, [[self.local(*one) for one in files], *values, number, start])
@@ -336,7 +355,7 @@ def _where(columns: Sequence[str], search: Search, facets: Mapping[str, str]) ->
     if search.source:
         conditions.append(("regexp_matches(source, ?, 'il')", [search.source]))
     if search.among is not None:
-        conditions.append(("source IN (SELECT unnest(?::VARCHAR[]))", [list(search.among)]))
+        conditions.append((f"source IN (SELECT unnest({_NAMES}))", [json.dumps(search.among)]))
     if search.limits:
         name, low, high = search.limits
         limits = [-math.inf if low is None else low, math.inf if high is None else high]

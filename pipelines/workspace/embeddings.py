@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
@@ -156,16 +157,25 @@ def compute_embeddings(project: Project, places: Iterable[Place], family: str, r
 
 
 def rank_images(
-    tables: Iterable[tuple[pa.Array, Matrix]], query_D: npt.NDArray[np.float32], count: int
+    tables: Iterable[tuple[pa.Array, Matrix]],
+    query_D: npt.NDArray[np.float32],
+    count: int,
+    among: pa.Array | None = None,
 ) -> list[tuple[str, float]]:
-    """Return the names of the `count` images that are most similar to a vector, with the similarity."""
+    """Return the names of the `count` images that are most similar to a vector, with the similarity.
+
+    If `among` is given, only the images with these names compete.
+    """
     import torch  # NumPy multiplies in half precision many times more slowly.
 
     half_D, found = torch.tensor(query_D).half(), list[tuple[str, float]]()
     for names, vectors_ND in (table for table in tables if len(table[0])):
         # Half precision is several times faster, so it shortlists the rows that are then compared exactly.
         rough_N = torch.mv(torch.from_numpy(np.require(vectors_ND, requirements="W")), half_D).float()
-        rows = np.flatnonzero(rough_N >= rough_N.topk(min(count, len(names))).values[-1] - _ROUNDING)
+        allowed_N = np.full(len(names), True) if among is None else np.array(pc.is_in(names, among))
+        rough_N.masked_fill_(torch.from_numpy(~allowed_N), -torch.inf)
+        lowest = rough_N.topk(min(count, len(names))).values[-1] - _ROUNDING
+        rows = np.flatnonzero((rough_N >= lowest).numpy() & allowed_N)
         blocks = np.array_split(rows, 1 + len(rows) // _BLOCK)
         exact = np.concatenate([vectors_ND[block].astype(np.float32) @ query_D for block in blocks])
         best = np.argsort(-exact, kind="stable")[:count]
