@@ -163,7 +163,7 @@ class Catalogues:
         query = f"SELECT sample_id, source FROM read_parquet(?, union_by_name = true) WHERE {where}"
         with self._database.cursor() as cursor:
             files = [self.local(*one) for one in self._files(outputs)]
-            return cursor.execute(query, [files, *values]).to_arrow_table()
+            return cursor.sql(query, params=[files, *values]).to_arrow_table()
 
     def _prepare(
         self, outputs: tuple[Made, ...], search: Search, facets: Mapping[str, str]
