@@ -37,12 +37,15 @@ def done_line(result: StageResult) -> str:
     return f"{name}: {result.counts.describe()} ({how}){why}"
 
 
-def describe_training(metadata: Mapping[str, Any]) -> str:
+def describe_training(folder: str, metadata: Mapping[str, Any]) -> str:
     """Describe a training's number of steps, and its mean losses at the start and at the end.
 
     For RL, the rewards are shown instead, because the policy loss is uninformative. `metadata` comes from the
-    training's manifest.
+    manifest in the training's `folder`.
     """
+    from nextscale.pipelines.workspace.series import with_end_values  # This import loads NumPy.
+
+    metadata = with_end_values(folder, metadata)
     first, last = metadata["first"], metadata["last"]
     titles = {name: name.replace("/", " ", 1) for name in last if name.startswith("reward/")}
     parts = [format_count(metadata["steps"], "step")]
@@ -72,7 +75,7 @@ def _describe_contents(result: StageResult) -> str:
     manifest = find_manifest(result.folder)
     metadata = manifest.metadata if manifest else {}
     if {"steps", "first", "last"} <= metadata.keys():
-        return describe_training(metadata) + _describe_training_data(result)
+        return describe_training(result.folder, metadata) + _describe_training_data(result)
     if kind == "packs" and "packs" in metadata:
         packed = f"{counts.kept:,} of {format_count(counts.total, 'document')}"
         return f"{packed} in {format_count(metadata['packs'], 'pack')}{_describe_left_out(counts)}"

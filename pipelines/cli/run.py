@@ -247,7 +247,7 @@ LOSSES = {"loss": "loss", "text": "loss/text", "layout": "loss/scale_1", "held o
 
 
 def _losses(results: Sequence[StageResult]) -> dict[str, dict[str, dict[str, float]]]:
-    """Read each training stage's mean losses over its first and its last steps, by asset key."""
+    """Read the mean losses that each training stage's manifest stores, by asset key, for `--json`."""
     from nextscale.infra.outputs.manifest import read_manifest
 
     trained = [result for result in results if result.asset.startswith(TRAINING)]
@@ -257,11 +257,14 @@ def _losses(results: Sequence[StageResult]) -> dict[str, dict[str, dict[str, flo
 
 def _print_losses(results: Sequence[StageResult]) -> None:
     """Print a table with the losses of each trained stage, at its start and end."""
+    from nextscale.infra.outputs.manifest import read_manifest
     from nextscale.jobs.reinforce.settings import NAME as RL
     from nextscale.pipelines.api.console import make_console, start_table
+    from nextscale.pipelines.workspace.series import with_end_values
 
     table = start_table(("nats per token, from first to last steps",), tuple(LOSSES))
-    for asset, means in _losses(results).items():
+    for asset, folder in {one.asset: one.folder for one in results if one.asset.startswith(TRAINING)}.items():
+        means = with_end_values(folder, read_manifest(folder).metadata)
         ends = [[means[when].get(name) for when in ("first", "last")] for name in LOSSES.values()]
         cells = (" to ".join(f"{value:.2f}" for value in pair if value is not None) for pair in ends)
         if asset != TRAINING + RL:  # The RL loss is not a log-likelihood.

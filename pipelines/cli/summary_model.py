@@ -55,7 +55,7 @@ class TrainingSummary:
         """Yield a line on the training's steps and losses, then lines with each evaluation's scores."""
         metadata = read_manifest(self.folder).metadata
         caution = _describe_held_out(self.packs) if "loss/held_out" in metadata["last"] else ""
-        yield f"training: {describe_training(metadata)}{caution}"
+        yield f"training: {describe_training(self.folder, metadata)}{caution}"
         for kind, result in self.evaluations.items():
             figures, stage = read_manifest(result.folder).metadata, result.asset.split("/")[1]
             if kind in self.recipe.benchmarks:

@@ -6,8 +6,9 @@ Shapes: N steps at which a metric was measured.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -43,6 +44,12 @@ class Series:
     def is_noisy(self) -> bool:
         """Whether each value comes from a different batch, so that a mean over steps says more than one."""
         return "held_out" not in self.name and self.name != "learning_rate"
+
+    @property
+    def initial_value(self) -> float:
+        """The mean over the first tenth of the steps, or the first value if the metric is not noisy."""
+        window = math.ceil(self.steps_N[-1] / 10) if self.is_noisy else 1
+        return float(self.values_N[self.steps_N < self.steps_N[0] + max(1, window)].mean())
 
     @property
     def final_value(self) -> float:
@@ -106,6 +113,23 @@ def read_series(folder: str, names: Sequence[str], until: int | None = None) -> 
             kept = slice(None) if is_kept_N.all() else is_kept_N
             found[name] = Series(name, steps_N[kept], values_N[kept])
     return found
+
+
+def with_end_values(folder: str, metadata: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an output's metadata, with a training's `first` and `last` metrics as `Series` defines them.
+
+    A manifest stores means over a fixed number of steps, which cover most of a short training. Summaries use
+    this function, so that they agree with the tables of models.
+    """
+    if not {"steps", "first", "last"} <= metadata.keys():
+        return dict(metadata)
+    first, last = metadata["first"], metadata["last"]
+    found = read_series(folder, list(first | last))
+    return {
+        **metadata,
+        "first": first | {name: one.initial_value for name, one in found.items() if name in first},
+        "last": last | {name: one.final_value for name, one in found.items()},
+    }
 
 
 def count_tokens(folder: str, steps_N: npt.NDArray[np.int64]) -> npt.NDArray[np.float64] | None:
