@@ -33,10 +33,12 @@ from nextscale.pipelines.pages import (
     launch,
     model_page,
     overview,
+    overview_images,
     pictures,
     recipe,
     review,
     schedules,
+    settings_page,
     start,
     thresholds,
     training,
@@ -94,6 +96,7 @@ def create_app(site: Site) -> ASGIApp:
     app.state.site = site
     for module in (
         overview,
+        overview_images,
         data,
         corrections,
         composition,
@@ -116,6 +119,7 @@ def create_app(site: Site) -> ASGIApp:
         app.include_router(start.routes)
         app.include_router(dataset_export.routes)
         app.include_router(recipe.routes)  # A recipe names paths and servers, which visitors need not see.
+        app.include_router(settings_page.routes)
         app.include_router(draw.routes)
         app.mount("/v1", create_api(draw.HomeModels(site.home)))
     app.mount("/static", StaticFiles(directory=Path(__file__).parent / "static"))

@@ -47,7 +47,12 @@ def changes(
     """Render the source records that the second model's data has gained, lost or changed."""
     home = site.home.look()
     workspace = open_for_request(home)
-    models = [find_home_model(workspace, name, finished=False) for name in (first, second)]
+    named = [find_home_model(workspace, name, finished=False) for name in (first, second)]
+    # GRPO reads no packs, so its data is the data of the training that it started from.
+    models = [
+        one if one.packs else next((own for own in reversed(one.trainings()) if own.packs), one)
+        for one in named
+    ]
     old, new = (find_packed_data(workspace, one.packs) for one in models)
     groups = defaultdict(list)
     for one in compare_data(old, new) if old and new else ():
@@ -63,7 +68,8 @@ def changes(
     query = {"first": first, "second": second}
     return site.page(
         "data_changes",
-        is_known=bool(old and new),
+        unknown=[one.title for one, data in zip(models, (old, new), strict=True) if not data],
+        inherited={one.title: own.title for one, own in zip(named, models, strict=True) if one is not own},
         counts={kind: len(some) for kind, some in groups.items()},
         records=records,
         titles=[one.title for one in models],

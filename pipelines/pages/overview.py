@@ -11,6 +11,7 @@ from fastapi.responses import RedirectResponse
 
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.home.locate import raw_family
+from nextscale.assets.home.running_jobs import find_running_jobs
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output, digest
 from nextscale.jobs.train.progress import read_standing
@@ -18,13 +19,17 @@ from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.pages.charts import describe_training
 from nextscale.pipelines.pages.home import Snapshot, Stage
 from nextscale.pipelines.pages.launch_request import LaunchRequest
+from nextscale.pipelines.pages.overview_images import choose_shown_stages
+from nextscale.pipelines.pages.pipeline_steps import StepName, list_steps
 from nextscale.pipelines.pages.schedules import read_triggers
+from nextscale.pipelines.pages.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, Site, link
-from nextscale.pipelines.pages.start import is_empty
+from nextscale.pipelines.pages.start import is_empty, start
 from nextscale.pipelines.pages.thresholds import limits_of
 from nextscale.pipelines.pages.watching import TrainingSnapshot
 from nextscale.pipelines.workspace.flows import describe_forgotten, find_flows
 from nextscale.pipelines.workspace.labels import get_title, read_labels
+from nextscale.pipelines.workspace.series import with_end_values
 
 PARTS = ("Curation", "Tokens", "Training", "Benchmarks")
 
@@ -39,7 +44,7 @@ routes = APIRouter()
 
 @routes.get("/")
 def overview(site: Here, seen: str = "") -> Response:
-    """Render the Overview page, with every asset's state and counts.
+    """Render the Overview page, with the next action, the pipeline, and every asset's state and counts.
 
     An empty home gets the Add data page instead. The page polls this route with the version that it has
     `seen`, and gets a 204 if nothing has changed.
@@ -49,11 +54,32 @@ def overview(site: Here, seen: str = "") -> Response:
     if is_empty(home) and not (
         seen or site.read_only or any(activity[one] for one in ("runs", "told", "queue"))
     ):
-        return site.page("start", is_empty=True)
+        return start(site)
     forgotten = describe_forgotten(site.home.uri)
     version = digest([home.version, repr(activity), repr(home.inventories), forgotten])[:16]
     if seen == version:
         return Response(status_code=204)
+    counts = {key: stage.counts for key, stage in home.stages.items() if stage.outputs}
+    flows = [(one, one.tally(counts)) for one in find_flows(stage.asset for stage in home.stages.values())]
+    shown = {
+        family: (stage, digest([family, [one.content for one in stage.outputs.values()], forgotten])[:16])
+        for family, stage in choose_shown_stages(home).items()
+    }
+    return site.page(
+        "overview",
+        home=home,
+        steps=list_steps(home),
+        shown=shown,
+        lanes=_group_into_lanes(home),
+        flows=flows,
+        forgotten=forgotten,
+        version=version,
+        **activity,
+    )
+
+
+def _group_into_lanes(home: Snapshot) -> dict[str, dict[str, list[Stage]]]:
+    """Group a home's assets by their part of the pipeline, and then by family or training stage."""
     lanes: dict[str, dict[str, list[Stage]]] = {part: defaultdict(list) for part in PARTS}
     for stage in home.stages.values():
         first, second, *_ = stage.key.split("/")
@@ -67,11 +93,7 @@ def overview(site: Here, seen: str = "") -> Response:
             lanes["Tokens"]["tokenizer" if "tokenizer" in (first, second) else "tokens"].append(stage)
         else:
             lanes["Training"][second].append(stage)
-    counts = {key: stage.counts for key, stage in home.stages.items() if stage.outputs}
-    flows = [(one, one.tally(counts)) for one in find_flows(stage.asset for stage in home.stages.values())]
-    return site.page(
-        "overview", home=home, lanes=lanes, flows=flows, forgotten=forgotten, version=version, **activity
-    )
+    return lanes
 
 
 def _activity(site: Site, home: Snapshot) -> dict[str, Any]:
@@ -90,6 +112,8 @@ def _activity(site: Site, home: Snapshot) -> dict[str, Any]:
     return {
         "runs": [(run.run_id, run.job_name, run.status.value.lower()) for run in runs],
         "running": sorted(step.step_key.replace("__", "/") for step in steps if step.end_time is None),
+        "corrections": len(read_log_or_empty(site).unapplied),
+        "jobs": find_running_jobs(site.home.uri),
         "trainings": [(key, standing) for key, standing in unfinished if standing],
         "told": None if site.read_only else site.commands.told(),
         "queue": [
@@ -100,9 +124,15 @@ def _activity(site: Site, home: Snapshot) -> dict[str, Any]:
 
 
 @routes.post("/run")
-def run(site: Here, select: Annotated[str, Form()] = "") -> Response:
-    """Queue `nextscale run` for one asset and its inputs, or for everything if `select` is empty."""
+def run(
+    site: Here, select: Annotated[str, Form()] = "", step: Annotated[StepName | None, Form()] = None
+) -> Response:
+    """Queue `nextscale run` for one asset or one step of the pipeline with its inputs, or for everything."""
     target = select and site.home.look().stage(select).key
+    if step:
+        if (found := list_steps(site.home.look()).get(step)) is None:
+            raise HTTPException(404, f"The recipe has no {step}.")
+        target = found.selection
     site.commands.queue.submit([LaunchRequest(action="build", target=target)])
     return RedirectResponse("/", 303)
 
@@ -131,6 +161,7 @@ def asset(site: Here, key: str, drop: str = "") -> Response:
         stage=stage,
         made=made,
         pictures=pictures,
+        statistics=with_end_values(made.folder, made.manifest.metadata) if made else {},
         has_limits=bool(limits_of(stage)),
         watched=watched,
         charts=describe_training(watched.folder, only_loss=True) if watched else {},

@@ -8,7 +8,9 @@ from typing import Annotated
 from fastapi import APIRouter, Form, Query, Response
 from fastapi.responses import RedirectResponse
 
+from nextscale.pipelines.pages.setting_edits import describe_conflict
 from nextscale.pipelines.pages.site import Here
+from nextscale.pipelines.workspace.drafting import start_draft
 from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.recipe_report import explain_recipe, format_recipe_file
@@ -32,10 +34,16 @@ def download(site: Here) -> Response:
 
 
 @routes.post("/recipe/unset")
-def unset(site: Here, key: Annotated[str, Form(max_length=1000)]) -> Response:
-    """Take back one of the user's settings, as `nextscale run --unset` does, but without running anything."""
-    site.commands.require_settled()
-    draft_with_fit(site.home.uri, None, unset=[key]).keep_recipe()
-    site.home.look()  # This refreshes Dagster's local copy of a remote recipe.
-    site.reload()
+def unset(
+    site: Here, key: Annotated[str, Form(max_length=1000)], was: Annotated[str | None, Form()] = None
+) -> Response:
+    """Take back one of the user's settings, as `nextscale run --unset` does, but without running anything.
+
+    `was` is the setting's value as the page showed it. A setting that has changed since then is kept.
+    """
+    with site.changing_recipe():
+        for one in start_draft(site.home.uri, None).layers.settings:
+            if one.key == key and was is not None and one.text.split() != was.split():
+                raise describe_conflict(key, one.text)
+        draft_with_fit(site.home.uri, None, unset=[key]).keep_recipe()
     return RedirectResponse("/recipe", 303)

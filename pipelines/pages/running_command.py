@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import sys
 from collections.abc import Sequence
@@ -14,6 +15,7 @@ from nextscale.infra.system.processes import Child
 LINES = 12
 """The number of lines from the end of a command's output that the web UI shows."""
 
+_POSITION = re.compile(r": started \(asset ([\d,]+) of ([\d,]+)\)$", re.MULTILINE)
 _MAIN = "import sys; from nextscale.pipelines.cli.main import main; sys.exit(main())"
 
 
@@ -24,6 +26,8 @@ class Told:
     command: str
     lines: str
     code: int | None
+    position: tuple[int, int] | None = None
+    """The number of the asset that the command last started, and the number of assets in its run."""
 
     @property
     def last_line(self) -> str:
@@ -36,10 +40,14 @@ class RunningCommand:
 
     def __init__(self, arguments: Sequence[str], home: str, folder: Path) -> None:
         self.line = shlex.join(["nextscale", *arguments])
+        self._position: tuple[int, int] | None = None
         command = [sys.executable, "-P", "-u", "-c", _MAIN, *arguments, "--home", home]
         self.child = Child(command, log=TemporaryFile(dir=folder))  # noqa: SIM115
 
     def read_status(self) -> Told:
         """Return the command's exit code, if it has ended, and its latest output."""
-        code = self.child.process.poll()
-        return Told(self.line, "\n".join(self.child.printed()[-8192:].splitlines()[-LINES:]), code)
+        code, printed = self.child.process.poll(), self.child.printed()
+        # A long job pushes its first line out of the end of the log, so the position is kept.
+        if last := _POSITION.match(printed, printed.rfind(": started (asset ")):
+            self._position = (int(last[1].replace(",", "")), int(last[2].replace(",", "")))
+        return Told(self.line, "\n".join(printed[-8192:].splitlines()[-LINES:]), code, self._position)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -44,17 +45,22 @@ def read_triggers(instance: dg.DagsterInstance, recipe: Recipe) -> list[Trigger]
             instance,
             "sensor",
             _SENSOR,
-            "Packs new data as it arrives.",
+            "As it arrives",
             lambda last: max(now, last + timedelta(seconds=PACKING_SECONDS)),
         ),
         _read_trigger(
             instance,
             "schedule",
             _SCHEDULE,
-            f"Packs new data on the cron schedule {times.cron} ({times.timezone}).",
+            f"{_describe_cron(times.cron)} ({times.timezone})",
             lambda _: get_next_cron_tick(times.cron, now, times.timezone),
         ),
     ]
+
+
+def _describe_cron(cron: str) -> str:
+    daily = re.fullmatch(r"(\d+) (\d+) \* \* \*", cron)
+    return f"Every day at {int(daily[2]):02}:{int(daily[1]):02}" if daily else f"On the schedule {cron}"
 
 
 def _read_trigger(

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -16,6 +18,7 @@ from fastapi.responses import HTMLResponse
 
 from nextscale.assets.home.corrections import read_corrections
 from nextscale.infra.errors import UserError
+from nextscale.infra.launching.job_progress import format_duration
 from nextscale.pipelines.pages.catalogues import Catalogues
 from nextscale.pipelines.pages.commands import Commands
 from nextscale.pipelines.pages.home import Home
@@ -25,6 +28,8 @@ from nextscale.pipelines.workspace.comparison import format_yaml
 from nextscale.pipelines.workspace.series import FINAL_VALUES
 
 DAGSTER = "/dagster"
+
+_RECIPE_LOCK = threading.Lock()
 
 
 def refuse_switch(name: str, _on: bool) -> None:
@@ -55,6 +60,19 @@ class Site:
             except UserError as error:
                 notices.append(str(error))
         return notices
+
+    @contextmanager
+    def changing_recipe(self) -> Iterator[None]:
+        """Let one request at a time read and store the home's recipe, and then make Dagster load it.
+
+        Raises:
+            UserError: a running or queued command could overwrite the change.
+        """
+        with _RECIPE_LOCK:
+            self.commands.require_settled()
+            yield
+            self.home.look()  # This refreshes Dagster's local copy of a remote recipe.
+            self.reload()
 
     def page(self, template: str, status: int = 200, **values: Any) -> HTMLResponse:
         """Render a template as an HTML response. All values are HTML-escaped."""
@@ -99,4 +117,9 @@ _TEMPLATES.globals |= {
     "DAGSTER": DAGSTER,
     "FINAL_VALUES": FINAL_VALUES,
 }
-_TEMPLATES.filters |= {"readable": _readable, "first_few": islice, "yaml": format_yaml}
+_TEMPLATES.filters |= {
+    "readable": _readable,
+    "first_few": islice,
+    "yaml": format_yaml,
+    "duration": format_duration,
+}

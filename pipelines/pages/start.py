@@ -7,21 +7,23 @@ comes from the server's own inspection.
 from __future__ import annotations
 
 import secrets
+import threading
 from collections import OrderedDict
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Annotated, Any
 
-from fastapi import APIRouter, Form, HTTPException, Response
+from fastapi import APIRouter, Form, HTTPException, Query, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.assets.selection import select
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.pages.home import Snapshot
 from nextscale.pipelines.pages.launch_request import LaunchRequest
-from nextscale.pipelines.pages.site import Here, Site
+from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.workspace.fit import draft_with_fit
-from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
 
 if TYPE_CHECKING:
@@ -34,10 +36,16 @@ _KEPT_INSPECTIONS = 8
 class _Inspection:
     home: str
     datasets: list[Dataset]
+    left_out: list[str]
     offers: list[Offer]
+    recipe: str
+    """The id of the home's recipe for which the offers were made."""
+    estimates: dict[int, dict[str, Any]] = field(default_factory=dict)
+    """The finished time estimates, by the number of their offer."""
 
 
 _inspections: OrderedDict[str, _Inspection] = OrderedDict()
+_estimating = threading.Lock()
 
 routes = APIRouter(prefix="/start")
 
@@ -48,31 +56,44 @@ def is_empty(home: Snapshot) -> bool:
 
 
 @routes.get("")
-def start(site: Here) -> Response:
-    """Render the form that asks for a path or a URI."""
-    return site.page("start", is_empty=is_empty(site.home.look()))
+def start(site: Here, path: Annotated[str, Query(max_length=4096)] = "", inspection: str = "") -> Response:
+    """Render the form that asks for a path or a URI, and the earlier inspection with this token.
+
+    An expired inspection only fills in the form, because a link from another website must not read a path.
+    """
+    values: dict[str, Any] = {"token": "", "is_empty": is_empty(site.home.look())}
+    if (found := _inspections.get(inspection)) and found.home == site.home.uri:
+        if found.recipe != recipe_id(resume(site.home.uri).recipe):
+            token = _store_inspection(site, found.datasets, found.left_out)
+            return RedirectResponse(link("/start", path=path, inspection=token))
+        values |= {"token": inspection, "found": found}
+    return site.page("start", path=path, **values)
 
 
 @routes.post("/inspect")
 def inspect(site: Here, path: Annotated[str, Form(max_length=4096)]) -> Response:
-    """Render what is at a path, with example records and the recipes that fit."""
+    """Render what is at a path, with example records and the recipes that fit, and give it an address."""
     # This import loads the readers of all formats, which would slow down the server's start.
-    from nextscale.pipelines.pages.start_offers import inspect_path, list_offers
+    from nextscale.pipelines.pages.start_offers import inspect_path
 
-    home, (datasets, left_out) = site.home.look(), inspect_path(path)
-    offers = list(list_offers(datasets, None if is_empty(home) else home.project.recipe))
-    token = secrets.token_hex(16)
-    _inspections[token] = _Inspection(site.home.uri, datasets, offers)
+    token = _store_inspection(site, *inspect_path(path))
+    response = site.page(
+        "inspection", token=token, found=_find(site, token), is_empty=is_empty(site.home.look())
+    )
+    response.headers["HX-Push-Url"] = link("/start", path=path, inspection=token)
+    return response
+
+
+def _store_inspection(site: Site, datasets: list[Dataset], left_out: list[str]) -> str:
+    """Keep the inspected datasets with their offers for the home's current recipe, and return their token."""
+    from nextscale.pipelines.pages.start_offers import list_offers
+
+    recipe, token = resume(site.home.uri).recipe, secrets.token_hex(16)
+    offers = list(list_offers(datasets, None if is_empty(site.home.look()) else recipe))
+    _inspections[token] = _Inspection(site.home.uri, datasets, left_out, offers, recipe_id(recipe))
     while len(_inspections) > _KEPT_INSPECTIONS:
         _inspections.popitem(last=False)
-    return site.page(
-        "inspection",
-        token=token,
-        datasets=datasets,
-        left_out=left_out,
-        offers=offers,
-        is_empty=is_empty(home),
-    )
+    return token
 
 
 @routes.get("/{token}/image")
@@ -89,31 +110,37 @@ def image(site: Here, token: str, dataset: int, example: int, number: int) -> Re
 @routes.get("/{token}/estimate")
 def estimate(site: Here, token: str, offer: int) -> Response:
     """Render the times that curating and training take on this machine, or why an offer does not work."""
+    estimates = _find(site, token).estimates
     try:
-        workspace = _draft(site, token, offer, downloads=False)
+        with _estimating:  # A reloaded page waits for the estimate that is under way, and does not repeat it.
+            if offer not in estimates:
+                estimates[offer] = _estimate_offer(site, token, offer)
     except UserError as error:
         return site.page("estimate", problem=str(error))
+    return site.page("estimate", problem="", **estimates[offer])
+
+
+def _estimate_offer(site: Site, token: str, offer: int) -> dict[str, Any]:
+    workspace = _draft(site, token, offer, downloads=False)
     assets, recipe = job_assets(workspace.recipe), workspace.recipe
     seconds = estimate_seconds(workspace, [one.key for one in assets])
     curation = [one.key for one in select(assets, _select_curation(workspace), upstream=True)]
     trained = {one.family for stage in recipe.stages.values() for one in stage.portions.values()}
-    return site.page(
-        "estimate",
-        problem="",
-        curation=seconds and duration(sum(seconds[key] for key in curation)),
-        everything=seconds and duration(sum(seconds.values())),
-        untrained=sorted({one.family for one in _find(site, token).datasets} - trained),
-    )
+    return {
+        "curation": seconds and duration(sum(seconds[key] for key in curation)),
+        "everything": seconds and duration(sum(seconds.values())),
+        "untrained": sorted({one.family for one in _find(site, token).datasets} - trained),
+    }
 
 
 @routes.post("/{token}/run")
 def run(site: Here, token: str, offer: int, train: Annotated[bool, Form()] = False) -> Response:
     """Make an offer the home's recipe, and queue its curation or, with `train`, everything."""
-    site.commands.require_settled()
-    workspace = _draft(site, token, offer, downloads=True)
-    workspace.keep_recipe()
-    site.home.look()  # This refreshes Dagster's local copy of a remote recipe.
-    site.reload()
+    with site.changing_recipe():
+        if _find(site, token).recipe != recipe_id(resume(site.home.uri).recipe):
+            raise UserError("The project's recipe has changed since this inspection", fix="Reload the page")
+        workspace = _draft(site, token, offer, downloads=True)
+        workspace.keep_recipe()
     site.commands.queue.submit(
         [LaunchRequest(action="build", target="" if train else _select_curation(workspace))]
     )

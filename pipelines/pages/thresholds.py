@@ -35,6 +35,7 @@ from nextscale.jobs.curate.scores.settings import Bounds, score_key, score_name
 from nextscale.pipelines.pages.catalogues import Catalogues, Record
 from nextscale.pipelines.pages.home import Made, Snapshot, Stage
 from nextscale.pipelines.pages.pictures import cards
+from nextscale.pipelines.pages.setting_edits import describe_conflict
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.workspace.drafting import adopt_recipe
 from nextscale.pipelines.workspace.home import resume
@@ -285,13 +286,16 @@ async def _form(request: Request) -> dict[str, str]:
 def save(site: Here, family: str, name: str, form: Annotated[dict[str, str], Depends(_form)]) -> Response:
     """Save the changed limits in the home's recipe, and rerun the family's curation if the form asks to."""
     _, stage, limits = _find(site, family, name)
-    site.commands.require_settled()
     # Save only the limits that the user moved: someone else may have changed the others since the page was
     # loaded.
     moved = {setting: value for setting, value in form.items() if value != form.get(f"was_{setting}")}
-    adopt_recipe(site.home.uri, limits.change(resume(site.home.uri).recipe, moved), "the Thresholds page")
-    site.home.look()  # This refreshes Dagster's local copy of a remote recipe.
-    site.reload()
+    with site.changing_recipe():
+        recipe = resume(site.home.uri).recipe
+        for setting, value in limits.of(recipe):
+            text = "" if value is None else str(value)
+            if setting in moved and text not in (form.get(f"was_{setting}", text), moved[setting]):
+                raise describe_conflict(setting, text or "none")
+        adopt_recipe(site.home.uri, limits.change(recipe, moved), "the Thresholds page")
     if "run" in form:
         site.commands.start("run", "--select", f"{family}/*")
         return RedirectResponse("/", 303)

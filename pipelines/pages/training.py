@@ -9,6 +9,7 @@ from fastapi import APIRouter, Query, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.home.history.recipes import recipe_id
+from nextscale.assets.home.running_jobs import find_running_jobs
 from nextscale.assets.train.reward_changes import describe_variety, read_changes
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output, digest, read_table
@@ -55,15 +56,10 @@ def training(
     strips: dict[str, dict[tuple[str, int | None], Any]] = defaultdict(dict)
     steps: dict[tuple[str, int | None], None] = {}
     for name in names:
-        if made := home.find(f"evaluation/{name}/fixed_prompts", None):
-            columns = ["prompt", "step", "sample", "passed", "path"]
-            for row in read_table(storage.join(made.folder, "data/scores.parquet"), columns).to_pylist():
-                if row["sample"] == 0:
-                    # Release 0.1.0 evaluated only the final model, and has no `step`.
-                    step = name, row.get("step")
-                    steps[step] = None
-                    picture = address("file", made, path=row["path"])
-                    strips[row["prompt"]].setdefault(step, (picture, row["passed"]))
+        for row, url in read_fixed_samples(home, name):
+            step = name, row.get("step")  # Release 0.1.0 evaluated only the final model, and has no `step`.
+            steps[step] = None
+            strips[row["prompt"]].setdefault(step, (url, row["passed"]))
     longest_first = sorted(strips.items(), key=lambda pair: -len(pair[1]))
     base = resume(site.home.uri).recipe
     forms = list(base.stages)
@@ -83,6 +79,15 @@ def training(
         page=page,
         pages=-(-len(strips) // PAGE),
     )
+
+
+def read_fixed_samples(home: Snapshot, stage: str) -> list[tuple[dict[str, Any], str]]:
+    """Return the scores and the URL of the first sample for each fixed prompt and checkpoint of a stage."""
+    if (made := home.find(f"evaluation/{stage}/fixed_prompts", None)) is None:
+        return []
+    columns = ["prompt", "step", "sample", "passed", "path"]
+    rows = read_table(storage.join(made.folder, "data/scores.parquet"), columns).to_pylist()
+    return [(row, address("file", made, path=row["path"])) for row in rows if row["sample"] == 0]
 
 
 @routes.get("/training/activity")
@@ -118,12 +123,16 @@ def _read_activity(site: Site) -> dict[str, Any]:
     labels, queue = read_labels(site.home.uri), site.commands.queue.read_or_empty()
     running = [TrainingSnapshot(one, get_title(one, labels)) for one in running_trainings(site.home.uri)]
     told = None if site.read_only else site.commands.told()
+    jobs = [] if running else find_running_jobs(site.home.uri)
     return {
+        "jobs": jobs,
         "running": [(one, describe_training(one.folder, only_loss=True)) for one in running],
         "queue": queue,
         "told": told,
         "is_busy": bool(running) or site.commands.is_busy() or any(one.state == "waiting" for one in queue),
-        "version": digest(repr([queue, told, [(one, one.standing, one.losses) for one in running]]))[:16],
+        "version": digest(repr([queue, told, jobs, [(one, one.standing, one.losses) for one in running]]))[
+            :16
+        ],
     }
 
 

@@ -12,6 +12,7 @@ async function send(form, button) {
     const part = document.querySelector(form.dataset.refresh);
     htmx.ajax("GET", part.getAttribute("hx-get"), { source: part }).catch(() => {}); // Polling catches up.
   } else if (response.ok) {
+    form.dispatchEvent(new Event("sent"));
     location.assign(response.url);
   } else {
     const anchor = findField(form, response.headers.get("X-Field")) ?? document.getElementById(button.id) ?? button;

@@ -75,3 +75,12 @@ document.addEventListener("click", async ({ target }) => {
 // On a phone, the current tab can lie beyond the edge of the screen.
 const tab = document.querySelector("#top [aria-current=page]");
 tab?.parentElement.scrollTo(tab.offsetLeft - innerWidth / 2, 0);
+
+// Polling replaces parts of a page, and must not fold a log that the user has opened.
+let unfolded = [];
+document.addEventListener("htmx:beforeSwap", ({ detail }) => {
+  unfolded = [...detail.target.querySelectorAll("details[id][open]")].map((one) => one.id);
+});
+document.addEventListener("htmx:afterSwap", () => {
+  for (const id of unfolded) document.getElementById(id)?.setAttribute("open", "");
+});
