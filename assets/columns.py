@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from fnmatch import fnmatchcase
 
-from nextscale.infra.families import families_with_records
+from nextscale.infra.families import FAMILIES, families_with_records, import_family_module
+from nextscale.jobs.curate.in_context import glossary as in_context
+from nextscale.jobs.curate.pictures.glossary import IMAGE_COLUMNS
 from nextscale.jobs.curate.scores.settings import score_name
+from nextscale.jobs.curate.t2i import glossary as t2i
 
 Glossary = dict[str, str]
 """A mapping from column names to their descriptions.
@@ -57,29 +60,12 @@ _RECORDS = {
     "parent": "The id of the text-to-image document that it was derived from.",
 }
 
-_PICTURES = {
-    "bytes": "Size of the file, in bytes.",
-    "sha256": "Checksum of the file.",
-    "format": "File format of the image.",
-    "width": "Width in pixels.",
-    "height": "Height in pixels.",
-    "unpadded_box": "Left, top, right and bottom of the area between the bars of a padded image, in pixels.",
-    "entropy": "Entropy of the luminance histogram, in bits; low for a plain image.",
-    "sharpness": "Variance of the luminance's Laplacian; low for a blurred image.",
-    "contrast": "Standard deviation of the luminance, on a scale from 0 to 255.",
-    "colourfulness": "Colourfulness: 0 is grey, and 80 or more is highly colourful.",
-    "border": "Share of the area in a uniform border around the content.",
-    "frame": "Share of the area in bands along the sides.",
-    "perceptual_hash": "64-bit perceptual hash; similar images differ in only a few bits.",
-    "aesthetic": "Aesthetic score; higher is better.",
-}
-
 _LISTINGS = {
     "shard": "The shard that the file belongs to; each work unit reads one shard.",
     "records": "Records in the shard; 0 if the listing does not count them.",
     "start": "Index of the shard's first record, for synthetic data or a range of rows.",
     "uri": "The file's path or URI.",
-    "bytes": _PICTURES["bytes"],
+    "bytes": IMAGE_COLUMNS["bytes"],
     "version": "Changes when the file changes.",
 }
 
@@ -90,153 +76,6 @@ _FETCHED = {
     "content_type": "The file's media type.",
     "tar": "The tar of this output that holds the image.",
     "member": "The image's name in its tar.",
-}
-
-_T2I = _PICTURES | {
-    "similarity": "For a semantic duplicate: cosine similarity to the image that was kept.",
-    "topic": "The topic assigned to the image.",
-    "subtopic": "The subtopic within it; null if the topic has none.",
-    "topic_probability": "The encoder's probability for this topic, from 0 to 1.",
-    "text": "The document's caption: the source's or a model's.",
-}
-
-_MAIN_SUBJECT = {
-    "crop_left": "Left edge of the square around the main subject, in pixels; null if the image stays whole.",
-    "crop_top": "Top edge of that square, in pixels.",
-    "crop_side": "Side of that square, in pixels.",
-    "subject_prominence": "How clearly one subject stands out: near 0 for a scene, above 0.5 for a close-up.",
-    "subject_typicality": "Mean cosine similarity of the image's embedding to its neighbours in its folder.",
-}
-
-_FOUND_TEXT = {
-    "found_text": "The text in the image, from top to bottom.",
-    "characters": "Length of the text in the image.",
-    "confidence": "Mean OCR confidence of the lines, from 0 to 1.",
-    "area": "Share of the image that the text covers.",
-}
-
-_UNDERSTANDING = {
-    "task": "The kind of question.",
-    "question": "The question about the image.",
-    "answer": "The target answer.",
-    "pictures": "Checksum, format and size of each image of the dialogue.",
-    "turns": "Number of turns in the dialogue.",
-    "characters": "Total length of all turns.",
-    "bytes": "Total size of its images, in bytes.",
-    "opening": "The start of the first turn.",
-}
-
-_SYNTHETIC = {
-    "maker": "What was edited: a generated scene, a cutout, or the whole image.",
-    "parents": "The ids of the documents that it was derived from.",
-    "width": _PICTURES["width"],
-    "height": _PICTURES["height"],
-}
-
-_EDITS = {
-    "instruction": "The editing instruction.",
-    "source_task": "The kind of edit, as the source names it.",
-    "bytes": "Total size of its images, in bytes.",
-    "picture_bytes": "Size of each image in bytes; the result is last.",
-    "sha256": "Checksum of each image.",
-    "format": "File format of each image.",
-    "width": "Width of each image, in pixels.",
-    "height": "Height of each image, in pixels.",
-    "compared": "Which input image is compared with the result, counted from 0.",
-    "changed": "Share of the pixels that differ visibly.",
-    "left": "Left edge of the box around the change, as a share of the width.",
-    "top": "Top edge of the box around the change, as a share of the height.",
-    "right": "Right edge of the box around the change, as a share of the width.",
-    "bottom": "Bottom edge of the box around the change, as a share of the height.",
-    "ssim": "Structural similarity outside the change; 1 if nothing differs there.",
-    "psnr": "Peak signal-to-noise ratio outside the change, in decibels.",
-    "hash_distance": "Hamming distance between the perceptual hashes before and after, from 0 to 64.",
-    "frame_shift": "Longest distance that a corner of the image moved, in diagonals; 0 if nothing moved.",
-    "content_change": "Share of the aligned pixels that differ visibly, and by more than noise.",
-    "tone_change": "Gentle change of the local mean colour after alignment, in levels of 255.",
-    "detail_ratio": "Fine detail of the result, divided by that of the input; below 1 after blurring.",
-    "edge_agreement": "Correlation of the directions of edges; about 0 if the result is another image.",
-    "task": "The kind of edit.",
-    "task_by": "What assigned the task: the source, the ground truth, keywords, or a model.",
-    "follows": "Whether the result follows the instruction.",
-    "score": "The judge's score, from 0 to 10.",
-    "verdict": "The judge's explanation.",
-    "judge": "What judged the edit: the ground truth, pixel statistics, or a model.",
-    "made_by": "The asset that the edit comes from.",
-}
-
-_SUBJECTS = _PICTURES | {
-    "reference": "Name of the reference image, which shows the subject.",
-    "target": "Name of the target image, which the model learns to generate.",
-    "similarity": "Cosine similarity between the embeddings of the two images.",
-    "adjusted_similarity": "The similarity, raised if the pair stands out or the source states its subject.",
-    "in_large_group": "Whether the image's group is larger than max_group, so only neighbours are paired.",
-    "subject": "What both images show.",
-    "subject_type": "The kind of subject.",
-    "instruction": "The prompt for generating the target from the reference.",
-}
-
-_LOOKS = ("entropy", "sharpness", "contrast", "colourfulness", "border", "frame", "perceptual_hash")
-
-_CLIPS = {
-    **_PICTURES,
-    **{name: f"{_PICTURES[name]} Measured on the middle frame." for name in _LOOKS},
-    "bytes": "Size of the clip's video, in bytes.",
-    "sha256": "Checksum of the clip's video; in an object store, its version.",
-    "start": "Where the clip starts in its video, in seconds.",
-    "end": "Where the clip ends in its video, in seconds.",
-    "fps": "Frames per second; 0 if the file does not say.",
-    "aesthetic": "Aesthetic score of the middle frame, from 0 to 10.",
-    "rated": "Whether the source provides its own scores.",
-    "looks_rank": "Aesthetic percentile among the remaining clips, from 0 (best) to 1; 0 if rated.",
-    "clarity_rank": "Sharpness percentile among the remaining clips, from 0 (best) to 1; 0 if rated.",
-    "crop": "Left, top, right and bottom of the area inside the black bars, in pixels; null without bars.",
-    "class": "The recipe's class whose keywords match the caption; empty if there is none.",
-    "intervals": "The motion measured in each interval of the clip.",
-    "candidate_times": "Timestamps of the frames that a document could show, in seconds.",
-    "frame_size": "Width and height of the uncropped frames, if the video has changed its shape.",
-    "frame_comparisons": "Each such frame's relative sharpness, and its differences from the earlier frames.",
-    "frame_measures": "The time and the image measures of each frame that a document could show.",
-    "change": "Share of the frame that changes apart from camera motion, in the most active interval.",
-    "speed": "Object speed relative to the camera in the most active interval, in diagonals per second.",
-    "camera": "Speed of the camera motion in the most active interval, in diagonals per second.",
-    "camera_kind": "The type of camera motion in the most active interval.",
-    "magnitude": "Mean optical flow in the interval with the most flow, in diagonals per second.",
-    "direction_variance": "Variance of the flow directions in the interval with the most flow, from 0 to 1.",
-    "frames": "Timestamps of the frames chosen for the document, in seconds from the start of the video.",
-}
-
-_TEXTS = {
-    "turns": "Number of turns in a dialogue, including the system message; null for other texts.",
-    "sha256": "Checksum of the text.",
-    "opening": "The start of the text.",
-    "characters": "Length of the text.",
-    "words": "Number of words.",
-    "word_length": "Average characters per word.",
-    "symbols": "Hash signs and ellipses per word.",
-    "alphabetic": "Share of the words that have a letter.",
-    "stop_words": "Number of different stop words.",
-    "bullet_lines": "Share of the lines that start with a bullet.",
-    "ellipsis_lines": "Share of the lines that end with an ellipsis.",
-    "repeated_lines": "Share of the lines that repeat another.",
-    "top_phrase": "Share of the characters in the most frequent pair of words, if it is repeated.",
-    "signature": "MinHash signature of the text, for finding near duplicates.",
-    "drop": "The drop that the text comes from.",
-}
-
-_THINKING = _PICTURES | {
-    "instruction": "The prompt for the image.",
-    "reasoning": "The chain of thought that leads from the instruction to the image.",
-}
-
-_IN_CONTEXT = {
-    "task": "The task of the query and of its examples.",
-    "instruction": "The instruction of the query's edit, even if the document leaves it out.",
-    "parents": "Sample ids of its edits: the examples, then the query.",
-    "origin": "Hash of the origin of the query's result, which determines whether it is held out.",
-    "query": "The sample id of the document.",
-    "condition": "Which examples the model saw before the query.",
-    "error": "Mean absolute pixel error against the ground truth, from 0 to 1.",
 }
 
 _FACES = {
@@ -361,8 +200,8 @@ _BENCHMARKS: Glossary = {
 }
 
 _SAMPLES: Glossary = {
-    "width": _PICTURES["width"],
-    "height": _PICTURES["height"],
+    "width": IMAGE_COLUMNS["width"],
+    "height": IMAGE_COLUMNS["height"],
     "plain": "Share of the image's outline that has a single colour.",
     "image": "Path of the image's copy, in this output's `data` folder.",
     "category": "One of the nine EditCanvas categories.",
@@ -406,7 +245,7 @@ _FAMILIES = {
     "pixel_error_of_tokenized_copy": "The difference between the target and the input after the tokenizer.",
 }
 
-_INDEX = _T2I | {
+_INDEX = t2i.COLUMNS["*"] | {
     "item": "The id of the benchmark's item.",
     "prompt": "The item's prompt; null in the rows for its images and their flipped copies.",
 }
@@ -414,17 +253,12 @@ _INDEX = _T2I | {
 _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("raw/*", _LISTINGS),
     ("*/fetched", _FETCHED),
-    ("t2i/*", _T2I | _MAIN_SUBJECT),
-    ("understanding/read", _FOUND_TEXT),
-    ("understanding/*", _UNDERSTANDING),
-    ("edit/synthetic", _SYNTHETIC),
-    ("edit/*", _EDITS),
-    ("subject/*", _SUBJECTS),
-    ("video/*", _CLIPS),
-    ("text/*", _TEXTS),
-    ("thinking/*", _THINKING),
-    ("in_context/*", _IN_CONTEXT),
-    *((f"{family}/*", _PICTURES) for family in families_with_records("image")),
+    *(
+        (f"{family}/{stages}", glossary)
+        for family in FAMILIES
+        for stages, glossary in import_family_module(family, "glossary").COLUMNS.items()
+    ),
+    *((f"{family}/*", IMAGE_COLUMNS) for family in families_with_records("image")),
     ("tokenizer/faces", _FACES),
     ("tokenizer/semantic", {"loss": "Sigmoid contrastive loss between images and their captions."}),
     ("tokenizer/*", _TOKENIZER),
@@ -442,7 +276,7 @@ _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("evaluation/diffusion", _RECONSTRUCTIONS | _DECODERS),
     ("evaluation/rl/rewards", _PROMPTS | _REWARDS),
     ("evaluation/*/fixed_prompts", _PROMPTS),
-    ("evaluation/*/in_context", _PROMPTS | _IN_CONTEXT),
+    ("evaluation/*/in_context", _PROMPTS | in_context.COLUMNS["*"]),
     ("evaluation/*/families", _FAMILIES),
     ("evaluation/*/metrics", _PROMPTS | _METRICS),
     ("evaluation/*", _PROMPTS | _BENCHMARKS),

@@ -3,20 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from importlib import import_module
 
 from pydantic import BaseModel
 
 from nextscale.assets.curate import (
     corrections,
     decontamination,
-    edit,
     in_context,
-    subject,
-    t2i,
-    text,
-    thinking,
-    understanding,
-    video,
 )
 from nextscale.assets.evaluate import benchmarks, evaluation, family_evaluation, metrics, overview
 from nextscale.assets.ingest import fetch
@@ -38,17 +32,9 @@ _SEMANTIC = "tokenizer/semantic"
 
 def job_assets(recipe: Recipe) -> list[JobAsset]:
     """Return all of a recipe's assets except the raw data, with each asset after its inputs."""
-    curated = [
-        *fetch.assets(recipe),
-        *t2i.assets(recipe, fetch.records_asset(recipe, "t2i")),
-        *understanding.assets(recipe),
-        *edit.assets(recipe),
-        *subject.assets(recipe, fetch.records_asset(recipe, "subject")),
-        *video.assets(recipe),
-        *text.assets(recipe),
-        *thinking.assets(recipe),
-        *in_context.assets(recipe),
-    ]
+    curated = list(fetch.assets(recipe))
+    for family in FAMILIES:
+        curated += import_module(f"nextscale.assets.curate.{family}").assets(recipe)
     reinforced = reinforcement.assets(recipe)
     has_semantic = recipe.tokenizer.keep_semantic or "joint" in recipe.tokenizer.trainings
     if not has_semantic and not any(_SEMANTIC in one.inputs for one in (*curated, *reinforced)):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, cast
+from typing import Any
 
 from pydantic import BaseModel
 
@@ -190,7 +190,7 @@ def stage(
         "area": f"curated/{key}",
         "records_from": () if is_first else inputs[:1],
         "partitioning": "drop",
-        "family": cast(Family, family),
+        "family": family,
     }
     return JobAsset(
         key=key,

@@ -23,6 +23,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "jobs": {"model", "infra"},
     "assets": {
         "infra",
+        "jobs.*.glossary",
         "jobs.*.rules",
         "jobs.*.settings",
         "jobs.curate.content_keys",

@@ -9,7 +9,7 @@ import json
 import math
 import re
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from decimal import ROUND_CEILING, ROUND_FLOOR, Context, Decimal
 from typing import Any
@@ -21,10 +21,11 @@ import pyarrow.compute as pc
 from pydantic import BaseModel, ValidationError
 
 from nextscale.assets.checks import Published, ThresholdCheck
-from nextscale.infra.families import BUILT_FROM
+from nextscale.infra.families import BASE_FAMILY, BUILT_FROM, FAMILIES, SOURCE_SPECS, import_family_module
 from nextscale.jobs.common.media.words import letters
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SUGGESTED_MODEL, Asked
+from nextscale.jobs.curate.glossary import MODEL_HINT
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule
 from nextscale.jobs.curate.video.rules import SOURCE_RULES
@@ -67,73 +68,29 @@ _CAPTIONS = (
 )
 
 _OTHER_RULES: dict[str, dict[str, Sequence[Rule]]] = {
-    "t2i/scored": {"filters": (_BYTES, _PIXELS)},
     "t2i/captioned": {"captions": _CAPTIONS},
-    "understanding/checked": {"dialogues": (_BYTES, _PIXELS)},
-    "edit/scored": {"limits": (_BYTES, _PIXELS, _IMAGES)},
     "edit/synthetic": {
         "synthetic": (Rule("nothing_changed", "min_changed", "changed", "share of the pixels"),)
     },
-    "subject/scored": {"filters": (_BYTES, _PIXELS)},
-    "video/scored": {"": (_BYTES,), "source_scores": tuple(map(_source_score, SOURCE_RULES))},
-    "text/scored": {"": (_BYTES,)},
-    "thinking/scored": {"filters": (_BYTES, _PIXELS)},
+    "video/scored": {"source_scores": tuple(map(_source_score, SOURCE_RULES))},
 }
 """The filter rules that no `ThresholdCheck` covers, by asset key and by section below `curation.<family>`."""
 
-_MODEL_HINT = (
-    f"Set {{vlm.kind=transformers}} and vlm.model={SUGGESTED_MODEL} or a larger model; or, for a server, "
-    "vlm.kind=openai with its vlm.base_url and vlm.model"
-)
-_SHARES_HINT = "Set {curation.understanding.rewritten=1}, and the shares knowledge and inverted to 0"
-_TASKS_HINT = "Give a weight in curation.edit.target to a task that these images allow, such as lighting"
 _HINTS = {
     "caption_not_utf8": "Save the captions as UTF-8",
     "in_earlier_drop": "Nothing is wrong if this drop repeats earlier ones; to keep such copies, set "
     "{curation.t2i.across_drops=false}",
-    "t2i/balanced over_quota": "Give these topics a weight, or set {curation.t2i.balance.target=even}",
     "no_caption": "Add captions, or name their column or key in {source}: {inspect}",
-    "no_answer": _MODEL_HINT,
+    "no_answer": MODEL_HINT,
     "fails_condition": "Change the conditions in {source}.where",
     "plugin_failed": "Fix the plug-in",
-    "atypical": "Raise curation.t2i.main_subject.max_images",
     "source_changed": "Run again when the files are complete",
     "vlm_": "Check the model that the recipe's section vlm names, and its limit on tokens",
-    "understanding/written not_chosen": _SHARES_HINT,
-    "thinking/written not_chosen": "Set {curation.thinking.share=1}",
-    "in_context/composed not_chosen": "Set {curation.edit.in_context.share=1}",
-    "few_examples": "If instructions do not repeat, set {curation.edit.in_context.match=task}",
-    "several_inputs": "Use edits of one image each",
-    "alone": "Put images of one subject into one folder; each needs at least two that pass the filters",
-    "indistinct": "If each folder shows one individual, set {source}.one_subject_per_folder=true. To pair "
-    "images of one category, raise {curation.subject.max_group} to the size of the folder",
-    "no_group": "Use a source whose images come in groups, such as folders",
-    "subject/confirmed": "Name the subject in both captions with a word of curation.subject.words. Or let a "
-    "model check: " + _MODEL_HINT.replace("Set", "set"),
-    "no_shared_subject": "Put images of the same person, animal or thing into one folder",
-    "bad_edit": "Check that images and instructions belong together: {inspect}. The limits are "
-    "{curation.edit.min_score} and {curation.edit.max_changed}",
-    "bad_subset": "Set {curation.edit.max_bad=1}",
-    "edit/mixed over_quota": "Give these tasks a weight in curation.edit.target; unknown tasks are `other`",
-    "edit/synthetic None": "Set {curation.edit.synthetic.per_picture=1} or more. " + _TASKS_HINT,
-    "object_too_small": "Set {curation.edit.synthetic.min_object=1}",
-    "edit/synthetic": _TASKS_HINT,
-    "text/mixed over_quota": "Add texts to the scarcest subset, or set {curation.text.weights={}}",
-    "video/selected frame": "Set {curation.video.crop_bars=true} for black bars, or "
-    "{curation.video.frame_filters.max_frame=1}",
-    "video/selected border": "Set {curation.video.crop_bars=true} for black bars, or "
-    "{curation.video.frame_filters.max_border=1}",
-    "video/selected solid": "Set {curation.video.frame_filters.min_entropy=0}",
-    "video/selected blurred": "Set {curation.video.frame_filters.min_sharpness=0}",
-    "video/selected smeared": "Set {curation.video.frame_filters.min_relative_sharpness=0}",
-    "video/selected same_frames": "Set {curation.video.frame_filters.min_difference=0}",
-    "video/selected aspect": "Raise {curation.video.frame_filters.max_aspect}",
-    "unavailable": "The videos can no longer be fetched: download them, and set their folder in {source}",
     "private_address": "If these servers are your own, set {source}.fetch.private_addresses=true",
     "unused": "No stage selects them; to encode all documents, set {tokens.only_used=false}",
     "too_small": "Use larger images, or a smaller level in the section levels",
 }
-"""The advice for rejections that no numeric limit explains.
+"""The advice for rejections that no numeric limit explains. Each family's `glossary.py` adds its own.
 
 The lookup tries the asset key with the reason, then the reason, and then the asset key. The placeholders
 `{path=value}` and `{path}` are expanded to show the setting's current value.
@@ -153,7 +110,7 @@ def advise(output: Published, reason: str | None) -> str:
     rows = output.catalogue()
     rows = rows.filter(pc.equal(rows["reason"], pa.scalar(reason, pa.string())))
     sections = {one.section: one.rules for one in asset.checks if isinstance(one, ThresholdCheck)}
-    for section, rules in (*sections.items(), *_OTHER_RULES.get(asset.key, {}).items()):
+    for section, rules in (*sections.items(), *_list_other_rules(recipe, asset.key)):
         if any(rule.reason == reason for rule in rules):
             path = f"curation.{asset.key.partition('/')[0]}.{section}".removesuffix(".")
             limits = with_thresholds(read_setting(recipe, path), output.manifest.metadata)
@@ -174,7 +131,22 @@ def advise(output: Published, reason: str | None) -> str:
         words = {"source": setting, "inspect": inspect}
         return words.get(found["path"]) or format_change(recipe, found["path"], found["value"])
 
-    return _PLACEHOLDER.sub(fill, next((_HINTS[key] for key in keys if key in _HINTS), _DEFAULT_HINT))
+    family = asset.key.partition("/")[0]
+    hints = _HINTS | (import_family_module(family, "glossary").HINTS if family in FAMILIES else {})
+    return _PLACEHOLDER.sub(fill, next((hints[key] for key in keys if key in hints), _DEFAULT_HINT))
+
+
+def _list_other_rules(recipe: Recipe, key: str) -> Iterator[tuple[str, Sequence[Rule]]]:
+    """Yield an asset's `_OTHER_RULES` by section, after the limits on size if it is a measuring stage."""
+    for family, source in SOURCE_SPECS.items():
+        if key == source.measuring_stage:
+            section = getattr(recipe.curation, family)
+            limits = getattr(section, source.limits_section) if source.limits_section else section
+            yield (
+                source.limits_section,
+                [one for one in (_BYTES, _PIXELS, _IMAGES) if hasattr(limits, one.setting)],
+            )
+    yield from _OTHER_RULES.get(key, {}).items()
 
 
 def _advise_on_score(recipe: Recipe, path: str, rejected: pa.ChunkedArray) -> str:
@@ -191,7 +163,7 @@ def advise_on_captions(recipe: Recipe, record: str = "") -> str:
     Args:
         record: the name of one such record. It identifies the affected part if the source is a mix.
     """
-    setting, inspect = _describe_source(recipe, "t2i", record)
+    setting, inspect = _describe_source(recipe, BASE_FAMILY, record)
     model = f"--set vlm.kind=transformers --set vlm.model={SUGGESTED_MODEL}"
     if isinstance(recipe.vlm, Asked):
         model = "--set vlm.fill_captions=true"
@@ -255,7 +227,7 @@ def _median_limit(values: npt.NDArray[np.float64], is_minimum: bool, like: float
 def _describe_source(recipe: Recipe, family: str, record: str) -> tuple[str, str]:
     """Return the recipe key of a record's source, and a hint on how to inspect that source."""
     family = BUILT_FROM.get(family, family)
-    family = "t2i" if getattr(recipe.sources, family) in (None, "t2i") else family
+    family = BASE_FAMILY if getattr(recipe.sources, family) in (None, BASE_FAMILY) else family
     setting, source = f"sources.{family}", getattr(recipe.sources, family)
     if isinstance(source, Mix):
         named = record.partition("/")[0]

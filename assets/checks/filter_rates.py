@@ -7,7 +7,7 @@ from collections import Counter
 
 from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.checks.advice import advise
-from nextscale.infra.families import families_with_records
+from nextscale.infra.families import SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import read_table
@@ -34,7 +34,7 @@ def _keeps_most(output: Published) -> Verdict:
 
 def _has_input(output: Published) -> Verdict:
     plugin, family = output.settings.plugin, output.manifest.asset.partition("/")[0]
-    always_has_text = family in families_with_records("text", "dialogue")
+    always_has_text = SPECS[family].texts.in_catalogue == "excerpt"
     if plugin.of not in ("metadata", "text") or (plugin.of == "text" and always_has_text):
         return Verdict(True, "every record has the input that the plug-in reads")
     folder, *_ = next(iter(output.inputs.values()))

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from nextscale.assets.checks import Check, CheckedAsset, Published, Verdict
 from nextscale.assets.checks.advice import advise
+from nextscale.infra.families import BASE_FAMILY
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.outputs.splits import REASONS
@@ -44,7 +45,7 @@ def _family(asset: CheckedAsset) -> str:
 
 
 def _has_source(family: str, recipe: Recipe) -> bool:
-    return getattr(recipe.sources, family, None) not in (None, "t2i")
+    return getattr(recipe.sources, family, None) not in (None, BASE_FAMILY)
 
 
 def outputs_if_all_empty(output: Published) -> list[Published]:

@@ -11,9 +11,10 @@ from dataclasses import replace
 from typing import cast
 
 from nextscale.assets.checks import CONSERVATION, DOCUMENTS, UNIQUE_IDS, UNIQUE_SOURCES
+from nextscale.assets.checks.advice import read_setting
 from nextscale.assets.checks.kept_records import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.infra.families import SOURCE_SPECS
+from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS, SPECS
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.follow import MEASURED_BY
 from nextscale.jobs.curate.corrections.log import is_current_edition
@@ -48,7 +49,7 @@ def select_final(assets: Sequence[JobAsset]) -> list[JobAsset]:
 
 def add_corrected_input(recipe: Recipe, asset: JobAsset) -> JobAsset:
     """Return an evaluation or a GRPO stage that takes its prompts and images from the corrected documents."""
-    if "t2i" not in recipe._corrections or _IMAGES not in asset.inputs or asset.group == "cards":
+    if BASE_FAMILY not in recipe._corrections or _IMAGES not in asset.inputs or asset.group == "cards":
         return asset
     return replace(asset, inputs=(*asset.inputs, CORRECTED_IMAGES))
 
@@ -72,17 +73,21 @@ def _build_asset(
     topics = None
     if is_current_edition(recipe._corrections.get(family)):
         measures += [MEASURED_BY[documents.key]] if documents.key in MEASURED_BY else []
-        if family == "t2i":
+        if family == BASE_FAMILY:
             topics = cast(TopicSettings, known["t2i/topics"].settings(recipe, None))
             measures += [key for key in ("t2i/embedded", *known["t2i/topics"].inputs[1:]) if key in known]
+    needed = SPECS[family].restores_with
     settings = CorrectSettings(
         corrections=recipe._corrections.get(family),
         documents=documents.key,
         parent=parent,
         source=without_fetch(source) if source else None,
-        captions=recipe.curation.t2i.captions if family == "t2i" else None,
+        captions=recipe.curation.t2i.captions if family == BASE_FAMILY else None,
         block_lists=tuple(block_lists),
         topics=topics,
+        section=read_setting(recipe, needed).model_dump(mode="json", exclude_defaults=True)
+        if needed
+        else None,
     )
     asset = stage(
         f"{family}/corrected" + f"_{documents.tokens}" * (documents.tokens != family),

@@ -23,6 +23,7 @@ from nextscale.assets.checks import (
 from nextscale.assets.curate.embedding_stages import StageEncoder
 from nextscale.assets.curate.plugin_stages import score_assets
 from nextscale.assets.curate.vlm_stages import vlm_asset_fields
+from nextscale.assets.ingest.fetch import records_asset
 from nextscale.assets.ingest.reader_corrections import image_version_fields
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.files import storage
@@ -44,15 +45,16 @@ _NEIGHBOUR_CORRECTION = (
 )
 
 
-def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
+def assets(recipe: Recipe, listed: str | None = None) -> list[JobAsset]:
     """Return the curation assets for subject pairs, or an empty list if the recipe has no such source.
 
     Args:
-        listed: the key of the asset that provides the image files.
+        listed: the key of the asset that provides the image files. By default, the source decides it.
     """
     given = recipe.sources.given().get("subject")
     if given is None:
         return []
+    listed = listed or records_asset(recipe, "subject")
     source, embedding = without_fetch(given), recipe.curation.subject.embedding(recipe.curation.t2i.embedding)
     curation, encoder = recipe.curation.subject, StageEncoder.of(recipe, embedding)
     limits = curation.filters

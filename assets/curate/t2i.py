@@ -29,6 +29,7 @@ from nextscale.assets.checks.held_out_captions import HELD_OUT_CAPTIONS
 from nextscale.assets.curate.embedding_stages import StageEncoder
 from nextscale.assets.curate.plugin_stages import per_record_asset, score_assets
 from nextscale.assets.curate.vlm_stages import vlm_asset_fields
+from nextscale.assets.ingest.fetch import records_asset
 from nextscale.assets.ingest.reader_corrections import add_correction, image_version_fields
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.tokenize.tokenizer import semantic_assets
@@ -80,16 +81,17 @@ A topic should keep its quota, or all its images if it has fewer.
 """
 
 
-def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
+def assets(recipe: Recipe, listed: str | None = None) -> list[JobAsset]:
     """Return the text-to-image curation assets and the semantic encoder's asset, in dependency order.
 
     The list is empty if the recipe has no such source.
 
     Args:
-        listed: the key of the asset that provides the image files.
+        listed: the key of the asset that provides the image files. By default, the source decides it.
     """
     if recipe.sources.t2i is None:
         return []
+    listed = listed or records_asset(recipe, "t2i")
     curation, source = recipe.curation.t2i, without_fetch(recipe.sources.t2i)
     # The requirements on captions apply to filtering only if the source's own captions are used.
     captions = curation.captions if curation.captions.by == "source" and not curation.captioner else None

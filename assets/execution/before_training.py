@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 
 from nextscale.assets.home.locate import Locator, Place
 from nextscale.assets.partitions import Drops
+from nextscale.infra.families import BASE_FAMILY
 from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import CATALOGUE
@@ -33,8 +34,8 @@ def sample_captioned_folders(locator: Locator, drops: Drops) -> list[str]:
 
     These are the same drops that an evaluation with `prompts: captions` reads.
     """
-    spread = drops["t2i"][:: math.ceil(len(drops["t2i"]) / CAPTIONS) or 1]
-    key = CORRECTED_IMAGES if "t2i" in locator.project.recipe._corrections else "t2i/captioned"
+    spread = drops[BASE_FAMILY][:: math.ceil(len(drops[BASE_FAMILY]) / CAPTIONS) or 1]
+    key = CORRECTED_IMAGES if BASE_FAMILY in locator.project.recipe._corrections else "t2i/captioned"
     places = (locator.find(key, drop) for drop in spread)
     return [place.folder for place in places if place and place.manifest]
 

@@ -8,24 +8,29 @@ signatures too.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.assets.home.forgotten import read_forgotten
-from nextscale.infra.families import SOURCE_SPECS, families_with_records
+from nextscale.infra.families import SOURCE_SPECS, TEXT_ONLY, families_with_records
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import parse_id
 from nextscale.infra.outputs.manifest import read_table, table_bytes
 from nextscale.jobs.curate.content_keys import is_among, list_stored_outputs, read_keys, read_probes
-from nextscale.jobs.curate.forgotten import SCHEMA, read_signatures
+from nextscale.jobs.curate.forgotten import EMBEDDED_IMAGES, SCHEMA, list_embedded, read_signatures
 
 SIGNATURES = "forgotten-images.parquet"
 
 SCORED = tuple(SOURCE_SPECS[family].measuring_stage for family in families_with_records("image"))
 """The keys of the scoring stages in which each record is a single image."""
+
+WITH_SEVERAL_IMAGES = tuple(
+    one for one in SOURCE_SPECS if one not in (*families_with_records("image"), *TEXT_ONLY)
+)
+"""The families whose records may have several images, as edits and clips do."""
 
 
 def update_signatures(home: str) -> str | None:
@@ -61,21 +66,26 @@ def signatures_of(home: str, ids: set[int]) -> pa.Table:
 def _find_clips(home: str, ids: set[int]) -> dict[int, dict[str, Any]]:
     """Return the name and the video's checksum of each of the given samples that is a clip, by sample id."""
     wanted, found = pa.array(ids, pa.uint64()), dict[int, dict[str, Any]]()
-    folder = storage.join(home, "curated", SOURCE_SPECS["video"].measuring_stage)
-    for file in storage.list_files(folder) if ids else ():
-        if file.uri.endswith(".scores.parquet"):
-            table = read_table(file.uri, ["sample_id", "source", "sha256"])
-            for row in table.filter(pc.is_in(table["sample_id"], wanted)).to_pylist():
-                if row["sha256"] or row["sample_id"] not in found:
-                    clip = {"clip": row["source"], "video_sha256": row["sha256"]}
-                    found[row["sample_id"]] = clip | {"sample_id": row["sample_id"]}
+    for uri in _list_measures(home, families_with_records("video")) if ids else ():
+        table = read_table(uri, ["sample_id", "source", "sha256"])
+        for row in table.filter(pc.is_in(table["sample_id"], wanted)).to_pylist():
+            if row["sha256"] or row["sample_id"] not in found:
+                clip = {"clip": row["source"], "video_sha256": row["sha256"]}
+                found[row["sample_id"]] = clip | {"sample_id": row["sample_id"]}
     return found
 
 
+def _list_measures(home: str, families: Iterable[str]) -> Iterator[str]:
+    """Yield the URI of every table of measures that some families have stored in a home."""
+    for family in families:
+        files = storage.list_files(storage.join(home, "curated", SOURCE_SPECS[family].measuring_stage))
+        yield from (file.uri for file in files if file.uri.endswith(".scores.parquet"))
+
+
 def _find_content_keys(home: str, ids: set[int]) -> dict[int, dict[str, Any]]:
-    """Return the content keys and the siblings of each given edit, dialogue or clip, by sample id."""
+    """Return the content keys and the siblings of each given record with several images, by sample id."""
     found = dict[int, dict[str, Any]]()
-    for family in families_with_records("edit", "dialogue", "video") if ids else ():
+    for family in WITH_SEVERAL_IMAGES if ids else ():
         folders = list_stored_outputs(storage.join(home, "curated", SOURCE_SPECS[family].measuring_stage))
         own = (rows.filter(is_among(rows["sample_id"], ids)) for rows in map(read_probes, folders))
         probes = {probe for rows in own for probe in rows["probe"].to_pylist()}
@@ -102,3 +112,12 @@ def read_all_signatures(home: str) -> Iterator[pa.Table]:
             if file.uri.endswith(".scores.parquet"):
                 table = read_table(file.uri, SCHEMA.names)
                 yield table.filter(table["sha256"].is_valid())
+    for uri in _list_measures(home, WITH_SEVERAL_IMAGES):
+        rows = read_embedded(uri)
+        yield pa.Table.from_pylist([image for row in rows for image in list_embedded(row)], SCHEMA)
+
+
+def read_embedded(uri: str) -> list[dict[str, Any]]:
+    """Return the sample id and the `EMBEDDED_IMAGES` of each record in a table that has that column."""
+    table = read_table(uri, ["sample_id", EMBEDDED_IMAGES.name])
+    return list(table.to_pylist()) if EMBEDDED_IMAGES.name in table.column_names else []

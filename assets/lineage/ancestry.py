@@ -15,8 +15,9 @@ from functools import cache
 
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import Home, catalogue_rows, input_folders, is_first
-from nextscale.assets.lineage.match import Among, Condition, Row
+from nextscale.assets.lineage.match import Among, Called, Condition, Row
 from nextscale.infra.outputs.document import format_id, parse_id
+from nextscale.jobs.ingest.sources.places import video_of
 
 PAIR = ("reference", "target")
 PARENTS = "parents"
@@ -61,7 +62,9 @@ def ascend(home: Home, ids: Collection[int]) -> list[str]:
             if row.get(PARENTS):
                 wanted.update(parse_id(parent) for parent in row[PARENTS])
                 continue
-            made_from = [row[side] for side in PAIR] if PAIR[0] in row else [row["source"]]
+            made_from = (
+                [row[side] for side in PAIR] if PAIR[0] in row else [row["source"], video_of(row["source"])]
+            )
             for folder in input_folders(place):
                 names[folder].update(made_from)
     return sorted(records)
@@ -88,7 +91,7 @@ def descend(home: Home, records: Iterable[str], without: Collection[int] = ()) -
             known = {name: frozenset({record}) for record in records for name in home.names(place, record)}
         for folder in input_folders(place):
             known |= names[folder]
-        conditions: dict[str, Condition] = dict.fromkeys(("source", *PAIR), Among(known))
+        conditions: dict[str, Condition] = {"source": Called(known), **dict.fromkeys(PAIR, Among(known))}
         for row in catalogue_rows(place, conditions | {PARENTS: Among(by_id)}):
             if row["sample_id"] in without:
                 continue
@@ -102,7 +105,7 @@ def descend(home: Home, records: Iterable[str], without: Collection[int] = ()) -
 
 def _records_of(row: Row, by_source: _Known, by_id: _Known) -> frozenset[str]:
     """Return the locations of the known source records that a catalogue row was built from."""
-    sources = [row["source"], *(row[side] for side in PAIR if side in row)]
+    sources = [row["source"], video_of(row["source"]), *(row[side] for side in PAIR if side in row)]
     found = [by_source.get(source) for source in sources]
     found += [by_id.get(parent) for parent in row.get(PARENTS) or ()]
     return frozenset[str]().union(*(records for records in found if records))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -21,6 +21,7 @@ from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.lineage.ancestry import Fate, ascend, descend
 from nextscale.assets.lineage.checkpoints import TRAINING
+from nextscale.assets.lineage.embedded_images import find_embedded_images, iter_embedded_images
 from nextscale.assets.lineage.home import CATALOGUE, Home, catalogue_rows, files, is_first
 from nextscale.assets.lineage.identify import FORMS, ID, as_pack, find_samples, require_found, video_names
 from nextscale.assets.lineage.match import Among, Condition, Row, matching
@@ -70,11 +71,15 @@ def plan_forgetting(home: Home, project: Project, texts: Sequence[str]) -> Recor
     require_found(home, {text: ids for text, ids in found.items() if text not in listed})
     ids = set[int]().union(*found.values())
     named = descend(home, ascend(home, ids))
-    images = _add_duplicates(home, project.home, _select_requested_images(home, named, ids))
-    records = ascend(home, ids | images)
+    # A text that has matched a record does not also stand for an unrelated image with a similar name.
+    inside = find_embedded_images(home, texts).items()
+    requested = {one.image_id for text, some in inside for one in some if one.record_id in found[text]}
+    images = _add_duplicates(home, project.home, requested | _select_requested_images(home, named, ids))
+    embedded = [one for one in iter_embedded_images(home) if one.image_id in images] if images else []
+    records = ascend(home, ids | images | {one.record_id for one in embedded})
     # A different image may once have had the same name, and must not be forgotten.
     others = {fate.row["sample_id"] for fate in descend(home, records) if _is_image(fate)} - images
-    return trace_records(home, project.recipe, records, others)
+    return replace(trace_records(home, project.recipe, records, others), embedded=embedded)
 
 
 def _is_image(fate: Fate) -> bool:
@@ -123,6 +128,9 @@ def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
     for fate in read + [document.fate for document in plan.documents]:
         records[fate.sample_id] |= {names[record] for record in fate.records}
         families[fate.sample_id] = fate.place.asset.key.partition("/")[0]
+    for image in plan.embedded:
+        records[format_id(image.image_id)].add(image.name)
+        families[format_id(image.image_id)] = image.family
     # Collect the checkpoints that were trained on each sample, including those already on the home's list.
     saw: dict[str, set[str]] = defaultdict(set)
     for id_, known in read_forgotten(home).items():

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from unicodedata import is_normalized, normalize
 
 from nextscale.assets.home.locate import Place
+from nextscale.assets.lineage.embedded_images import find_embedded_images
 from nextscale.assets.lineage.home import Home, catalogue_rows, is_first
 from nextscale.assets.lineage.match import Called, Condition, Ending, Row, Within
 from nextscale.infra.errors import UserError
@@ -52,7 +53,8 @@ def as_pack(text: str) -> tuple[str, int] | None:
 def find_samples(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
     """Return the sample ids that match each text. A text without a match gets an empty set.
 
-    A text is tried as a sample id or its prefix, and then as a record's location or name.
+    A text is tried as a sample id or its prefix, and then as a record's location or name. Last, it is tried
+    as an image inside records, and matches all records that show the image.
 
     Raises:
         UserError: a text is ambiguous.
@@ -73,6 +75,9 @@ def _find(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
     for look in (_find_by_location, _find_by_name, _find_by_name_suffix):
         if left := [text for text in wanted if not found.get(text)]:
             found |= _samples(home, left, look(home, left))
+    for text, images in find_embedded_images(home, [text for text in wanted if not found[text]]).items():
+        _refuse_ambiguous(text, sorted({one.location for one in images}), "images have this name")
+        found[text] = {one.record_id for one in images}
     return {text: found[text] for text in wanted}
 
 

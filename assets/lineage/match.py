@@ -19,7 +19,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from nextscale.infra.files import storage
-from nextscale.jobs.ingest.sources.places import CLIP_TIMES
+from nextscale.jobs.ingest.sources.places import PIECE
 
 Row = dict[str, Any]
 
@@ -92,7 +92,7 @@ class Called:
     def passes(self, values: pa.Array) -> pa.Array:
         """Return a boolean mask of the record names that match, with or without a clip's time suffix."""
         names = pa.array(self._names, values.type)
-        videos = pc.replace_substring_regex(values, f"{CLIP_TIMES}$", "")
+        videos = pc.replace_substring_regex(values, f"{PIECE}$", "")
         return pc.or_(pc.is_in(values, names), pc.is_in(videos, names))
 
 
@@ -104,7 +104,7 @@ class Ending:
 
     def __init__(self, names: Iterable[str]) -> None:
         ends = "|".join(re.escape(name) for name in sorted(set(names)))
-        self._pattern = rf"(^|[/#])({ends})({CLIP_TIMES})?$"
+        self._pattern = rf"(^|[/#])({ends})({PIECE})?$"
 
     def may_hold(self, _low: Any, _high: Any) -> bool:
         """Return True, because the minimum and maximum of a string column do not constrain its suffixes."""

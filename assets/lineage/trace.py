@@ -12,12 +12,14 @@ from nextscale.assets.home.history.removed_packs import is_removed
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.ancestry import PAIR, Fate, ascend, descend
 from nextscale.assets.lineage.checkpoints import TRAINING, Checkpoint, checkpoint, checkpoints_of
+from nextscale.assets.lineage.embedded_images import EmbeddedImage
 from nextscale.assets.lineage.home import Home, catalogue_rows, files, input_folders
 from nextscale.assets.lineage.identify import as_pack, find_samples, require_found
 from nextscale.assets.lineage.match import Among, Row, matching
 from nextscale.assets.pack.packing import HELD_OUT, PACKS
 from nextscale.assets.partitions import level_of
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.infra.outputs.manifest import read_table
@@ -86,6 +88,8 @@ class RecordTrace:
     records: Sequence[str]
     fates: Sequence[Fate]
     documents: Sequence[DocumentTrace]
+    embedded: Sequence[EmbeddedImage] = ()
+    """The images inside the records that are the cause of a takedown."""
 
 
 @dataclass(frozen=True)
@@ -203,7 +207,8 @@ def restrict_to_pair(found: RecordTrace, sample_id: str) -> RecordTrace:
     fates = [
         fate
         for fate in found.fates
-        if fate.sample_id == sample_id or (fate.place.asset.family == "subject" and PAIR[0] not in fate.row)
+        if fate.sample_id == sample_id
+        or (SPECS[fate.place.asset.family].pair_stage and PAIR[0] not in fate.row)
     ]
     return RecordTrace(
         found.records, fates, [one for one in found.documents if one.fate.sample_id == sample_id]

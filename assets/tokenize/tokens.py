@@ -11,7 +11,7 @@ import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import numpy as np
 import pyarrow.parquet as pq
@@ -21,6 +21,7 @@ from nextscale.assets.checks.kept_records import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import level_of
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.catalogue import CATALOGUE
@@ -36,8 +37,8 @@ TOKENIZER = "tokenizer/joint"
 
 _TEMPLATES = "dialogues now match chat templates whose markers end in a space or a think block"
 
-_UNHASHED_FOR_VIDEOS = {"tokens": {"min_psnr", "max_errored", "workers", "gpus_per_worker", "prefetch"}}
-_UNHASHED_FOR_IMAGES = {**_UNHASHED_FOR_VIDEOS, "max_frames": True}
+_UNHASHED_FOR_INTERLEAVED = {"tokens": {"min_psnr", "max_errored", "workers", "gpus_per_worker", "prefetch"}}
+_UNHASHED_FOR_IMAGES = {**_UNHASHED_FOR_INTERLEAVED, "max_frames": True}
 _UNHASHED_FOR_TEXTS = {"tokens": True, "context_mode": True, "read_again": True, "max_frames": True}
 
 
@@ -106,7 +107,7 @@ def tokens_read(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> dict[
 
 def _family(documents: str) -> Family:
     """Return the family of a curated dataset, which is the first part of its asset key."""
-    return cast(Family, documents.partition("/")[0])
+    return documents.partition("/")[0]
 
 
 def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobAsset:
@@ -133,13 +134,14 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
             resources=Resources(workers=None if is_cuda else tokens.workers),
             **common,
         )
+    is_interleaved = SPECS[_family(documents.key)].target == "interleaved"
     return JobAsset(
         inputs=(documents.key, TOKENIZER, *([f"used/{_family(documents.key)}"] if tokens.only_used else [])),
         description=f"The token ids of {documents.key}, with self-correction inputs.",
         partitioning="level" if documents.partitioning == "none" else "drop_level",
         levels=levels,
         checks=(CONSERVATION, FEW_ERRORS, IDS_IN_RANGE, LENGTHS, DECODED_BACK, KEEPS_RECORDS, NOT_EMPTY),
-        thresholds=_UNHASHED_FOR_VIDEOS if documents.tokens == "video" else _UNHASHED_FOR_IMAGES,
+        thresholds=_UNHASHED_FOR_INTERLEAVED if is_interleaved else _UNHASHED_FOR_IMAGES,
         resources=Resources(workers=workers, gpus=tokens.gpus_per_worker if is_cuda else 0.0),
         **common,
     )

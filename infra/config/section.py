@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Literal, Self
+from typing import Any, Literal, Self, TypeVar
 
-from pydantic import BaseModel, ConfigDict, model_validator
+from pydantic import BaseModel, ConfigDict, create_model, model_validator
 
 
 class Section(BaseModel):
@@ -23,6 +24,29 @@ class Section(BaseModel):
             if isinstance(least, int | float) and isinstance(most, int | float) and least > most:
                 raise ValueError(f"{name} is above {other}: {least:g} and {most:g}")
         return self
+
+
+S = TypeVar("S", bound=Section)
+
+
+def add_fields(names: Iterable[str], build: Callable[[str], Any]) -> Callable[[type[S]], type[S]]:
+    """Return a class decorator that gives a section a field for each of the names that it does not declare.
+
+    `build` returns the type and the `Field` for a name.
+    """
+
+    def decorate(section: type[S]) -> type[S]:
+        if not (fields := {name: build(name) for name in names if name not in section.model_fields}):
+            return section
+        return create_model(
+            section.__name__,
+            __base__=section,
+            __module__=section.__module__,
+            __doc__=section.__doc__,
+            **fields,
+        )
+
+    return decorate
 
 
 def is_none(value: object) -> bool:

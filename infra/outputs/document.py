@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from nextscale.infra.families import BASE_FAMILY, SPECS
 from nextscale.infra.families import Family as Family
 
 
@@ -55,19 +56,20 @@ class Document(BaseModel):
         """The 64-bit hashes of the content that this document was made from.
 
         Two documents that share content have at least one hash in common. The hashes identify the curated
-        images that the document was derived from, or else the group of its edit or clip, or else the video
-        that its clip was cut from, or else its own images. The last hash identifies the content that the
+        images that the document was derived from, or else the group of its edit or clip, or else the record
+        that it was cut from, or else its own images. The last hash identifies the content that the
         document teaches the model to produce.
         """
         if parents := self.metadata.get("parents"):
             return tuple(map(parse_id, parents))
-        if self.family in ("edit", "video") and (group := self.metadata.get("group")):
+        if SPECS[self.family].is_held_out_by_group and (group := self.metadata.get("group")):
             return (sample_id(self.family, [group.encode()]),)
-        if video := self.metadata.get("source", "").rpartition("#t=")[0]:
-            return (sample_id(self.family, [video.encode()]),)
+        name = self.metadata.get("source", "")
+        if whole := name.rpartition("#t=")[0] or name.rpartition("#piece=")[0]:
+            return (sample_id(self.family, [whole.encode()]),)
         pictures = [segment.sha256 for segment in self.segments if isinstance(segment, ImageSegment)]
         # Other documents refer to a t2i image by its sample id in their `parents`, so use that id here.
-        if self.family == "t2i" or not pictures:
+        if self.family == BASE_FAMILY or not pictures:
             return (self.sample_id,)
         return tuple(int(sha256[:16], 16) for sha256 in pictures)
 

@@ -24,7 +24,11 @@ from nextscale.infra.outputs.formats import require_format
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.curate.content_keys import compute_keys
 from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks
-from nextscale.jobs.ingest.sources import AnyRecord, DialogueRecord, EditRecord
+from nextscale.jobs.ingest.sources import (
+    AnyRecord,
+    Record,
+    list_images,
+)
 from nextscale.jobs.ingest.sources.places import CLIP_TIMES
 
 REASON = "forgotten"
@@ -44,6 +48,23 @@ SCHEMA = pa.schema(
     ],
     {_FORMAT_KEY: str(_FORMAT)},
 )
+
+EMBEDDED_IMAGES = pa.field(
+    "embedded_images",
+    pa.list_(
+        pa.struct(
+            [
+                ("source", pa.string()),
+                *map(SCHEMA.field, ("sha256", "perceptual_hash", "colours", "luminance")),
+            ]
+        )
+    ),
+)
+"""The column in which a measuring stage lists the images inside a record, such as those of a page.
+
+Each image has its name in the source or its URL, and its signature from `pictures.measures`. It can then be
+traced and forgotten by that name, which forgets every record that shows it or a copy of it.
+"""
 
 _MAX_DISTANCE, _MAX_COLOUR_DIFFERENCE = 12, 12.0
 """The largest Hamming distance of hashes, and the largest colour difference, at which an image is a copy.
@@ -87,9 +108,12 @@ class ForgottenImages:
     def has(self, row: Mapping[str, Any], record: AnyRecord | None = None) -> bool:
         """Return whether a measured record matches a forgotten id, checksum or image signature.
 
-        If `record` is an edit or a dialogue, the checksums of all its image files are compared too.
+        If `record` has several images, all their checksums are compared, as are the `EMBEDDED_IMAGES`.
         """
-        checksums = [hashlib.sha256(one).hexdigest() for one in _images_of(record)]
+        if any(map(self.has, list_embedded(row))):
+            return True
+        files = () if record is None or isinstance(record, Record) else list_images(record)
+        checksums = [hashlib.sha256(one).hexdigest() for one in files]
         if isinstance(checksum := row.get("sha256"), str):  # The row of an edit has a list here.
             checksums.append(checksum)
         if row["sample_id"] in self._ids or self._checksums.intersection(checksums):
@@ -120,7 +144,7 @@ class ForgottenImages:
         return any(start < float(clip["end"]) and float(clip["start"]) < end for start, end in spans)
 
 
-def _images_of(record: AnyRecord | None) -> tuple[bytes, ...]:
-    if isinstance(record, EditRecord):
-        return (*record.inputs, record.output or b"")
-    return record.images if isinstance(record, DialogueRecord) else ()
+def list_embedded(row: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the `EMBEDDED_IMAGES` of a row, each with the id that `Document.origins` gives its file."""
+    images = row.get(EMBEDDED_IMAGES.name) or ()
+    return [one | {"sample_id": int(one["sha256"][:16], 16)} for one in images if one.get("sha256")]

@@ -11,7 +11,6 @@ changes during the run is also `errored`, with the reason `source_changed`, but 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
@@ -70,7 +69,7 @@ from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.ingest.sources import AnyRecord, VideoRecord
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file, make_changed_record
-from nextscale.jobs.ingest.sources.places import CLIP_TIMES
+from nextscale.jobs.ingest.sources.places import video_of
 from nextscale.jobs.ingest.sources.selection.rows import has_content
 from nextscale.jobs.ingest.sources.shards import Shard, publish_shards, read_shards, without_versions
 
@@ -341,7 +340,7 @@ def _find_earlier(
     if not (rows := earlier.get(key)):
         return None
     name = rows[0]["source"]
-    name = re.sub(f"{CLIP_TIMES}$", "", name) if isinstance(record, VideoRecord) else name
+    name = name if name == record.source else video_of(name)
     if name != record.source:
         # The sample id and the detail of an unusable record may depend on its name.
         if any(row["reason"] not in (None, REASONS[TEST]) for row in rows):

@@ -13,7 +13,9 @@ from functools import cache, partial
 from PIL import Image
 from torch import Tensor
 
-from nextscale.infra.families import FAMILY_SPECS
+from nextscale.infra.families import (
+    FAMILY_SPECS,
+)
 from nextscale.infra.notices import Notice
 from nextscale.jobs.common.fingerprints.shipped_models import find_shipped, is_shipped_model, shipped_models
 from nextscale.jobs.common.media.tensors import to_images, to_tensor
@@ -28,6 +30,7 @@ from nextscale.jobs.tokenize.tokenizer.garbling import FOR_PHOTOS, is_garbled
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.tokenizer import ImageTokenizer
 
+_DESCRIBING = {spec.name for spec in FAMILY_SPECS if spec.target == "answer"}
 _EDITING = {spec.name for spec in FAMILY_SPECS if spec.teaches_editing}
 """The names of the data families that teach a model to generate an image from an input image."""
 
@@ -90,7 +93,7 @@ def of_images(
     if not images:
         return
     families = set(trained.families or ())
-    if families and mode == "text" and "understanding" not in families:
+    if families and mode == "text" and not families & _DESCRIBING:
         yield Notice(f"the model was not trained to describe images. For photographs, try {FOR_PHOTOS}")
     if families and mode != "text" and not inpaints and not families & _EDITING:
         yield Notice(

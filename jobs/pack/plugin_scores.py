@@ -11,6 +11,7 @@ from collections.abc import Sequence
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from nextscale.infra.families import SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import Manifest, read_manifest, read_table
@@ -75,7 +76,7 @@ def _licences(documents: pa.Table, stored: pa.Table) -> pa.Array:
 
 def _records(documents: pa.Table, scored: pa.ChunkedArray) -> pa.ChunkedArray | pa.Array:
     """Return the name of each document's target record. For a subject pair, it is the second image."""
-    if not pc.any(pc.equal(documents["family"], "subject")).as_py():
+    if not any(SPECS[family].pair_stage for family in documents["family"].unique().to_pylist()):
         return documents["source"]
     known, names = set(scored.to_pylist()), []
     for pair in documents["source"].to_pylist():

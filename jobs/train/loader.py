@@ -12,7 +12,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import cache
 from itertools import pairwise
-from typing import cast
 
 import torch
 
@@ -148,7 +147,7 @@ class PackLoader:
 
     def _get_dropout(self, family: str) -> float:
         dropout = self.caption_dropout
-        return dropout.get(cast(Family, family), 0.0) if isinstance(dropout, Mapping) else dropout
+        return dropout.get(family, 0.0) if isinstance(dropout, Mapping) else dropout
 
     def _divide(self, documents: list[_Document]) -> list[list[_Document]]:
         """Divide a pack's documents into parts of about equal cost, or return them as a single part."""

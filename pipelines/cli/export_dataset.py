@@ -8,6 +8,7 @@ from typing import Annotated, Literal
 
 import typer
 
+from nextscale.infra.families import SPECS, ExportedFamily
 from nextscale.pipelines.cli.options import HomeOption
 from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
 
@@ -22,8 +23,8 @@ def export_dataset(
         ),
     ] = "imagefolder",
     family: Annotated[
-        Literal["t2i", "edit", "understanding"],
-        typer.Option("--family", help="Data to export: captioned images, edits or dialogues."),
+        ExportedFamily,
+        typer.Option("--family", help="Family of the data to export."),
     ] = "t2i",
 ) -> None:
     """Export the curated images, edits or dialogues as a dataset, with licences, credits and a data card.
@@ -46,7 +47,6 @@ def export_dataset(
     require_new_folder(out)
     from nextscale.pipelines.api.views import make_view
     from nextscale.pipelines.datasets.export import export
-    from nextscale.pipelines.datasets.records import NOUNS
     from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
@@ -63,4 +63,4 @@ def export_dataset(
     written = records.licences.total()
     notes = [f"{number:,} {why} and left out" for why, number in records.left_out.items()]
     notes += [f"{records.converted:,} converted to JPEG or PNG"] * bool(records.converted)
-    print("; ".join([f"{out}: {written:,} {NOUNS[family]}{'s' * (written != 1)}", *notes]))
+    print("; ".join([f"{out}: {written:,} {SPECS[family].noun}{'s' * (written != 1)}", *notes]))

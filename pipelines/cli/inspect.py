@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, get_args
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import SOURCE_SPECS
+from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.splits import TRAIN, VALIDATION
 from nextscale.infra.system.terminal_text import printable
@@ -32,12 +32,6 @@ if TYPE_CHECKING:
     from nextscale.jobs.ingest.sources.survey.setting import Setting
 
 _RECIPE = Path(__file__).parents[1] / "recipes" / "folder.yaml"
-
-_NEEDED = {"thinking": {"curation": {"share": 0}}}
-"""The extra settings, by family, that `nextscale inspect` adds to the recipe that it proposes.
-
-The recipe `folder` needs them before it curates that family.
-"""
 
 
 def inspect(
@@ -236,11 +230,12 @@ def _suggest_usage(setting: Setting, source: dict[str, Any], seen: Preview) -> t
     from nextscale.jobs.common.vlm.settings import SUGGESTED_MODEL
     from nextscale.jobs.ingest.sources.survey.setting import flow_yaml, set_option
 
-    sections = {"sources": source} | _NEEDED.get(setting.family, {})
+    curation = dict(SOURCE_SPECS[setting.family].curation_for_preview)
+    sections = {"sources": source} | ({"curation": curation} if curation else {})
     recipe = "\n".join(f"{name}:\n  {setting.family}: {flow_yaml(own)}" for name, own in sections.items())
     options = " ".join(set_option(f"{name}.{setting.family}", own) for name, own in sections.items())
     # Without captions, `run` needs a model to write them.
-    if setting.family == "t2i" and seen.sampled and not seen.captioned:
+    if setting.family == BASE_FAMILY and seen.sampled and not seen.captioned:
         captioner = {"kind": "transformers", "model": SUGGESTED_MODEL}
         recipe += f"\nvlm: {flow_yaml(captioner)}"
         options += f" {set_option('vlm', captioner)}"

@@ -62,8 +62,7 @@ def describe_records(family: str, seen: Preview) -> str:
     total = f"at least {seen.sampled:,}" if seen.records is None else f"{seen.records:,}"
     sample = "" if seen.records == seen.sampled else f"of {seen.sampled:,} that were read, "
     problems = "".join(f", {number:,} {reason}" for reason, number in seen.problems.items())
-    words = {"text": "a text", "dialogue": "a dialogue", "edit": "an instruction"}
-    text = words.get(SOURCE_SPECS[family].record_kind, "a caption")
+    text = SOURCE_SPECS[family].text_label
     return f"records: {total}; {sample}{seen.captioned:,} with {text}{problems}"
 
 

@@ -15,7 +15,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import FAMILY_SPECS
+from nextscale.infra.families import (
+    BASE_FAMILY,
+    FAMILY_SPECS,
+)
 from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
 from nextscale.pipelines.cli.plan_memory import hardware_for, plan_memory
 from nextscale.pipelines.workspace.work_estimate import recipe_work as recipe_work
@@ -221,7 +224,7 @@ def _missing_example_folder(name: str | None, recipe: Recipe) -> str | None:
     from nextscale.pipelines.workspace.drafting import SHIPPED
 
     folder = getattr(recipe.sources.t2i, "uri", None)
-    if not (folder and name) or "t2i" in recipe.expected or os.path.exists(folder):
+    if not (folder and name) or BASE_FAMILY in recipe.expected or os.path.exists(folder):
         return None
     files = (safe_yaml.load_stored(path.read_bytes()) for path in SHIPPED.glob("*.yaml"))
     examples = (get_value(values, "sources.t2i.uri") for values in files)
@@ -342,7 +345,7 @@ def _describe_unused_families(assets: Sequence[JobAsset]) -> list[str]:
         f"{family} is curated, but no stage trains on it. Add it to a stage's `mixture`, "
         f"or remove {_ENABLED_BY[family]}"
         for family in unused
-        if family != "t2i"  # The tokenizer and other families may be made from it.
+        if family != BASE_FAMILY  # The tokenizer and other families may be made from it.
     ]
 
 

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import SOURCE_SPECS
+from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.recipe import Recipe
@@ -185,8 +185,9 @@ def _list_sources(recipe: Recipe | None) -> dict[str, Source]:
     """Return a recipe's sources by family, without those that only repeat `t2i` or stand in for it."""
     if recipe is None:
         return {}
-    implied = {"subject": recipe.sources.subject == "t2i", "t2i": has_placeholder(recipe)}
-    return {name: one for name, one in recipe.sources.given().items() if not implied.get(name)}
+    implied = {name for name, source in recipe.sources if source == BASE_FAMILY}
+    implied |= {BASE_FAMILY} if has_placeholder(recipe) else set()
+    return {name: one for name, one in recipe.sources.given().items() if name not in implied}
 
 
 def _find_folders(sources: Mapping[str, Source]) -> Folders:

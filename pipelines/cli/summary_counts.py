@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, get_args
 
 from rich.markup import escape
 
+from nextscale.infra.families import BASE_FAMILY
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.tally import Tally
 from nextscale.infra.system.terminal_text import printable
@@ -43,7 +44,9 @@ def print_counts(made: RunResult, assets: Iterable[JobAsset], verbose: bool) -> 
     counts = defaultdict[str, Counts](Counts)
     for one in made.outputs:
         counts[one.asset] += one.counts
-    flows = [one for one in find_flows(assets) if not (one.family == "t2i" and has_placeholder(made.recipe))]
+    flows = [
+        one for one in find_flows(assets) if not (one.family == BASE_FAMILY and has_placeholder(made.recipe))
+    ]
     rows = [_Row(flow, *found) for flow in flows if (found := flow.tally(counts))]
     if not rows:
         return

@@ -6,18 +6,12 @@ import posixpath
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from nextscale.infra.families import FAMILIES
+from nextscale.infra.families import FAMILIES, SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output, read_manifest, read_table
 from nextscale.pipelines.api.suggested_commands import shorten_path
 
-_TASKS = {
-    "understanding": "describe",
-    "edit": "edit",
-    "subject": "same subject",
-    "video": "next frame",
-    "text": "continue text",
-}
+_TASKS = {name: spec.command_label for name, spec in SPECS.items() if spec.command_label}
 """The label of the suggested command for each family besides `t2i` that `nextscale generate` can show."""
 
 _MAX_PROMPT = 100

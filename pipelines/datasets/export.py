@@ -1,4 +1,4 @@
-"""Export the curated images, edits or dialogues of a home, with a data card."""
+"""Export a family's curated documents from a home, with a data card."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection
 from pathlib import Path
 
+from nextscale.assets.curate.corrections import select_final
 from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home.corrections import read_corrections
 from nextscale.assets.pack.data_cards import dataset_settings
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import FAMILY_SPECS, Family
+from nextscale.infra.families import BASE_FAMILY, SPECS, Family
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.ingest.sources.listings.changes import changes_of
@@ -20,7 +21,7 @@ from nextscale.jobs.pack.data_cards.card import make_card
 from nextscale.jobs.pack.data_cards.contents import Licensed
 from nextscale.jobs.pack.data_cards.licences import publishable_licence
 from nextscale.jobs.pack.data_cards.markdown import render_dataset_readme
-from nextscale.pipelines.datasets.records import ASSETS, NOUNS, Records
+from nextscale.pipelines.datasets.records import Records
 from nextscale.pipelines.datasets.writers import DATA, IMAGES, METADATA, WRITERS
 from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
 from nextscale.pipelines.workspace.fit_finetune import has_placeholder
@@ -28,8 +29,6 @@ from nextscale.pipelines.workspace.home import Workspace
 
 _CARD = "README.md"
 _ENTRIES = (IMAGES, DATA, _CARD, METADATA)
-_HUB_TASKS = {"t2i": "text-to-image", "edit": "image-to-image", "understanding": "image-text-to-text"}
-"""The task category of each family on the Hugging Face Hub."""
 
 
 def export(
@@ -48,13 +47,13 @@ def export(
     Raises:
         UserError: the family needs another format, curation has not finished, or its output is damaged.
     """
-    if family == "t2i" and has_placeholder(workspace.recipe):
+    if family == BASE_FAMILY and has_placeholder(workspace.recipe):
         raise UserError(
             "the recipe has no captioned images", workspace.home, "Choose other data with --family"
         )
-    if family != "t2i" and form != "parquet":
+    if form not in SPECS[family].export_formats:
         raise UserError(
-            f"{NOUNS[family]}s can be exported only as Parquet", "--format", "Add --format parquet"
+            f"{SPECS[family].noun}s can be exported only as Parquet", "--format", "Add --format parquet"
         )
     recipe = workspace.project().recipe
     assets, folders = _find_finished_folders(workspace, family, warn)
@@ -96,16 +95,20 @@ def _find_finished_folders(
         UserError: the recipe does not curate the family, or none of its assets can be exported.
     """
     statuses, folders = workspace.statuses(), defaultdict[str, list[str]](list)
-    final = {one.corrects or one.key: one.key for one in job_assets(workspace.recipe)}
-    if not (wanted := [final[key] for key in ASSETS[family] if key in final]):
-        key = next(one.enabled_by for one in FAMILY_SPECS if one.name == family)
-        raise UserError(f"the recipe curates no {NOUNS[family]}s", workspace.home, f"Set {key} and a source")
+    # A source's own documents are exported before generated ones. Replayed images are not curated data.
+    final = reversed(select_final(job_assets(workspace.recipe)))
+    own = (one for one in final if one.tokens and one.job.startswith("nextscale.jobs.curate."))
+    if not (wanted := [one.key for one in own if one.key.startswith(f"{family}/")]):
+        key = SPECS[family].enabled_by
+        raise UserError(
+            f"the recipe curates no {SPECS[family].noun}s", workspace.home, f"Set {key} and a source"
+        )
     finished = [key for key in wanted if {one.is_usable for one in statuses if one.asset == key} == {True}]
     for key in (key for key in wanted if key not in finished):
         fix = f"Run: nextscale run --select {key} --home {shlex.quote(workspace.home)}"
         if not finished:
             raise UserError("curation has not finished for the current recipe", workspace.home, fix)
-        warn(f"{key} has not finished, so its {NOUNS[family]}s are left out. {fix}")
+        warn(f"{key} has not finished, so its {SPECS[family].noun}s are left out. {fix}")
     for one in statuses:
         folders[one.asset] += [one.folder] if one.folder and one.counts else []
     return finished, folders
@@ -136,4 +139,5 @@ def _card(records: Records) -> str:
         for (source, licence), number in found.most_common()
     ]
     card = make_card(settings, records.folders).model_copy(update={"licences": licences})
-    return render_dataset_readme(card, records.left_out, NOUNS[records.family], _HUB_TASKS[records.family])
+    spec = SPECS[records.family]
+    return render_dataset_readme(card, records.left_out, spec.noun, spec.hub_task)

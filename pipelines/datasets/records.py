@@ -1,4 +1,4 @@
-"""Read the records of a dataset export: curated images, edits or dialogues, with licences and credits."""
+"""Read the records of a dataset export: a family's curated documents, with licences and credits."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from functools import cached_property
 from typing import Any
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import BASE_FAMILY, SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id
@@ -20,22 +21,11 @@ from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
 from nextscale.jobs.common.media.portable import make_portable
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.curate.behaviour import Row, load_behaviour
 from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import Unlicensed, join_licences, values_of
-from nextscale.pipelines.datasets.rows import ROW_BUILDERS, Row
-
-_IMAGES = "t2i/captioned"
-
-ASSETS = {
-    "t2i": (_IMAGES,),
-    "edit": ("edit/mixed",),
-    "understanding": ("understanding/dialogues", "understanding/written"),
-}
-"""The assets whose documents are exported, by family."""
-
-NOUNS = {"t2i": "captioned image", "edit": "edit", "understanding": "dialogue"}
 
 _AUTHOR = (
     "author",
@@ -83,7 +73,7 @@ class Records:
     """A reader of one family's curated documents, which counts what it reads and skips.
 
     Attributes:
-        assets: the keys of the assets to export, which are among the family's `ASSETS` or correct them.
+        assets: the keys of the assets to export, which write the family's documents or correct them.
         folders: the finished output folders of every asset, by key.
         removed: the names of files that were deleted from each family's source. Their records are left out.
         report: the reporter that receives the number of documents read.
@@ -129,47 +119,47 @@ class Records:
         """
         wanted = self._common_format() if one_format else None
         for document, media, credit in self._read_documents(split):
-            (caption,) = (one for one in document.segments if isinstance(one, TextSegment))
             (image,) = (one for one in document.segments if isinstance(one, ImageSegment))
-            columns: Row = {"text": caption.text, "source": document.metadata.get("source", "")}
-            columns |= {"topic": document.metadata.get("topic"), "width": image.width, "height": image.height}
+            columns = load_behaviour(self.family).build_export_row(document, [{}])
+            del columns["image"]
             suffix, data = self._convert(image, media, wanted)
             yield ExportedImage(format_id(document.sample_id), suffix, data, columns | credit)
 
     def read_rows(self, split: str = TRAIN) -> Iterator[tuple[Row, int]]:
         """Yield each document of a split as a row of the Parquet schema, with its rough size in bytes."""
-        if self.family == "t2i":
-            for one in self.read(split=split):
-                image = {"bytes": one.data, "path": f"{one.key}.{one.suffix}"}
-                yield {"image": image} | one.columns, len(one.data)
-            return
+        behaviour, is_one_image = (
+            load_behaviour(self.family),
+            "imagefolder" in SPECS[self.family].export_formats,
+        )
         for document, media, credit in self._read_documents(split):
             key = format_id(document.sample_id)
             files = [self._convert(one, media) for one in document.segments if isinstance(one, ImageSegment)]
             images = [
-                {"bytes": data, "path": f"{key}.{n}.{suffix}"} for n, (suffix, data) in enumerate(files)
+                {"bytes": data, "path": f"{key}.{suffix}" if is_one_image else f"{key}.{n}.{suffix}"}
+                for n, (suffix, data) in enumerate(files)
             ]
             # A dialogue may have no images, so its texts count too.
             texts = sum(len(one.text) for one in document.segments if isinstance(one, TextSegment))
-            size = texts + sum(len(data) for _, data in files)
-            yield ROW_BUILDERS[self.family](document, images) | credit, size
+            size = (0 if is_one_image else texts) + sum(len(data) for _, data in files)
+            labels = {name: document.metadata.get(name) or "" for name in behaviour.export_columns}
+            yield labels | behaviour.build_export_row(document, images) | credit, size
 
     def _read_documents(self, split: str) -> Iterator[tuple[Document, Media, Row]]:
         """Yield each document of a split that is exported, with its images and its credit columns."""
         forgotten, seen = set(self.recipe.forgotten), set[int]()
         folders = [folder for key in self.assets for folder in self.folders[key]]
         total = sum(read_manifest(one).counts.kept for one in folders)
-        unit = "images" if self.family == "t2i" else f"{NOUNS[self.family]}s"
+        unit = f"{SPECS[self.family].noun.split()[-1]}s"
         self.report.progress(self._done, total, unit)
         for folder in folders:
-            own = self._read_raw_images(folder) if self.family == "t2i" else {}
+            own = self._read_raw_records(self.family, folder)
             for document, media in _documents(folder):
                 is_validation = document.metadata.get(SPLIT) == VALIDATION
                 self._has_seen_validation |= is_validation
                 if is_validation != (split == VALIDATION):
                     continue
                 key, parents = format_id(document.sample_id), document.metadata.get("parents") or []
-                raw = [self._raw_images.get(one, _RawRecord("t2i", "")) for one in parents] or [
+                raw = [self._raw_images.get(one, _RawRecord(BASE_FAMILY, "")) for one in parents] or [
                     own.get(key) or _RawRecord(self.family, document.metadata.get("source", ""))
                 ]
                 if not forgotten.isdisjoint([key, *parents]):
@@ -186,14 +176,15 @@ class Records:
                 self._done += 1
                 self.report.progress(self._done, total, unit)
 
-    def _read_raw_images(self, folder: str) -> dict[str, _RawRecord]:
-        """Return the raw record of each image that a folder of `t2i/captioned` kept, by sample id."""
-        fetched = self.folders.get("t2i/fetched")
+    def _read_raw_records(self, family: str, folder: str) -> dict[str, _RawRecord]:
+        """Return the raw record of each document in a folder of a family's documents, by sample id."""
+        # Only a record that is a single download has one URL.
+        fetched = self.folders.get(f"{family}/fetched") if folder in self._images else None
         urls = _column(fetched[self._images.index(folder)], "url") if fetched else {}
         rows = read_table(storage.join(folder, CATALOGUE), ["sample_id", "source", "status", "metadata"])
         return {
             format_id(row["sample_id"]): _RawRecord(
-                "t2i", row["source"], urls.get(row["source"]), row.get("metadata")
+                family, row["source"], urls.get(row["source"]), row.get("metadata")
             )
             for row in rows.to_pylist()
             if row["status"] == "kept"
@@ -202,7 +193,9 @@ class Records:
     @cached_property
     def _raw_images(self) -> dict[str, _RawRecord]:
         """The raw records of all curated images, from which synthetic edits and dialogues are made."""
-        return {key: raw for one in self._images for key, raw in self._read_raw_images(one).items()}
+        return {
+            key: raw for one in self._images for key, raw in self._read_raw_records(BASE_FAMILY, one).items()
+        }
 
     def _is_removed(self, raw: _RawRecord) -> bool:
         removed = self.removed.get(raw.family, ())
@@ -237,12 +230,12 @@ class Records:
 
     @cached_property
     def _licensors(self) -> dict[str, Unlicensed]:
-        return {family: _build_licensor(self.recipe, family) for family in ("t2i", self.family)}
+        return {family: _build_licensor(self.recipe, family) for family in (BASE_FAMILY, self.family)}
 
 
 def _build_licensor(recipe: Recipe, family: str) -> Unlicensed:
     """Build the scorer that names the licences of a family's records, with the recipe's options if any."""
-    scores = getattr(recipe.curation, family).scores.values()
+    scores = getattr(getattr(recipe.curation, family), "scores", {}).values()
     options = next((one._builtin for one in scores if one._label == COLUMN), None)
     return Unlicensed(**options.model_dump()) if options else Unlicensed(None, UNKNOWN, {}, None)
 

@@ -72,14 +72,14 @@ def _choose_stage(home: Snapshot, key: str) -> Stage:
 
 
 @lru_cache(maxsize=4096)
-def _count_corrected(made: Made) -> _Counts:
+def _count_corrected(made: Made, facets: tuple[str, str]) -> _Counts:
     """Count the documents of a correcting stage's output by category and subcategory."""
     columns = ["status", "topic", "subtopic", "task", "subject_type"]
     rows = kept_rows(read_table(storage.join(made.folder, CATALOGUE), columns))
     counts = rows.group_by(rows.column_names).aggregate([([], "count_all")]).to_pylist()
-    if made.asset.tokens == "edit":
+    if "task" in facets:
         return [(TASKS.get(row["task"], "other"), row["task"], row["count_all"]) for row in counts]
-    name = "topic" if made.asset.tokens == "t2i" else "subject_type"
+    name = facets[0] or "subject_type"
     return [(row[name] or "other", row.get("subtopic") or "", row["count_all"]) for row in counts]
 
 
@@ -90,7 +90,12 @@ def _groups(home: Snapshot, key: str) -> dict[str, Counter[str]]:
     """
     groups: dict[str, Counter[str]] = defaultdict(Counter)
     for made in _choose_stage(home, key).outputs.values() if key in home.stages else ():
-        counts = _count_corrected(made) if made.asset.corrects else _PARTS[key].counts(made.manifest.metadata)
+        part = _PARTS[key]
+        counts = (
+            _count_corrected(made, part.facets)
+            if made.asset.corrects
+            else part.counts(made.manifest.metadata)
+        )
         for group, member, count in counts:
             if count:
                 groups[group][member] += count

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Annotated, Literal, cast
+from typing import Annotated, Literal
 
 from fastapi import APIRouter, Form, Request, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.home.corrections import MAX_RECORDS, read_corrections, undo_action
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import Family
+from nextscale.infra.families import SPECS
 from nextscale.infra.outputs.document import parse_id
 from nextscale.jobs.curate.corrections.log import Correction, Kind, Target
 from nextscale.pipelines.pages.catalogues import Record, Search, hash_text
@@ -52,8 +52,8 @@ def read_current_texts(
         for drop, made in stage.outputs.items()
         if drop is None or not drops.isdisjoint((drop, None))
     ]
-    if all(
-        one.row.get("instruction") and family == "edit" and "correction" not in one.row for one in records
+    if SPECS[family].names_only_stage and all(
+        one.row.get("instruction") and "correction" not in one.row for one in records
     ):
         outputs = []  # These rows have their whole text, so the tars of all drops need not be read.
     # The uncorrected documents come last, so that a correction that is being undone does not show.
@@ -66,7 +66,7 @@ def read_current_texts(
             if row.get("instruction")
             else ("text" if row.get("text") else "caption",)
         )
-        is_partial = family in ("text", "understanding", "in_context")
+        is_partial = SPECS[family].texts.in_catalogue == "excerpt"
         own = [] if is_partial else [row.get(name) or "" for name in names if name in row]
         texts = dict(enumerate(stored.get(row["sample_id"]) or own))
         texts |= log.wanted.get(family, {}).get(row["sample_id"], Correction()).texts
@@ -117,7 +117,7 @@ def add(
         MatchedCorrections(home.project, home.places, read_corrections(site.home.uri)),
     )
     chosen = _select_records(site, home, stage, request.query_params, None if everything else sample)
-    family, records = cast(Family, stage.family), _select_allowed(home, chosen, change)
+    family, records = str(stage.family), _select_allowed(home, chosen, change)
     actions: list[tuple[Kind, dict[str, Target]]] = []
     if change in ("reject", "keep", "reset"):
         actions.append((change, {one.sample_id: make_target(one.row["source"], {}) for one in records}))

@@ -24,6 +24,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops
 from nextscale.assets.planner.plan import StageStatus, State, statuses
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
 from nextscale.infra.outputs.document import Family
@@ -40,7 +41,6 @@ MOST_RECORDS = 2_000_000
 
 FEW_OUTPUTS = 150
 
-_WHOLE_IN_CATALOGUE = ("t2i", "edit", "subject", "thinking")
 
 TRUSTED_SECONDS = 120
 """The number of seconds after which a snapshot is refreshed even though Dagster reports no change.
@@ -65,12 +65,10 @@ class Made:
     @property
     def has_further_texts(self) -> bool:
         """Whether the output's documents may have texts that its catalogue lacks."""
-        key = self.asset.key
-        is_listed = key.partition("/")[0] in _WHOLE_IN_CATALOGUE and key not in (
-            "edit/mixed",
-            "edit/corrected",
-        )
-        return bool(self.asset.tokens) and not is_listed
+        if not self.asset.tokens:
+            return False
+        spec = SPECS[self.asset.key.partition("/")[0]]
+        return spec.texts.in_catalogue != "all" or spec.names_only_stage is not None
 
     @cached_property
     def rows(self) -> dict[str, int]:

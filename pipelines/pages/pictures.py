@@ -19,7 +19,7 @@ from fastapi import APIRouter, HTTPException, Response
 from nextscale.assets.home.forgotten_images import SCORED
 from nextscale.assets.lineage.purge import find_stored_tar
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import TEXT_ONLY, families_with_records
+from nextscale.infra.families import SOURCE_SPECS, SPECS, TEXT_ONLY, families_with_records
 from nextscale.infra.files import storage
 from nextscale.infra.files.checked_tars import open_checked_tar
 from nextscale.infra.outputs.catalogue import CATALOGUE
@@ -43,7 +43,6 @@ routes = APIRouter()
 _LOCATING_COLUMNS = ["sample_id", "source", "status", "shard", "unit", "bytes", "sha256", "format"]
 _LOCATING_COLUMNS += ["unpadded_box", "picture_bytes", "compared"]
 
-_IMAGES_PER_DOCUMENT = {"t2i": 1, "subject": 2, "triplets": 1}
 
 _CACHED = {"Cache-Control": "private, max-age=3600"}
 _reading, _listing = threading.Lock(), threading.Lock()
@@ -70,18 +69,20 @@ class Card:
 
 def cards(home: Snapshot, catalogues: Catalogues, records: Sequence[Record]) -> list[Card]:
     """Build the gallery tiles for records of one stage. A forgotten record's tile has no image or text."""
-    content = {record.row["source"]: record for record in records}
-    # This stage's catalogue has only names, so the content comes from its inputs.
-    if records and records[0].made.asset.key in ("edit/mixed", "edit/corrected"):
-        for key in home.stages["edit/mixed"].asset.inputs:
+    if not records:
+        return []
+    content, asset = {record.row["source"]: record for record in records}, records[0].made.asset
+    spec, uncorrected = SPECS[asset.family], asset.corrects or asset.key
+    if uncorrected == spec.names_only_stage:
+        for key in home.stages[uncorrected].asset.inputs:
             content |= catalogues.named(list(home.stages[key].outputs.values()), list(content))
     found = []
     for record in records:
         shown = content[record.row["source"]]
         texts = list(dict.fromkeys(shown.row[name] for name in TEXTS if shown.row.get(name)))
         gone = record.sample_id in home.forgotten
-        # The catalogue has only a dialogue's first question, which is often the same for all records.
-        if not gone and record.made.asset.family in families_with_records("dialogue"):
+        # An excerpt, such as a dialogue's first question, is often the same for all records.
+        if not gone and spec.texts.in_catalogue == "excerpt" and spec.name not in TEXT_ONLY:
             texts = [text for kind, text in segments(home, record) if kind == "text"] or texts
         found.append(Card(record, [], [], True) if gone else Card(record, _pictures(home, shown), texts))
     return found
@@ -119,18 +120,20 @@ def address(route: str, made: Made, **query: Any) -> str:
 def _pictures(home: Snapshot, record: Record) -> list[str]:
     made, row = record.made, record.row
     family, source = made.asset.family, row["source"]
-    if "parents" in row or family in families_with_records("dialogue"):  # These records have no thumbnails.
+    if family in TEXT_ONLY:
+        return []
+    if "parents" in row or family not in SOURCE_SPECS or not SOURCE_SPECS[family].has_thumbnails:
         return _document_images(home, record)
     # The stored thumbnails are smaller than a gallery's tiles, so a document's own images are preferred.
-    if made.asset.tokens and family not in TEXT_ONLY and (images := _document_images(home, record)):
+    if made.asset.tokens and (images := _document_images(home, record)):
         return images
     if row.get("intervals") and (tracked := home.find("video/tracked", made.partition)):
         last = len(row["candidate_times"]) - 1 if row.get("candidate_times") else len(row["intervals"])
         frames = sorted({last * number // (FRAMES - 1) for number in range(FRAMES)})
         return [address("thumbnail", tracked, name=source, column="thumbnails", frame=n) for n in frames]
-    scored = home.find(f"{family}/scored", made.partition)
+    scored = home.find(SOURCE_SPECS[family].measuring_stage, made.partition)
     undecoded = row.get("width", 0) is None or (made.asset.key.endswith("/fetched") and row["reason"])
-    if scored is None or family in TEXT_ONLY or undecoded:
+    if scored is None or undecoded:
         return []
     names = [row["reference"], row["target"]] if "reference" in row else [source]
     columns = ["before", "after"] if family in families_with_records("edit") else [None]
@@ -144,8 +147,11 @@ def _pictures(home: Snapshot, record: Record) -> list[str]:
 def _document_images(home: Snapshot, record: Record) -> list[str]:
     made, path = record.made, f"data/{record.row.get('unit')}.tar"
     # If the number of images is fixed, the page need not wait for the tar to be opened.
+    family = made.asset.key.partition("/")[0]
     if (
-        (count := _IMAGES_PER_DOCUMENT.get(made.asset.tokens))
+        family == made.asset.family
+        and family in families_with_records("image")
+        and (count := SPECS[family].images)
         and path in made.rows
         and record.row["status"] == "kept"
     ):

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, cast, get_args
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import BASE_FAMILY
 from nextscale.infra.files import storage
 from nextscale.jobs.common.media.images import DecodeError, decode_reduced
 from nextscale.jobs.common.recipe import Recipe
@@ -90,14 +91,14 @@ def list_offers(datasets: Sequence[Dataset], current: Recipe | None) -> Iterator
         except UserError as error:
             yield Offer(None, "The data cannot be added.", (), problem=str(error))
     families, sources = {one.family for one in datasets}, _format_sources(datasets, None)
-    has_captions = all(one.has_captions for one in datasets if one.family == "t2i")
-    names = ["photos", *["folder"] * has_captions] if families == {"t2i"} else []
-    names += ["unified"] * (families != {"t2i"} and families <= set(UNIFIED_FAMILIES))
-    names += ["finetune"] * (has_captions and families <= {"t2i", *get_args(JoiningFamily)})
+    has_captions = all(one.has_captions for one in datasets if one.family == BASE_FAMILY)
+    names = ["photos", *["folder"] * has_captions] if families == {BASE_FAMILY} else []
+    names += ["unified"] * (families != {BASE_FAMILY} and families <= set(UNIFIED_FAMILIES))
+    names += ["finetune"] * (has_captions and families <= {BASE_FAMILY, *get_args(JoiningFamily)})
     for name in names:
-        unused = ["sources.t2i=null"] * (name == "finetune" and "t2i" not in families)
+        unused = ["sources.t2i=null"] * (name == "finetune" and BASE_FAMILY not in families)
         yield Offer(name, _DESCRIPTIONS[name], (*unused, *sources))
-        if name == "finetune" and "t2i" in families:
+        if name == "finetune" and BASE_FAMILY in families:
             yield Offer(name, _FINETUNE_PHOTOS, (f"model.pretrained={_PHOTO_MODEL}", *sources), _PHOTO_MODEL)
 
 
@@ -105,7 +106,9 @@ def _read_dataset(proposal: Proposal, family: str, source: dict[str, Any]) -> Da
     if source["kind"] == "table" and "columns" not in source:
         fix = "Run `nextscale inspect` on it, which prints the columns and a mapping to fill in"
         raise UserError("no table with known columns found", proposal.folder, fix)
-    setting = Setting(family, getattr(Sources.model_validate({"t2i": {"uri": "."}, family: source}), family))
+    setting = Setting(
+        family, getattr(Sources.model_validate({BASE_FAMILY: {"uri": "."}, family: source}), family)
+    )
     listed = scan(setting, proposal.tree if setting.root.folder == proposal.folder else tree_of(setting))
     seen, images = preview_with_images(setting, listed.shards)
     remarks = [line.strip() for line in listed.summary.lines("")]

@@ -7,12 +7,12 @@ import re
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, cast
+from typing import Any
 
 from nextscale.assets.lineage.home import files
 from nextscale.assets.lineage.match import Among, Condition, matching
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import FAMILIES, SOURCE_SPECS, Family
+from nextscale.infra.families import FAMILIES, SOURCE_SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import format_id, parse_id
@@ -162,7 +162,7 @@ def _list_spellings(record: str, roots: Mapping[str, str]) -> list[str]:
 
 def _find_records(workspace: Workspace, family: str, records: Sequence[str]) -> _Found:
     """Return the latest asset and catalogue row of each sample that a name or an id refers to."""
-    source = workspace.recipe.sources.given().get(cast(Family, family))
+    source = workspace.recipe.sources.given().get(family)
     parts = (
         {f"{name}/": one for name, one in source.parts.items()} if isinstance(source, Mix) else {"": source}
     )

@@ -12,7 +12,13 @@ from nextscale.assets.checks.image_sizes import is_too_small
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.corrections import read_corrections
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import FAMILIES, Family
+from nextscale.infra.families import (
+    BASE_FAMILY,
+    FAMILIES,
+    SPECS,
+    TEXT_ONLY,
+    Family,
+)
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.recipe import Recipe
@@ -68,7 +74,7 @@ def _find_unmatched(matched: MatchedCorrections, family: str) -> Iterator[_Probl
     if not (names := list(list_unmatched(matched, family).values())) or not _is_curated(matched, family):
         return
     reasons = {one["source"]: one["reason"] for one in matched.iter_rows(family, _COLUMNS, names=names)}
-    content = "text has" if family == "text" else "pixels have"
+    content = "text has" if family in TEXT_ONLY else "pixels have"
     yield (
         f"{family} corrections that no longer apply, because the {content} changed or the name was reused",
         [name for name in names if reasons.get(name, "forgotten") != "forgotten"],
@@ -146,8 +152,7 @@ def _get_size(row: Row) -> tuple[int, int] | None:
 def _lacks_text(recipe: Recipe, family: str, row: Row, texts: Mapping[int, str]) -> bool:
     captions = recipe.curation.t2i.captions
     has_default = captions.fallback or "{caption}" not in (captions.template or "{caption}")
-    needed = {"edit": ["instruction"], "thinking": ["instruction", "reasoning"]}
-    names = ["caption"] if family == "t2i" and not has_default else needed.get(family, [])
+    names = () if family == BASE_FAMILY and has_default else SPECS[family].texts.required_columns
     given = (texts.get(at) or row.get(name) or "" for at, name in enumerate(names))
     return row["status"] != "kept" and not all(map(str.strip, given))
 
@@ -165,6 +170,6 @@ def _find_odd_texts(matched: MatchedCorrections, family: str) -> Iterator[_Probl
             [name for name, one in rewritten.items() if finish_texts(one, family, template) != one],
             f"Your next {family} correction cleans them too",
         )
-    elif family == "t2i" and template and "{caption}" not in template:
+    elif family == BASE_FAMILY and template and "{caption}" not in template:
         advice = "Put {caption} into curation.t2i.captions.template"
         yield "corrected captions that the template replaces with its fixed text", rewritten, advice

@@ -11,7 +11,7 @@ from nextscale.assets.curate.corrections import list_block_lists
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.corrections import mark_applied, read_corrections, with_corrections
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import SOURCE_SPECS
+from nextscale.infra.families import SOURCE_SPECS, SPECS
 from nextscale.infra.outputs.document import format_id
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.log import MAX_TEXT, Target
@@ -19,7 +19,7 @@ from nextscale.pipelines.workspace.home import Workspace
 
 Row = Mapping[str, Any]
 
-ONE_TEXT = ("t2i", "edit", "subject")
+ONE_TEXT = tuple(name for name, spec in SPECS.items() if spec.texts.is_single)
 """The families whose documents have a single text."""
 
 _GENERATED = ("synthetic", "written", "read", "composed")
@@ -40,8 +40,8 @@ def explain_refusal(recipe: Recipe, key: str, row: Row) -> str | None:
         return f"it was left out before the filters, as {reason}"
     if reason in (names := list_block_lists(recipe, family)) or any(row.get(name) for name in names):
         return "it is on a block list"
-    if family == "subject" and "reference" not in row:
-        return "it is a single image, and only subject pairs can be kept"
+    if SPECS[family].pair_stage and "reference" not in row:
+        return f"it is a single image, and only {SPECS[family].noun}s can be kept"
     return None
 
 

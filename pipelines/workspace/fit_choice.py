@@ -9,7 +9,7 @@ from typing import Any
 
 from nextscale.assets.home.history.fit import Fit
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import TEXT_ONLY
+from nextscale.infra.families import BASE_FAMILY, TEXT_ONLY
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.batch_split import split_batch
 from nextscale.jobs.common.recipe.fit_section import GPUS, THREADS, FitConditions, FitRule, FitSection
@@ -202,7 +202,7 @@ def _describe_gpus(machines: Machines) -> str:
 def _sides(recipe: Recipe) -> Sequence[int]:
     from nextscale.jobs.plan.estimate.sources import shorter_sides
 
-    if "t2i" in recipe.expected or recipe.sources.t2i is None:
+    if BASE_FAMILY in recipe.expected or recipe.sources.t2i is None:
         return []
     try:
         return shorter_sides(recipe.sources.t2i, recipe.curation.t2i.filters.max_bytes)
@@ -215,7 +215,7 @@ def count_images(recipe: Recipe) -> float:
     from nextscale.jobs.plan.estimate.sources import survey
 
     try:
-        return survey(recipe, "t2i").count if recipe.sources.t2i else 0
+        return survey(recipe, BASE_FAMILY).count if recipe.sources.t2i else 0
     except UserError:
         return 0
 

@@ -10,10 +10,12 @@ from dataclasses import replace
 from typing import Any
 
 from nextscale.assets.home.history.layers import Layers, Recommendations
+from nextscale.infra.families import DEFAULT_WEIGHTS, SOURCE_SPECS, SPECS
 from nextscale.infra.files import storage
 from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.models.finetune_defaults import read_finetune_settings
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.fit_section import FittedSource
 from nextscale.jobs.common.recipe.merge import flatten, get_value, is_same_value, is_within
 from nextscale.jobs.ingest.sources.settings import Sources
 from nextscale.pipelines.workspace.fit_mixture import mix_sources
@@ -92,9 +94,12 @@ def _keep_replay(draft: Draft, recipe: Recipe) -> dict[str, Any]:
 def _join_sources(draft: Draft, earlier: Layers | None) -> dict[str, Any]:
     """Return the settings that train on the families of `fit.sources` whose sources are set."""
     values, stages = draft.unfitted.values, draft.written.get("stages")
+    joining = dict(draft.fit_section.sources)
+    for family in (one for one in DEFAULT_WEIGHTS if joining and SPECS[one].joins_finetuning):
+        joining.setdefault(family, FittedSource())
     rules = {
         family: rule
-        for family, rule in draft.fit_section.sources.items()
+        for family, rule in joining.items()
         if rule and isinstance(get_value(values, f"sources.{family}"), dict)
     }
     has_images = bool(rules) and _has_images(draft, earlier)
@@ -106,14 +111,17 @@ def _join_sources(draft: Draft, earlier: Layers | None) -> dict[str, Any]:
     for stage in stages if isinstance(stages, dict) else ():
         settings[f"stages.{stage}.mixture"] = dict.fromkeys(["t2i"] * has_images + list(rules), 1)
         settings[f"stages.{stage}.packing.repeat_scarce"] = True
-    if "subject" in rules and get_value(values, "sources.subject.columns.subject"):
+    for family in (
+        one for one in rules if get_value(values, f"sources.{one}.columns.subject") and SPECS[one].pair_stage
+    ):
         # The table says that its images show one subject, however different the scenes around it are.
-        settings["curation.subject.min_similarity"] = -1
+        settings[f"curation.{family}.min_similarity"] = -1
     if has_images:
         return settings
     settings |= {"sources.t2i": _PLACEHOLDER, "evaluation.stages": [], "metrics": None}
-    edits = get_value(values, "sources.edit")
-    if list(rules) == ["edit"] and edits.get("uri") and edits.get("kind") != "table":
+    first, *others = rules
+    edits, is_edit = get_value(values, f"sources.{first}"), SOURCE_SPECS[first].record_kind == "edit"
+    if is_edit and not others and edits.get("uri") and edits.get("kind") != "table":
         # These edits are image files, so the tokenizer's evaluation can show how well it reconstructs them.
         settings["sources.t2i"] = {"uri": str(edits["uri"]), "caption_key": ""}
         settings["curation.t2i.captions.fallback"] = "an image of an edit"

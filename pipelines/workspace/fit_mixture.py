@@ -8,7 +8,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from nextscale.infra.families import FAMILIES, SOURCE_SPECS, TEXT_ONLY, Family
+from nextscale.infra.families import (
+    BASE_FAMILY,
+    DEFAULT_WEIGHTS,
+    FAMILIES,
+    SOURCE_SPECS,
+    SPECS,
+    TEXT_ONLY,
+    Family,
+)
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.merge import Values, get_value
 from nextscale.jobs.reinforce.settings import NAME as RL
@@ -41,7 +49,7 @@ def mix_sources(draft: Draft) -> dict[str, Any]:
         settings |= {f"sources.{family}.{key}": value for key, value in defaults.items()}
     stages = draft.written.get("stages")
     settings |= {f"stages.{stage}.mixture": weights for stage in (stages if isinstance(stages, dict) else ())}
-    if "t2i" not in given:
+    if BASE_FAMILY not in given:
         settings |= _switch_off_captions(values)
     elif get_value(values, "reinforcement") is None and get_value(values, "evaluation.stages") == [RL]:
         settings["evaluation.stages"] = list(get_value(values, "stages") or ())[-1:]
@@ -62,9 +70,11 @@ def describe_mixture(recipe: Recipe, had_reinforcement: bool) -> list[str]:
 
 
 def _find_weights(draft: Draft) -> dict[Family, float]:
-    """Return the weights of `fit.mixture`, with the changes of the rules that apply."""
+    """Return the weights of `fit.mixture` and the default weights, as the applied rules change them."""
     section, fit = draft.fit_section, draft.layers.fit
     weights = dict(section.mixture)
+    for family, weight in DEFAULT_WEIGHTS.items() if weights else ():
+        weights.setdefault(family, weight)
     for name, rule in section.rules.items():
         if rule.mixture and fit and name in fit.parts and name not in draft.left_out:
             weights |= {family: weight for family, weight in rule.mixture.items() if family in weights}
@@ -73,8 +83,9 @@ def _find_weights(draft: Draft) -> dict[Family, float]:
 
 def _has_data(family: str, given: list[Family], values: Values) -> bool:
     """Return whether a family has a source, or documents that are written about the images of `t2i`."""
-    is_derived = family == "understanding" and get_value(values, "curation.understanding") is not None
-    return family in given or (is_derived and "t2i" in given)
+    spec = SPECS[family]
+    is_derived = spec.generated_by == spec.enabled_by and get_value(values, spec.enabled_by) is not None
+    return family in given or (is_derived and BASE_FAMILY in given)
 
 
 def _complete_source(family: str, source: Any, defaults: dict[str, Any]) -> dict[str, Any]:

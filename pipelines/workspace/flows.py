@@ -14,22 +14,11 @@ from typing import Literal
 
 from nextscale.assets.home.forgotten import read_forgotten
 from nextscale.assets.job_asset import JobAsset
-from nextscale.infra.families import SOURCE_SPECS
+from nextscale.infra.families import SOURCE_SPECS, SPECS
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.tally import Tally, tally_stages
 
 Origin = Literal["source", "generated", "combined"]
-
-_UNITS = {"image": "images", "edit": "pairs", "dialogue": "dialogues", "video": "clips", "text": "texts"}
-"""The unit of a flow, by the kind of record that its family's source has."""
-
-_OTHER_UNITS = {
-    "subject/candidates": "pairs",
-    "video/imported": "videos",
-    "understanding/written": "images",
-    "in_context/composed": "pairs",
-}
-"""The units of the flows that count something else, by the key of their first stage."""
 
 
 @dataclass(frozen=True)
@@ -81,7 +70,7 @@ def find_flows(assets: Iterable[JobAsset]) -> list[Flow]:
                 flows[number] = replace(flow, stages=(*flow.stages, key))
                 break
         else:
-            unit = _OTHER_UNITS.get(key) or _UNITS[SOURCE_SPECS[family].record_kind]
+            unit = SPECS[family].stage_units.get(key) or SOURCE_SPECS[family].unit
             flows.append(Flow(family, _find_origin(asset, family), unit, (key,)))
     families = [flow.family for flow in flows]
     return sorted(flows, key=lambda flow: (families.index(flow.family), flow.origin != "source"))

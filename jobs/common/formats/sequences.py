@@ -21,6 +21,7 @@ from operator import or_
 
 import numpy as np
 
+from nextscale.infra.families import TEXT_ONLY
 from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import Markers, TextTokenizer
@@ -63,7 +64,7 @@ def as_dialogue(document: DocumentTokens, text: TextTokenizer) -> DocumentTokens
     # With some tokenizers this is empty, like the `ids` of an image segment.
     line_break = text.encode(LINE_BREAK)
     turns = [one for one in document.segments if one.kind == "image" or one.ids.tolist() != line_break]
-    has_prompt = document.family == "text" and [one.loss for one in turns[:2]] == [False, False]
+    has_prompt = document.family in TEXT_ONLY and [one.loss for one in turns[:2]] == [False, False]
     prompt = turns.pop(0) if has_prompt else None
     opening, space = _build_opening(prompt, text.markers, text)
     return replace(document, segments=(*opening, *_add_markers(turns, text.markers, text, space)))

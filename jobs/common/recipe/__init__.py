@@ -15,14 +15,22 @@ from __future__ import annotations
 
 import os
 from itertools import pairwise
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Any, Literal, Self, TypeVar
 
 from pydantic import Field, ModelWrapValidatorHandler, PrivateAttr, ValidationInfo, model_validator
 
 from nextscale.infra.config.inference import Inference
-from nextscale.infra.config.section import Section, _is_empty, is_none
+from nextscale.infra.config.section import Section, _is_empty, add_fields, is_none
 from nextscale.infra.config.yaml_model import load_yaml_model
-from nextscale.infra.families import FAMILY_SPECS, TEXT_ONLY
+from nextscale.infra.families import (
+    BASE_FAMILY,
+    BUILT_FROM,
+    FAMILY_SPECS,
+    SOURCE_SPECS,
+    SPECS,
+    TEXT_ONLY,
+    import_family_module,
+)
 from nextscale.infra.notices import warn
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.benchmarks.decontamination.settings import Dataset
@@ -67,6 +75,17 @@ WITH_TOPICS = tuple(spec.name for spec in FAMILY_SPECS if spec.has_topics)
 """The families whose documents are made from curated images, and so have topics and aesthetic scores."""
 
 
+_S = TypeVar("_S", bound=Section)
+
+
+def _build_curation_field(family: str) -> tuple[type[Section], Any]:
+    """Build the field `curation.<family>`. Its default is not stored, so saved recipes do not change."""
+    default = import_family_module(family, "settings").CURATION
+    return type(default), Field(default=default, exclude_if=lambda section: section == default)
+
+
+# A family needs no field here. The declared fields are those that every saved recipe has.
+@add_fields(SOURCE_SPECS, _build_curation_field)
 class Curation(Section):
     """Data curation, with a section for each family (task type)."""
 
@@ -88,6 +107,10 @@ class Curation(Section):
     """Redacts e-mail addresses and phone numbers (PII) in all families' documents; null: no redaction."""
     blur_faces: FaceBlur | None = Field(default=None, exclude_if=is_none)
     """Blurs the faces in all families' documents; null leaves them."""
+
+    def get_section(self, kind: type[_S]) -> _S:
+        """Return the section of the given class. Type checkers do not know the fields that families add."""
+        return next(section for _, section in self if type(section) is kind)
 
 
 SampleId = Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
@@ -353,7 +376,7 @@ class Recipe(Section):
     def _check_in_context(self) -> Self:
         if not (self.curation.edit and self.curation.edit.in_context):
             return self
-        if "edit" not in self._curated_families():
+        if self.sources.edit is None and self.curation.edit.synthetic is None:
             raise ValueError(
                 "curation.edit.in_context needs edits: add sources.edit or curation.edit.synthetic"
             )
@@ -521,8 +544,7 @@ class Recipe(Section):
         Documents made from curated images carry the part names of the `t2i` source. The set is empty if any
         of the sources is not a mix, because the documents may then have any name.
         """
-        edit = self.curation.edit
-        from_pictures = family in WITH_TOPICS or (family == "edit" and edit is not None and edit.synthetic)
+        from_pictures = family in WITH_TOPICS or self._is_set(SPECS[family].generated_by)
         named_after = {family, "t2i"} if from_pictures else {family}
         sources = [source for name, source in self.sources.given().items() if name in named_after]
         parts = [set(source.parts) if isinstance(source, Mix) else set() for source in sources]
@@ -552,16 +574,23 @@ class Recipe(Section):
 
     def _curated_families(self) -> set[Family]:
         """Return the families (task types) for which the sources and the curation produce documents."""
-        enabled_by_source = {spec.name for spec in FAMILY_SPECS if spec.enabled_by == f"sources.{spec.name}"}
-        found: set[Family] = enabled_by_source & set(self.sources.given())
-        edit, thinking = self.curation.edit, self.curation.thinking
-        if self.curation.understanding is not None and (self.sources.understanding or self.sources.t2i):
-            found.add("understanding")
-        if edit is not None and (self.sources.edit is not None or edit.synthetic is not None):
-            found |= {"edit", "in_context"} if edit.in_context else {"edit"}
-        if thinking is not None and (self.sources.thinking is not None or thinking.share):
-            found.add("thinking")
+        found, given = set[Family](), self.sources.given()
+        for spec in FAMILY_SPECS:
+            # A key that exists only to generate documents is refused without images, with its own message.
+            may_generate = BASE_FAMILY in given or spec.generated_by != spec.enabled_by
+            has_data = spec.name in given or BUILT_FROM.get(spec.name) in found
+            if self._is_set(spec.enabled_by) and (
+                has_data or (may_generate and self._is_set(spec.generated_by))
+            ):
+                found.add(spec.name)
         return found
+
+    def _is_set(self, key: str | None) -> bool:
+        """Return whether a dotted key is given, and its value is neither null nor zero."""
+        value: Any = self if key else None
+        for name in (key or "").split("."):
+            value = value and getattr(value, name)
+        return bool(value)
 
 
 def read_recipe(

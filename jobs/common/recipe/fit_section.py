@@ -12,6 +12,7 @@ from pydantic import BeforeValidator, Field, JsonValue, model_validator
 from nextscale.infra.config.safe_yaml import convert_unquoted
 from nextscale.infra.config.section import Section
 from nextscale.infra.families import Family
+from nextscale.infra.families import JoiningFamily as JoiningFamily
 
 THREADS = "$threads"
 """A rule's placeholder for the number of threads that suits a small training on the smallest machine."""
@@ -19,8 +20,6 @@ THREADS = "$threads"
 GPUS = "$gpus"
 """A rule's placeholder for the number of GPUs of all machines together."""
 
-JoiningFamily = Literal["edit", "subject", "understanding", "video"]
-"""The families that `fit.sources` can add to a training."""
 
 Side = Annotated[int, Field(ge=1, le=2**14)]
 

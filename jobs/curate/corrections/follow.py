@@ -17,7 +17,7 @@ from functools import cached_property
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra.families import SOURCE_SPECS, TEXT_ONLY
+from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS, SPECS, TEXT_ONLY
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import format_id
@@ -32,19 +32,24 @@ from nextscale.jobs.curate.content_keys import (
 )
 from nextscale.jobs.curate.corrections.log import Contents, Identity
 
+_PAIRS = {one.pair_stage: SOURCE_SPECS[name].measuring_stage for name, one in SPECS.items() if one.pair_stage}
+
 MEASURED_BY = {
     **{
         one.measuring_stage: one.measuring_stage
         for name, one in SOURCE_SPECS.items()
         if name not in TEXT_ONLY
     },
-    "subject/confirmed": "subject/scored",
-    "understanding/written": "t2i/scored",
-    "thinking/written": "t2i/scored",
+    **_PAIRS,
+    **{
+        one.written_stage: SOURCE_SPECS[BASE_FAMILY].measuring_stage
+        for one in SPECS.values()
+        if one.written_stage
+    },
 }
 """The stages whose records can be followed, each with the stage that has measured their images."""
 
-_SHARING_IMAGES = ("edit/scored", "thinking/scored", "understanding/checked")
+_SHARING_IMAGES = [one.measuring_stage for one in SOURCE_SPECS.values() if one.rows_share_images]
 """The stages in which many rows of a table may have the same images, and differ only in their texts."""
 
 _IN_TABLE, _UNORDERED = "-row", "-unordered"
@@ -87,7 +92,7 @@ class Listing:
 
     @property
     def _sides(self) -> tuple[str, ...]:
-        return ("reference", "target") if self.stage == "subject/confirmed" else ("source",)
+        return ("reference", "target") if self.stage in _PAIRS else ("source",)
 
     def _derive_keys(self, rows: pa.Table) -> Iterator[KeyedRecord]:
         names = pa.array({name for side in self._sides for name in rows[side].to_pylist()}, pa.string())

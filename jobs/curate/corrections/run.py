@@ -14,11 +14,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import BUILT_FROM
 from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.outputs.catalogue import CATALOGUE, RESTORED, Counts, count_rows
@@ -27,19 +29,15 @@ from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receip
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import iter_documents, iter_unit, tar_bytes
 from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.jobs.curate.behaviour import load_behaviour
 from nextscale.jobs.curate.catalogue import merge, read_catalogue, set_column, with_stage
 from nextscale.jobs.curate.corrections.follow import follow_records, list_listings
 from nextscale.jobs.curate.corrections.labels import label_images
 from nextscale.jobs.curate.corrections.log import Correction, is_current_edition, read_log
-from nextscale.jobs.curate.corrections.restore import (
-    Batch,
-    build_documents,
-    list_rows,
-    plan_restoring,
-    select_rows,
-)
+from nextscale.jobs.curate.corrections.restore import plan_restoring
 from nextscale.jobs.curate.corrections.settings import CORRECTION, REJECTED_BY_USER, CorrectSettings
 from nextscale.jobs.curate.corrections.texts import finish_texts
+from nextscale.jobs.curate.corrections.wanted import select_rows
 from nextscale.jobs.curate.faces.blur import blur_documents
 from nextscale.jobs.curate.originals import Row
 from nextscale.jobs.curate.redaction.apply import redact, redact_documents
@@ -63,11 +61,12 @@ def run(spec: JobSpec[CorrectSettings], report: Reporter) -> Manifest:
     """
     output, folder = Output(spec.output), only_input(spec, spec.settings.documents)
     (corrections, followed), catalogue = _read_corrections(spec), read_catalogue(folder)
+    behaviour = load_behaviour(spec.asset.partition("/")[0])
     restoring = plan_restoring(spec, catalogue, _choose_restored(catalogue, corrections, followed))
-    rows = [row for unit in restoring for row in list_rows(unit.payload)]
+    rows = [row for unit in restoring for row in behaviour.list_rows(unit.payload)]
     labels = label_images(spec, catalogue, rows, corrections)
     tars = [file for file in read_manifest(folder).files if file.path.endswith(".tar")]
-    units = [Unit[FileEntry | Batch](PurePosixPath(one.path).stem, one, max(1, one.rows)) for one in tars]
+    units = [Unit[Any](PurePosixPath(one.path).stem, one, max(1, one.rows)) for one in tars]
     units += (Unit(one.name, one.payload, one.size) for one in restoring)
     worker = _Corrector(spec, folder, _finish_all(spec, corrections), labels, _read_parent_changes(spec))
     receipts = run_units(output, units, worker.correct_unit, report, spec.resources, noun="documents")
@@ -76,7 +75,7 @@ def run(spec: JobSpec[CorrectSettings], report: Reporter) -> Manifest:
     restored = [
         row | {"unit": unit.name}
         for unit in restoring
-        for row in list_rows(unit.payload)
+        for row in behaviour.list_rows(unit.payload)
         if format_id(row["sample_id"]) in built
     ]
     if unmet := [row["source"] for row in rows if format_id(row["sample_id"]) not in built]:
@@ -137,7 +136,7 @@ def _read_parent_changes(spec: JobSpec[CorrectSettings]) -> dict[str, list[Row]]
     They are keyed as the documents refer to their parents: by sample id, or by an image's checksum for the
     in-context documents, which do not list their edits.
     """
-    by_checksum, found = spec.asset.startswith("in_context/"), dict[str, list[Row]]()
+    by_checksum, found = spec.asset.partition("/")[0] in BUILT_FROM, dict[str, list[Row]]()
     for folder in spec.inputs.get(spec.settings.parent or "", ()):
         for change in read_table(storage.join(folder, _CHANGES)).to_pylist():
             key = change["sha256"] if by_checksum else format_id(change["sample_id"])
@@ -155,7 +154,7 @@ class _Corrector:
     labels: Mapping[int, Row]
     parent_changes: Mapping[str, Sequence[Row]]
 
-    def correct_unit(self, unit: Unit[FileEntry | Batch]) -> Receipt:
+    def correct_unit(self, unit: Unit[Any]) -> Receipt:
         """Publish a unit's tar, unless it has no documents. The receipt lists the changes."""
         output, settings, tar = Output(self.spec.output), self.spec.settings, unit.payload
         if isinstance(tar, FileEntry):
@@ -166,9 +165,8 @@ class _Corrector:
             originals = list(iter_unit(self.folder, tar.path))
         else:
             assert settings.source is not None
-            built = build_documents(
-                tar, self.spec.asset.partition("/")[0], settings.source, self.spec.forgotten
-            )
+            behaviour = load_behaviour(self.spec.asset.partition("/")[0])
+            built = behaviour.build_documents(tar, settings.source, self.spec.forgotten)
             originals = list(blur_documents(redact_documents(built, settings.redact), settings.blur_faces))
         outcomes = [(one, self._correct(one), media) for one, media in originals]
         if not isinstance(tar, FileEntry):
@@ -259,6 +257,8 @@ def _correct_catalogue(
     is_kept = pc.equal(catalogue["status"], "kept")
     is_changed = pc.and_(is_kept, pc.is_in(catalogue["sample_id"], pa.array(by_id, pa.uint64())))
     is_restored = pc.is_in(catalogue["source"], pa.array([row["source"] for row in restored], pa.string()))
+    parents = [parse_id(parent) for row in restored for parent in row.get("parents") or ()]
+    is_restored = pc.or_(is_restored, pc.is_in(catalogue["sample_id"], pa.array(parents, pa.uint64())))
     rows = catalogue.filter(is_changed).to_pylist()
     for row in restored:
         detail = f"kept by a correction, against {row['reason'] or 'a filter'}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Captions
@@ -37,6 +38,8 @@ class CorrectSettings(Redacting, Blurring):
     """The names of the scores that mark a record as blocked. No correction restores such a record."""
     topics: TopicSettings | None = None
     """The settings that give a restored or rewritten image its topic."""
+    section: dict[str, Any] | None = None
+    """The recipe section that the family's `restores_with` names, without the keys at their defaults."""
 
 
 def captioned_folders(inputs: Mapping[str, Sequence[str]]) -> Sequence[str]:

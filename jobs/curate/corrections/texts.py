@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
+from nextscale.infra.families import BASE_FAMILY, SPECS
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.corrections.log import Correction
 
@@ -13,12 +14,13 @@ _CAPTION = "{caption}"
 
 def clean_text(text: str, family: str, template: str | None) -> str:
     """Clean a corrected text, and remove `captions.template` from a caption that already has it."""
-    if family == "text":
+    cleaning = SPECS[family].texts.cleaning
+    if cleaning == "none":
         return text
-    if family in ("understanding", "thinking"):  # Line breaks and indentation matter in these texts.
+    if cleaning == "strip":
         return text.strip()
     text = normalise(text)
-    if family != "t2i" or _CAPTION not in (template or ""):
+    if family != BASE_FAMILY or _CAPTION not in (template or ""):
         return text
     first, *middle, last = normalise(template or "").split(_CAPTION)
     inner = text.removeprefix(first)
@@ -32,6 +34,6 @@ def clean_text(text: str, family: str, template: str | None) -> str:
 def finish_texts(correction: Correction, family: str, template: str | None) -> Correction:
     """Return a correction with its texts as the documents get them, before any redaction."""
     texts = {at: clean_text(text, family, template) or text for at, text in correction.texts.items()}
-    if family == "t2i" and template:
+    if family == BASE_FAMILY and template:
         texts = {at: normalise(template.replace(_CAPTION, text)) for at, text in texts.items()}
     return replace(correction, texts=texts)

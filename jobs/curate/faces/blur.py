@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from PIL import Image, ImageDraw, ImageFilter
 
+from nextscale.infra.families import SPECS
 from nextscale.infra.outputs.document import Document, ImageSegment
 from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.common.media.images import decode, decode_rgba
@@ -83,8 +84,8 @@ def _blur_document(document: Document, media: Media, detect: Detector) -> tuple[
         return document, media
     # Blur every face in all images of an edit. Otherwise a face detected in only one image would become part
     # of the edit that the model learns.
-    if document.family == "edit":
-        found = {member: _collect_edit_faces(image, images, found) for member, image in images.items()}
+    if SPECS[document.family].has_aligned_images:
+        found = {member: _collect_aligned_faces(image, images, found) for member, image in images.items()}
     written: Media = {}
     for member, image in images.items():
         data = media[member]
@@ -101,7 +102,7 @@ def _blur_document(document: Document, media: Media, detect: Detector) -> tuple[
     return document.model_copy(update={"segments": segments, "metadata": metadata}), written
 
 
-def _collect_edit_faces(
+def _collect_aligned_faces(
     image: ImageSegment, images: dict[str, ImageSegment], found: dict[str, list[Box]]
 ) -> list[Box]:
     """Collect the face boxes from an edit's images with the aspect ratio of `image`, scaled to its size."""

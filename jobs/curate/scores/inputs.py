@@ -15,6 +15,7 @@ from PIL import Image
 
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.jobs.common.media.images import DecodeError, decode
+from nextscale.jobs.curate.behaviour import load_behaviour
 from nextscale.jobs.curate.originals import UNPADDED_BOX, Row, ShardRows, match, read_originals
 from nextscale.jobs.curate.scores.settings import PerRecordSettings
 from nextscale.jobs.ingest.sources import IMAGE_MARK, VideoRecord
@@ -48,17 +49,19 @@ def read_items(
 ) -> Iterator[Item]:
     """Yield the plug-in inputs for the records of a unit, in a fixed order.
 
-    Without `with_images`, the source is re-read only for texts and dialogues. Records that have changed or
-    vanished since they were measured are left out.
+    Without `with_images`, the source is re-read only if the rows lack the texts. Records that have changed
+    or vanished since they were measured are left out.
     """
     kind = SOURCE_SPECS[family].record_kind
     if kind == "text":
         return _texts(part, settings)
     if kind == "dialogue":
         return _dialogues(part, settings)
+    if (read := {"image": _images, "edit": _edits, "video": _clips}.get(kind)) is None:
+        return (_item(*one) for one in load_behaviour(family).read_contents(part, settings.source))
     if not with_images:
         return (Item(row, _text_of(row)) for row in part.rows)
-    return {"image": _images, "edit": _edits, "video": _clips}[kind](part, settings)
+    return read(part, settings)
 
 
 def _text_of(row: Row) -> str:

@@ -17,7 +17,7 @@ from pydantic import (
 )
 
 from nextscale.infra.config.section import Section
-from nextscale.infra.families import TEXT_ONLY
+from nextscale.infra.families import SOURCE_SPECS, SPECS, TEXT_ONLY
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.jobs.curate.scores.builtin_settings import Builtin, Input, builtin_of
 from nextscale.jobs.ingest.sources.settings import Source
@@ -32,33 +32,6 @@ _COMMON = (
     "caption caption_problem group parent parents duplicate_of offset licence hosts blurred_faces "
     "language overlaps"
 )
-_IMAGES = (
-    "format width height entropy sharpness contrast colourfulness border frame "
-    "perceptual_hash colours luminance thumbnail small aspect solid blurred aesthetic "
-    "similarity reference target unpadded_box"
-)
-_TAKEN = {
-    "t2i": f"{_IMAGES} text topic subtopic topic_probability low_aesthetic",
-    "subject": f"{_IMAGES} subject subject_type instruction alone dissimilar too_similar "
-    "adjusted_similarity in_large_group",
-    "thinking": f"{_IMAGES} instruction reasoning no_instruction instruction_long no_reasoning "
-    "reasoning_long only_repeats",
-    "video": f"{_IMAGES} start end fps rated looks_rank clarity_rank crop class intervals change speed "
-    "camera camera_kind magnitude direction_variance frames frame_measures short plain unclear static "
-    "candidate_times clip_signature frame_comparisons frame_size",
-    "edit": "instruction source_task picture_bytes format width height compared changed left top right "
-    "bottom ssim psnr hash_distance before after judge follows score verdict task task_by maker made_by "
-    "no_instruction instruction_long small size_mismatch unchanged "
-    "frame_shift content_change tone_change detail_ratio edge_agreement",
-    "understanding": "pictures turns characters opening task question answer small long",
-    "text": "opening characters words word_length symbols alphabetic stop_words bullet_lines ellipsis_lines "
-    "repeated_lines top_phrase signature drop short long few_words not_words no_stop_words "
-    "bullets ellipses repeated_phrase turns",
-}
-"""The names that each family already uses for columns and rejection reasons.
-
-A score may not have such a name, because a score's name becomes both a column and a reason.
-"""
 
 _RESERVED_SUFFIXES = ("duplicate", "_failed", "_died", "_error", "_fetched", "_unreachable")
 """The suffixes that a score's name may not have, because reasons with them mean a duplicate or an error."""
@@ -164,10 +137,12 @@ class Score(PerRecord, Bounds):
 
 def _check_scores(family: str, scores: dict[str, Score]) -> dict[str, Score]:
     labels = [score._label for score in scores.values() if score._label]
+    # A score's name becomes both a column and a rejection reason.
+    taken = f"{_COMMON} {SPECS[family].reserved_names}".split()
     for name, score in scores.items():
         if labels.count(score._label or "") > 1:
             raise ValueError(f"{name}: another score already gives the column {score._label!r}. Remove one")
-        if name in (*f"{_COMMON} {_TAKEN[family]}".split(), *labels) or name.endswith(_RESERVED_SUFFIXES):
+        if name in (*taken, *labels) or name.endswith(_RESERVED_SUFFIXES):
             raise ValueError(f"{name!r} is taken by a column or a reason of {family}. Choose another name")
         if family in TEXT_ONLY and score.of == "image":
             raise ValueError(f"{name}: texts have no images. Remove `of`")
@@ -176,7 +151,6 @@ def _check_scores(family: str, scores: dict[str, Score]) -> dict[str, Score]:
 
 def scores_of(family: str) -> Any:
     """Return the validator for a family's `scores` setting, which refuses names that are already taken."""
-    assert family in _TAKEN, f"add the columns and reasons of {family} to _TAKEN in {__name__}"
     return AfterValidator(partial(_check_scores, family))
 
 
@@ -197,7 +171,7 @@ def score_key(family: str, name: str) -> str:
 def score_name(key: str) -> str | None:
     """Return the name of the score that an asset stores, or None if the asset does not store a score."""
     family, _, stage = key.partition("/")
-    return stage.removeprefix(_PREFIX) if family in _TAKEN and stage.startswith(_PREFIX) else None
+    return stage.removeprefix(_PREFIX) if family in SOURCE_SPECS and stage.startswith(_PREFIX) else None
 
 
 class PerRecordSettings(Section):

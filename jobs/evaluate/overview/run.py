@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from PIL import Image
 
-from nextscale.infra.families import Family
+from nextscale.infra.families import SPECS, Family
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.document import Document, format_id
@@ -87,7 +87,8 @@ def _generate_result(
     segments = record[0].segments
     end = find_target(segments)
     # The target of a thinking record begins with the reasoning before its image.
-    start = next(n for n, one in enumerate(segments) if one.loss) if family == "thinking" else end
+    reasons = SPECS[family].target == "reasoned_image"
+    start = next(n for n, one in enumerate(segments) if one.loss) if reasons else end
     prompt, target, last = parts[:start], parts[start : end + 1], parts[end]
     mode: Mode = "text" if isinstance(last, str) else "think" if start < end else "picture"
     if isinstance(last, Image.Image):

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 
 from PIL import Image, ImageDraw
 
+from nextscale.infra.families import SPECS
 from nextscale.jobs.common.charts.sheets import _wrap, paste_framed
 from nextscale.jobs.common.charts.style import BLUE, INK, LINES, MUTED, PAPER, encode_picture, font
 from nextscale.jobs.generate.output_files import Written
 
-_TITLES = {"t2i": "text-to-image", "in_context": "in-context edit"}
 _ROWS = (("curated record:", "prompt"), ("curated record:", "target"), ("trained model:", "result"))
 _NOTE = (
     "The first record of each kind and the first seed, not a selection. Text is decoded greedily, and cut "
@@ -57,7 +57,7 @@ def draw_overview(columns: Sequence[Column], parameters: int) -> bytes:
     pen, y = ImageDraw.Draw(sheet), _MARGIN + _HEADER
     for number, column in enumerate(columns):
         x = left + number * _PITCH
-        pen.text((x, _MARGIN - 2), _TITLES.get(column.family, column.family), INK, font(18))
+        pen.text((x, _MARGIN - 2), SPECS[column.family].title, INK, font(18))
         pen.text((x, _MARGIN + 22), "held out" if column.is_held_out else "not held out", MUTED, font(12))
     for (origin, name), row, height in zip(_ROWS, rows, heights, strict=True):
         if name == "result":

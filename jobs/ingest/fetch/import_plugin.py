@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import pyarrow as pa
 
@@ -44,7 +44,7 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
         UserError: the plug-in cannot be loaded, stops before its end, or yields only unusable records.
     """
     output, source, ((folder,),) = Output(spec.output), spec.settings.source, spec.inputs.values()
-    family, shards = cast(Family, spec.asset.partition("/")[0]), read_shards(folder)
+    family, shards = spec.asset.partition("/")[0], read_shards(folder)
     _require_gpus(spec.resources, spec.asset)
     work = partial(_import, output=output, source=source, family=family)
     units = [Unit(shard.name, shard) for shard in shards]

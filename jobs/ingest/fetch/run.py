@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from typing import cast
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -22,7 +21,6 @@ from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import CATALOGUE, count_rows
-from nextscale.infra.outputs.document import Family
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
@@ -47,7 +45,7 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
         UserError: the network was down.
     """
     output = Output(spec.output)
-    family = cast(Family, spec.asset.partition("/")[0])
+    family = spec.asset.partition("/")[0]
     ((listed,),) = spec.inputs.values()
     shards = read_shards(listed)
     units = [Unit(shard.name, shard, max(1, shard.records)) for shard in shards]

@@ -205,9 +205,21 @@ def describe_text(record: AnyRecord) -> str | None:
             return record.instruction
         case DialogueRecord():
             return " ".join(f"{turn.role}: {turn.text}" for turn in record.turns) or None
-        case TextRecord():
-            return record.text
-    return record.caption
+        case Record() | VideoRecord():
+            return record.caption
+    return record.text
+
+
+def list_images(record: AnyRecord) -> tuple[bytes, ...]:
+    """Return a record's image files. A new kind of record provides them as `images`."""
+    match record:
+        case Record():
+            return (record.image or b"",)
+        case EditRecord():
+            return (*record.inputs, record.output or b"")
+        case TextRecord() | VideoRecord():
+            return ()
+    return record.images
 
 
 def caption_text(data: bytes) -> tuple[str | None, str | None]:

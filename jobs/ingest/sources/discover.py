@@ -31,6 +31,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import BASE_FAMILY
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.document import Family
@@ -243,7 +244,7 @@ def inventories(recipe: Recipe, home: str) -> dict[Family, tuple[str, list[Summa
 
 def _owner(recipe: Recipe, family: Family) -> Family:
     """Return the family whose recipe key defines a family's source. `subject` may reuse `t2i`'s source."""
-    return "t2i" if family == "subject" and recipe.sources.subject == "t2i" else family
+    return BASE_FAMILY if getattr(recipe.sources, family, None) == BASE_FAMILY else family
 
 
 def _parts(source: Source) -> dict[str, OneSource]:

@@ -19,6 +19,9 @@ from nextscale.jobs.ingest.sources.settings import Listed, Mix, Source
 CLIP_TIMES = r"#t=(?P<start>\d+\.\d{3})-(?P<end>\d+\.\d{3})"
 """The pattern of the time range that follows the video's name in the name of a clip."""
 
+PIECE = rf"(?:{CLIP_TIMES}|#piece=\d+)"
+"""The pattern of the suffix that names a piece of a record: a clip of a video, or a part of a long page."""
+
 
 @dataclass(frozen=True)
 class Root:
@@ -89,8 +92,8 @@ def names_of(source: Source, place: str) -> list[str]:
 
 
 def video_of(record: str) -> str:
-    """Remove the time range from a clip's name or location to get its video. Other records are unchanged."""
-    return re.sub(rf"{CLIP_TIMES}\Z", "", record)
+    """Return the name or location of the whole record, given that of a clip or of another piece."""
+    return re.sub(rf"{PIECE}\Z", "", record)
 
 
 def _real(place: str) -> str:

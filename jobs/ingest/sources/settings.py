@@ -17,8 +17,12 @@ from pydantic import (
     model_validator,
 )
 
-from nextscale.infra.config.section import Section, Weights, is_none
-from nextscale.infra.families import FAMILY_SPECS, SOURCE_SPECS
+from nextscale.infra.config.section import Section, Weights, add_fields, is_none
+from nextscale.infra.families import (
+    BASE_FAMILY,
+    FAMILY_SPECS,
+    SOURCE_SPECS,
+)
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.plugins.settings import Plugin
 
@@ -877,6 +881,13 @@ def without_fetch(source: K) -> K:
     return source.model_copy(update={"fetch": Fetch()}) if fetch_of(source) else source
 
 
+def _build_plugin_field(family: str) -> tuple[Any, Any]:
+    """Build the field of a family that has no readers of its own, and so accepts only plug-ins."""
+    kinds: Any = Annotated[PluginSource | Mix[PluginSource], _KIND]
+    return kinds | None, Field(None, exclude_if=is_none, description=f"{SOURCE_SPECS[family].description}.")
+
+
+@add_fields(SOURCE_SPECS, _build_plugin_field)
 class Sources(Section):
     """The raw datasets, by family (task type). A recipe needs at least one. A source's `kind` may be omitted
     if it has a `target` (a plug-in), or is a folder directly under `t2i`, `subject`, `video` or `edit`."""
@@ -915,7 +926,7 @@ class Sources(Section):
 
     @model_validator(mode="after")
     def _require_a_source(self) -> Self:
-        if self.subject == "t2i" and self.t2i is None:
+        if self.subject == BASE_FAMILY and self.t2i is None:
             raise ValueError("subject reuses the source t2i, which is not set")
         if not self.given():
             raise ValueError(
@@ -927,6 +938,6 @@ class Sources(Section):
     def given(self) -> dict[Family, Source]:
         """Return the configured sources by family, with `subject: t2i` resolved to the `t2i` source."""
         found = {spec.name: getattr(self, spec.name) for spec in FAMILY_SPECS if spec.name in SOURCE_SPECS}
-        if self.subject == "t2i":
+        if self.subject == BASE_FAMILY:
             found["subject"] = self.t2i
         return {family: source for family, source in found.items() if source is not None}

@@ -78,9 +78,10 @@ def count_contents(
         for key, licensor in settings.licensed_by.items():
             records = {read_manifest(folder).partition: folder for folder in inputs.get(licensor, ())}
             parts = {one.part for one in settings.sources if one.part and one.family == _family(licensor)}
-            # The stages of a drop still list a restored edit or text as rejected, except for the licensor.
-            is_own = _family(key) == _family(licensor) and _family(key) in ("edit", "text")
-            restored = records.values() if is_own and f"{_family(key)}/corrected" in inputs else ()
+            # If a family is corrected across drops, a drop's stages still list a restored record as
+            # rejected, except for the licensor.
+            corrected = inputs.get(f"{_family(key)}/corrected") if _family(key) == _family(licensor) else None
+            restored = records.values() if corrected and not read_manifest(corrected[0]).partition else ()
             for folder in (*inputs.get(key, ()), *restored):
                 drop = records.get(read_manifest(folder).partition)
                 for name, licence in _trace_origins(_take_unseen(folder, ids, seen), drop) if drop else ():

@@ -16,10 +16,18 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import BASE_FAMILY
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.common.media.images import DecodeError, decode_reduced, shorter_side
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources import AnyRecord, DialogueRecord, EditRecord, TextRecord, VideoRecord, read
+from nextscale.jobs.ingest.sources import (
+    AnyRecord,
+    DialogueRecord,
+    VideoRecord,
+    describe_text,
+    list_images,
+    read,
+)
 from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import Source, _plugins_of, fetch_of, part_of
 from nextscale.jobs.ingest.sources.shards import Shard
@@ -53,8 +61,8 @@ def survey(recipe: Recipe, family: Family) -> Records:
 
     if family in recipe.expected:
         return recipe.expected[family]
-    if family == "subject" and recipe.sources.subject == "t2i" and "t2i" in recipe.expected:
-        return recipe.expected["t2i"]
+    if getattr(recipe.sources, family) == BASE_FAMILY and BASE_FAMILY in recipe.expected:
+        return recipe.expected[BASE_FAMILY]
     source = recipe.sources.given()[family]
     if plugins := _plugins_of(source):
         fix = f"Say how many records to expect: --set expected.{family}.count=10000"
@@ -77,7 +85,7 @@ def shorter_sides(source: Source, max_bytes: int) -> list[int]:
     Raises:
         UserError: the source is empty, or cannot be reached.
     """
-    shards = list_shards("t2i", source)
+    shards = list_shards(BASE_FAMILY, source)
     shards = [shard for shard in shards if not fetch_of(part_of(source, shard.part))]
     spread = shards[:: max(1, math.ceil(len(shards) / _SIZED_SHARDS))]
     sides = []
@@ -124,7 +132,7 @@ def _sizes(record: AnyRecord, text: TextTokenizer) -> tuple[float, float, float]
 
     if record.reason is not None:
         return None
-    pictures, words = _content(record)
+    pictures, words = list_images(record), _join_texts(record)
     size = sum(map(len, pictures)) + len(words.encode())
     try:
         pixels: float = sum(math.prod(decode_reduced(picture, 32)[1:]) for picture in pictures)
@@ -143,13 +151,7 @@ def _sizes(record: AnyRecord, text: TextTokenizer) -> tuple[float, float, float]
     return size / 1e3, pixels / 1e6, len(text.encode(words))
 
 
-def _content(record: AnyRecord) -> tuple[Sequence[bytes], str]:
-    if isinstance(record, TextRecord):
-        return (), record.text or ""
-    if isinstance(record, VideoRecord):
-        return (), record.caption or ""
-    if isinstance(record, DialogueRecord):
-        return record.images, " ".join(turn.text for turn in record.turns)
-    if isinstance(record, EditRecord):
-        return (*record.inputs, record.output or b""), record.instruction or ""
-    return (record.image or b"",), record.caption or ""
+def _join_texts(record: AnyRecord) -> str:
+    if isinstance(record, DialogueRecord):  # The names of the roles are not trained on.
+        return " ".join(turn.text for turn in record.turns)
+    return describe_text(record) or ""

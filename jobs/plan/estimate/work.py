@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import FAMILY_SPECS, TEXT_ONLY
+from nextscale.infra.families import FAMILY_SPECS, SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES
@@ -24,6 +24,7 @@ from nextscale.jobs.common.models.small_decoder import find_small_decoder
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.vlm.settings import Asked
+from nextscale.jobs.curate.behaviour import load_behaviour
 from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER
 from nextscale.jobs.ingest.sources.discover import raw_asset
 from nextscale.jobs.pack.mixture import wanted_tokens
@@ -59,7 +60,11 @@ PICTURES: dict[str, int] = {
     spec.name: spec.images for spec in FAMILY_SPECS if spec.images is not None and spec.images != 1
 }
 """The number of images in a typical document, for each family in which it is not 1."""
-READ: dict[str, int] = {spec.name: spec.input_images for spec in FAMILY_SPECS if spec.input_images}
+READ: dict[str, int] = {
+    spec.name: spec.images - spec.generates_images
+    for spec in FAMILY_SPECS
+    if spec.images and spec.images > spec.generates_images and spec.target != "interleaved"
+}
 """The number of images per document that are only input to the model and have no loss, by family.
 
 `model.context_mode` decides how many token positions they take.
@@ -467,12 +472,12 @@ class _Flow:
 
     def families(self, step: Step) -> Work:
         stage = self._recipe.stages[step.key.split("/")[1]]
-        drawn = {one.family for one in stage.portions.values()} - {"understanding", *TEXT_ONLY}
+        drawn = {one.family for one in stage.portions.values() if SPECS[str(one.family)].generates_images}
         work = self._generation_work(step, len(drawn) * step.settings.family_evaluation.examples, stage.level)
         return replace(work, threads=step.settings.family_evaluation.threads, note="not included: the losses")
 
     def overview(self, step: Step) -> Work:
-        images = len(step.settings.packs.keys() - {"understanding", *TEXT_ONLY})
+        images = sum(SPECS[family].generates_images for family in step.settings.packs)
         work = self._generation_work(step, images, self._recipe.training(step.key.split("/")[1]).level)
         return replace(work, threads=1)
 
@@ -578,8 +583,13 @@ class _Flow:
         words = merged(self._documents.get(family, [captioned])).text_tokens
         schedule = self._schedule(level)
         pictures = self._pictures(family, level)
-        drawn = 1 if family == "in_context" else pictures - READ.get(family, 0)
-        read = pictures - 1 if family == "video" and self._recipe.model.read_again else pictures - drawn
+        is_interleaved = SPECS[family].target == "interleaved"
+        drawn = pictures if is_interleaved else int(SPECS[family].generates_images)
+        read = (
+            pictures - 1
+            if is_interleaved and self._recipe.model.read_again
+            else READ.get(family, pictures - drawn)
+        )
         codes = np.zeros(schedule.tokens, np.int64)
         return [
             TextPart([0] * max(1, round(words))),
@@ -588,11 +598,10 @@ class _Flow:
         ]
 
     def _pictures(self, family: str, level: str) -> int:
-        """Return the typical number of images in a family's document, or the frame limit for videos."""
-        if family == "in_context" and (edit := self._recipe.curation.edit) and edit.in_context:
-            return 2 * (edit.in_context.examples + 1)
-        frames = min(self._recipe.levels[level].max_frames, self._recipe.curation.video.max_frames)
-        return frames if family == "video" else PICTURES.get(family, 1)
+        """Return the typical number of images in a family's document at a level."""
+        if SPECS[family].images is None:
+            return load_behaviour(family).count_images(self._recipe, level)
+        return PICTURES.get(family, 1)
 
     def _length(self, family: str, level: str) -> int:
         return position_count(self._document(family, level), self._recipe.model.context_mode)

@@ -7,6 +7,7 @@ from functools import partial
 
 from pydantic import BaseModel
 
+from nextscale.infra.families import TEXT_ONLY
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.faces.detect import detector
@@ -69,11 +70,11 @@ def _warn_of_other_families(recipe: Recipe, name: str) -> None:
     Users easily assume that it covers all images, especially with `sources.subject: t2i`.
     """
     wanted = _purpose(recipe.curation.t2i.scores[name])
-    sections = {one: getattr(recipe.curation, one) for one in recipe.sources.given() if one != "text"}
+    sections = {one: getattr(recipe.curation, one) for one in recipe.sources.given() if one not in TEXT_ONLY}
     lacking = [
         family
         for family, section in sections.items()
-        if section and wanted not in map(_purpose, section.scores.values())
+        if section and wanted not in map(_purpose, getattr(section, "scores", {}).values())
     ]
     if lacking:
         what = f"curation.t2i.scores.{name} does not see the images of {', '.join(lacking)}"

@@ -15,6 +15,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from nextscale.infra.families import TEXT_ONLY
 from nextscale.infra.outputs.document import Document, TextSegment, parse_id
 from nextscale.infra.outputs.splits import SPLIT
 from nextscale.jobs.common.formats.curated_tars import Media
@@ -206,7 +207,7 @@ class Encoder:
             if isinstance(segment, TextSegment):
                 # In a text dialogue, every segment is a turn.
                 if isinstance(before, TextSegment) and (
-                    before.loss != segment.loss or document.family == "text"
+                    before.loss != segment.loss or document.family in TEXT_ONLY
                 ):
                     segments.append(self._text(LINE_BREAK, loss=False))
                 segments.append(self._text(segment.text, segment.loss))

@@ -11,6 +11,7 @@ from typing import Any
 
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Document, ImageSegment
 from nextscale.infra.outputs.manifest import FileEntry, Output, read_manifest
@@ -48,7 +49,7 @@ class Plan:
         return self.settings.level.schedules() if self.settings.level else ()
 
     def documents(self, tar: Tar, span: Span) -> Iterator[tuple[Document, Media]]:
-        """Yield a range of a tar's documents with their media, with videos cut to `max_frames` frames."""
+        """Yield a range of a tar's documents with their media, cut to the level's `max_frames` images."""
         for document, media in iter_span(tar, span):
             yield shortened(document, self.settings.max_frames), media
 
@@ -104,9 +105,9 @@ def tar_units(folders: Sequence[str]) -> list[Unit[Tar]]:
 
 
 def shortened(document: Document, max_frames: int | None) -> Document:
-    """Truncate a video document after its first `max_frames` frames. Return other documents unchanged."""
+    """Truncate an interleaved document after its first `max_frames` images. Return others unchanged."""
     frames = [n for n, segment in enumerate(document.segments) if isinstance(segment, ImageSegment)]
-    if document.family != "video" or max_frames is None or len(frames) <= max_frames:
+    if SPECS[document.family].target != "interleaved" or max_frames is None or len(frames) <= max_frames:
         return document
     return document.model_copy(update={"segments": document.segments[: frames[max_frames - 1] + 1]})
 

@@ -51,7 +51,8 @@ class FrameLevel(Level):
     """A resolution level: the multi-scale schedules (aspect ratio buckets) that images are fitted to."""
 
     max_frames: int = Field(default=5, ge=2)
-    """The maximum number of frames of a video document: 5 at 512 pixels and 3 at 1024 in the paper (5.4).
+    """The maximum number of images in an interleaved document, such as a clip's frames: 5 at 512 pixels
+    and 3 at 1024 in the paper (5.4).
 
     Only extraction applies it, so changing it does not retrain the tokenizer.
     """
@@ -111,7 +112,7 @@ class TokensSettings(Section):
     level_name: str | None = None
     level: Level | None = None
     max_frames: int | None = None
-    """The maximum number of frames of a video document. Everything after the last of them is dropped."""
+    """The maximum number of images in an interleaved document. Everything after the last is dropped."""
 
 
 class StageUse(Section):

@@ -7,6 +7,7 @@ from stage_outputs import folder_recipe, output_of, verdict_of
 
 from nextscale.assets.checks.advice import _HINTS
 from nextscale.assets.graph import job_assets
+from nextscale.infra.families import FAMILIES, SOURCE_SPECS, import_family_module
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 SOURCES = [
@@ -122,14 +123,20 @@ def test_the_scores_of_a_source_lead_to_their_limit(tmp_path):
     assert advice(tmp_path, "video/scored", rows, recipe).endswith("source_scores.min_motion=1.2 (now 4)")
 
 
-@pytest.mark.parametrize("name", _HINTS)
-def test_every_hint_names_settings_that_exist(tmp_path, name):
-    key, _, reason = name.partition(" ") if "/" in name else ("t2i/topics", "", name)
-    recipe = (
-        folder_recipe(*SOURCES, "curation.edit.in_context={}") if "in_context" in _HINTS[name] else RECIPE
-    )
+HINTS = [("t2i", name, hint) for name, hint in _HINTS.items()]
+HINTS += [(one, *pair) for one in FAMILIES for pair in import_family_module(one, "glossary").HINTS.items()]
+
+
+@pytest.mark.parametrize(("family", "name", "hint"), HINTS, ids=[name for _, name, _ in HINTS])
+def test_every_hint_names_settings_that_exist(tmp_path, family, name, hint):
+    is_missing = family in SOURCE_SPECS and family not in RECIPE.sources.given()
+    source = [f"sources.{family}.uri=x"] if is_missing and SOURCE_SPECS[family].default_kind else []
+    more = ["curation.edit.in_context={}"] if family == "in_context" else source
+    recipe = folder_recipe(*SOURCES, *more) if more else RECIPE
+    own = [one.key for one in job_assets(recipe) if one.key.startswith(f"{family}/")]
+    key, _, reason = name.partition(" ") if "/" in name else (own[0], "", name)
     why = advice(tmp_path, key, [{"reason": reason or "unheard_of"}], recipe)
-    assert _HINTS[name].partition("{")[0] in why
+    assert hint.partition("{")[0] in why
     assert not re.search(r"\{\w", why)
 
 

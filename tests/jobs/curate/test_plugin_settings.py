@@ -13,9 +13,11 @@ from small_project import small_recipe
 from nextscale.assets import columns
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.jobs.curate.pictures.settings import Filters
 from nextscale.jobs.curate.rules import Rule, judge
 from nextscale.jobs.curate.scores.settings import Bounds, Score, _check_scores
+from nextscale.jobs.curate.t2i.glossary import _MAIN_SUBJECT
 from nextscale.jobs.ingest.sources.readers.plugin_records import BadValueError, as_record
 
 BLUE = "curation.t2i.scores.blue={target: 'mine.py:blue', max: 0.5}"
@@ -65,17 +67,17 @@ def test_a_mistake_in_the_line_is_named(override, message):
         small_recipe(BLUE, override)
 
 
-@pytest.mark.parametrize("family", ["t2i", "subject", "edit", "video", "text", "thinking", "understanding"])
+@pytest.mark.parametrize("family", SOURCE_SPECS)
 def test_no_score_can_take_the_name_of_a_column_or_a_reason(family):
     names = {name for keys, glossary in columns._GLOSSARIES if keys == f"{family}/*" for name in glossary}
     rules = vars(import_module(f"nextscale.jobs.curate.{family}.rules")).get("RULES", ())
-    names -= columns._MAIN_SUBJECT.keys()  # These are refused only beside `main_subject`.
+    names -= _MAIN_SUBJECT.keys()  # These are refused only beside `main_subject`.
     names |= columns._RECORDS.keys() - {"split"}  # This name is refused only for a source with splits.
     free = []
     for name in sorted(names | {rule.reason for rule in rules}):
         with suppress(ValueError):
             free += _check_scores(family, {name: Score.model_construct()})
-    assert not free, "add them to _TAKEN in jobs/curate/scores/settings.py"
+    assert not free, "add them to `reserved_names` in the family's spec.py"
 
 
 def test_built_in_rules_come_first_then_limits_then_failures():

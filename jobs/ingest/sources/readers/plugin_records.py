@@ -41,7 +41,7 @@ def as_record(family: str, value: Any) -> AnyRecord:
         )
     if missing := [key for key in needed if key not in given]:
         raise BadValueError(f"a dictionary without {missing[0]!r}")
-    if family == "thinking":  # This matches the form in which the family's other readers yield triplets.
+    if "reasoning" in given:  # This matches the form in which the other readers yield triplets.
         reasoning = {"reasoning": text(given.pop("reasoning"))}
         metadata = json.loads(_json(given.get("metadata", {}))) | reasoning
         given |= {"caption": given.pop("instruction"), "metadata": metadata}

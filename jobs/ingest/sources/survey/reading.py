@@ -23,7 +23,7 @@ from typing import Any, cast
 import yaml
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import SOURCE_SPECS
+from nextscale.infra.families import DEFAULT_WEIGHTS, SOURCE_SPECS
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.media.images import DecodeError, shorter_side
 from nextscale.jobs.ingest.sources import Record
@@ -44,7 +44,7 @@ from nextscale.jobs.ingest.sources.survey.proposal import Proposal, propose
 from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
 from nextscale.jobs.ingest.sources.survey.setting import flow_yaml
 
-UNIFIED_FAMILIES = ("t2i", "edit", "subject", "video", "understanding", "text")
+UNIFIED_FAMILIES = ("t2i", "edit", "subject", "video", "understanding", "text", *DEFAULT_WEIGHTS)
 """The families that the recipe `unified` takes."""
 
 MIN_PHOTO_SIDE = 64

@@ -1,0 +1,28 @@
+"""Supply the code that shared stages and commands need for the family `in_context`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from nextscale.jobs.curate.behaviour import Behaviour, Documents
+from nextscale.jobs.ingest.sources.settings import Source
+
+if TYPE_CHECKING:
+    from nextscale.jobs.common.recipe import Recipe
+    from nextscale.jobs.curate.originals import ShardRows
+
+
+class InContextBehaviour(Behaviour):
+    """The behaviour of in-context edits."""
+
+    def build_documents(self, batch: ShardRows, source: Source, forgotten: str | None) -> Documents:
+        """Yield nothing, because the family has no source to read records from."""
+        return iter(())
+
+    def count_images(self, recipe: Recipe, level: str) -> int:
+        """Return the number of images in the examples and the query together."""
+        edit = recipe.curation.edit
+        return 2 * (edit.in_context.examples + 1) if edit and edit.in_context else 1
+
+
+BEHAVIOUR = InContextBehaviour()
