@@ -19,6 +19,7 @@ from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import join_licences
 from nextscale.jobs.curate.scores.settings import score_name
 from nextscale.jobs.curate.subject import JOINT
+from nextscale.jobs.ingest.sources.places import PIECE, video_of
 from nextscale.jobs.pack.portions import Mixture, _score_column
 
 
@@ -69,7 +70,7 @@ def _licences(documents: pa.Table, stored: pa.Table) -> pa.Array:
     found = []
     taught = _records(documents, stored["source"]).to_pylist()
     for name, last in zip(documents["source"].to_pylist(), taught, strict=True):
-        records = (last, name.removesuffix(f"{JOINT}{last}"))
+        records = (last,) if video_of(name) == last else (last, name.removesuffix(f"{JOINT}{last}"))
         found.append(join_licences(known.get(one) or UNKNOWN for one in records) if last in known else None)
     return pa.array(found, pa.string())
 
@@ -77,7 +78,9 @@ def _licences(documents: pa.Table, stored: pa.Table) -> pa.Array:
 def _records(documents: pa.Table, scored: pa.ChunkedArray) -> pa.ChunkedArray | pa.Array:
     """Return the name of each document's target record. For a subject pair, it is the second image."""
     if not any(SPECS[family].pair_stage for family in documents["family"].unique().to_pylist()):
-        return documents["source"]
+        # A document that was cut from a record after it was scored has the whole record's scores.
+        wholes = pc.replace_substring_regex(documents["source"], f"{PIECE}$", "")
+        return pc.if_else(pc.is_in(wholes, scored), wholes, documents["source"])
     known, names = set(scored.to_pylist()), []
     for pair in documents["source"].to_pylist():
         parts = pair.split(JOINT)  # a file name may contain the separator too

@@ -159,7 +159,8 @@ class Records:
                 if is_validation != (split == VALIDATION):
                     continue
                 key, parents = format_id(document.sample_id), document.metadata.get("parents") or []
-                raw = [self._raw_images.get(one, _RawRecord(BASE_FAMILY, "")) for one in parents] or [
+                images = parents if SPECS[self.family].generated_by else []
+                raw = [self._raw_images.get(one, _RawRecord(BASE_FAMILY, "")) for one in images] or [
                     own.get(key) or _RawRecord(self.family, document.metadata.get("source", ""))
                 ]
                 if not forgotten.isdisjoint([key, *parents]):
