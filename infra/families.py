@@ -23,6 +23,7 @@ FAMILIES: tuple[str, ...] = (
     "text",
     "thinking",
     "in_context",
+    "web",
 )
 """The names of all families. A new name goes last: packing stores the position of a document's family."""
 

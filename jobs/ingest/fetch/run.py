@@ -21,7 +21,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import CATALOGUE, count_rows
-from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_table
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
 from nextscale.jobs.common.charts.sheets import contact_sheet
@@ -29,8 +29,15 @@ from nextscale.jobs.common.media.images import DecodeError, decode
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.ingest.fetch.rounds import pointer_uri
 from nextscale.jobs.ingest.fetch.shard import fetch_shard
-from nextscale.jobs.ingest.sources.fetched import iter_pictures
-from nextscale.jobs.ingest.sources.settings import FetchSettings, Source, TableSource, fetch_limits, part_of
+from nextscale.jobs.ingest.sources.fetched import LEDGER, URL_LEDGER, iter_pictures
+from nextscale.jobs.ingest.sources.settings import (
+    FetchSettings,
+    PageSource,
+    Source,
+    TableSource,
+    fetch_limits,
+    part_of,
+)
 from nextscale.jobs.ingest.sources.shards import Shard, publish_shards, read_shards, without_versions
 
 _SHEET_PICTURES = 24
@@ -53,10 +60,10 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
     work = partial(fetch_shard, output=output, source=spec.settings.source, family=family, cache=spec.cache)
     receipts = run_units(output, units, work, report, spec.resources, noun=noun)
     published = [file for receipt in receipts for file in receipt.files]
-    ledgers = [storage.join(output.uri, file.path) for file in published if file.path.endswith(".parquet")]
+    ledgers = [storage.join(output.uri, file.path) for file in published if file.path.endswith(LEDGER)]
     # Units that an earlier release finished lack the column `hosts`.
     catalogue = pa.concat_tables(map(read_table, ledgers), promote_options="default").sort_by("source")
-    links = catalogue.filter(catalogue["url"].is_valid())
+    links = _list_links(output, published, catalogue)
     _require_network(spec, shards, links)
     made = [
         _make_fetched_shard(output, shard, receipt, spec.settings.source)
@@ -72,6 +79,12 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
         "http_status": {str(status): statuses[status] for status in sorted(statuses)},
     }
     return commit(spec, files + published, count_rows(catalogue), figures)
+
+
+def _list_links(output: Output, files: list[FileEntry], catalogue: pa.Table) -> pa.Table:
+    """Return the ledger rows that have a URL. For web pages, these are the rows of all of their URLs."""
+    uris = [storage.join(output.uri, file.path) for file in files if file.path.endswith(URL_LEDGER)]
+    return pa.concat_tables(map(read_table, uris)) if uris else catalogue.filter(catalogue["url"].is_valid())
 
 
 def _require_network(spec: JobSpec[FetchSettings], shards: list[Shard], links: pa.Table) -> None:
@@ -102,12 +115,14 @@ def _require_network(spec: JobSpec[FetchSettings], shards: list[Shard], links: p
 
 def _make_fetched_shard(output: Output, shard: Shard, receipt: Receipt, source: Source) -> Shard:
     """Return the shard that later stages read: the downloaded tars, or the same files if it has no URLs."""
+    one = part_of(source, shard.part)
+    has_pages = isinstance(one, PageSource) and one.fetch is not None
     tars = tuple(
         FileInfo(storage.join(output.uri, file.path), file.bytes, "")
         for file in receipt.files
-        if file.path.endswith(".tar")
+        if file.path.endswith(".tar") or has_pages  # The ledgers say why a page lacks an image.
     )
-    if isinstance(part_of(source, shard.part), TableSource):  # Its records are completed from its table.
+    if has_pages or isinstance(one, TableSource):  # These records are completed from the source's files.
         return replace(shard, files=shard.files + tars, records=receipt.counts.kept)
     return replace(
         shard, files=tars or shard.files, start=0 if tars else shard.start, records=receipt.counts.kept

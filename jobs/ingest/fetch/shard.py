@@ -6,7 +6,7 @@ Tars are filled in the order of the links and split by size, so the same images 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -22,15 +22,26 @@ from nextscale.jobs.common.runtime.unit_progress import advance_to
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.ingest.fetch.client import Client
 from nextscale.jobs.ingest.fetch.outcome import LEDGER_SCHEMA, Outcome, Row
+from nextscale.jobs.ingest.fetch.pages import FetchedPage, fetch_pages
 from nextscale.jobs.ingest.fetch.rounds import Pointer, pointer_uri, read_pointer
 from nextscale.jobs.ingest.fetch.stream import Fetched, fetch_in_order, group_by_record
-from nextscale.jobs.ingest.sources.fetched import Link, iter_pictures, picture_members, pictures_tar
+from nextscale.jobs.ingest.sources.fetched import (
+    LEDGER,
+    URL_LEDGER,
+    Link,
+    iter_pictures,
+    picture_members,
+    pictures_tar,
+)
 from nextscale.jobs.ingest.sources.read import has_changed_files, read_links, read_records
 from nextscale.jobs.ingest.sources.selection.rows import NOT_SELECTED
-from nextscale.jobs.ingest.sources.settings import Fetch, Source, fetch_of, part_of
+from nextscale.jobs.ingest.sources.settings import Fetch, PageSource, Source, fetch_of, part_of
 from nextscale.jobs.ingest.sources.shards import Shard
 
 _ANY_SIZE = 1 << 62
+_OPENING_CHARACTERS = 120
+_PAGE_SUFFIX = "image"
+"""The extension of a page's last image in a tar. Which image is the last may change in a later round."""
 
 
 def fetch_shard(
@@ -58,8 +69,14 @@ def fetch_shard(
     tars = TarWriter(output, unit.name)
     with TemporaryDirectory(prefix="nextscale-fetch-") as folder:
         links = read_links(source, shard)
-        rows = asyncio.run(_fetch(links, limits, pointer, tars, family, Path(folder)))
-    receipt = _publish(output, shard, rows, tars.files)
+        if isinstance(part_of(source, shard.part), PageSource):
+            rows, urls = asyncio.run(
+                _store_pages(fetch_pages(links, limits, pointer, Path(folder)), tars, family)
+            )
+            logs = [_publish_ledger(output, shard, urls, URL_LEDGER)]
+        else:
+            rows, logs = asyncio.run(_fetch(links, limits, pointer, tars, family, Path(folder))), []
+    receipt = _publish(output, shard, rows, [*tars.files, *logs])
     if place and not has_changed_files(source, shard):
         text = Pointer(output=storage.way(place, output.uri), receipt=receipt).model_dump_json()
         storage.publish_bytes(place, text.encode())
@@ -124,6 +141,23 @@ async def _fetch(
     return rows
 
 
+async def _store_pages(
+    pages: AsyncIterator[FetchedPage], tars: TarWriter, family: Family
+) -> tuple[list[Row], list[Row]]:
+    """Write the images of web pages into tars, and return the ledger rows of the pages and of their URLs."""
+    rows, urls = list[Row](), list[Row]()
+    async for page in pages:
+        shared: Row = {"sample_id": _sample_id(family, page.link, ())}
+        link = replace(page.link, caption=(page.link.caption or "")[:_OPENING_CHARACTERS])
+        if page.images:
+            shared |= await tars.add(link, _PAGE_SUFFIX, page.images[-1], page.images[:-1])
+        rows.append(vars(link) | vars(page.outcome) | shared)
+        urls += (vars(one.link) | vars(one.outcome) | shared for one in page.downloads)
+        advance_to(len(rows))
+    await tars.publish()
+    return rows, urls
+
+
 def _combine(own: Sequence[Fetched], before: Row | None) -> tuple[Link, Outcome]:
     """Return the link and the outcome that stand for a record: its first failure, or else its last image.
 
@@ -144,10 +178,14 @@ def _sample_id(family: Family, link: Link, images: Sequence[bytes]) -> int:
     return sample_id(family, [caption, *images] if any(images) else [caption, b"", link.source.encode()])
 
 
-def _publish(output: Output, shard: Shard, rows: list[Row], tars: Sequence[FileEntry]) -> Receipt:
+def _publish_ledger(output: Output, shard: Shard, rows: list[Row], suffix: str) -> FileEntry:
     rows = [row | {"part": shard.part, "shard": shard.name} for row in rows]
     table = pa.Table.from_pylist(rows, schema=LEDGER_SCHEMA)
-    ledger = output.publish_table(f"data/{shard.name}.ledger.parquet", table)
+    return output.publish_table(f"data/{shard.name}{suffix}", table)
+
+
+def _publish(output: Output, shard: Shard, rows: list[Row], tars: Sequence[FileEntry]) -> Receipt:
+    ledger = _publish_ledger(output, shard, rows, LEDGER)
     counts = count(len(rows), [(row["status"], row.get("reason")) for row in rows])
     return Receipt(unit=shard.name, files=(ledger, *tars), counts=counts)
 

@@ -35,17 +35,19 @@ _SILENT.addHandler(logging.NullHandler())
 _SILENT.propagate = False
 
 
-def fetch_video(record: VideoRecord, folder: Path, max_bytes: int) -> VideoRecord:
+def fetch_video(record: VideoRecord, folder: Path, max_bytes: int, downloads: bool = True) -> VideoRecord:
     """Download a record's video into a folder unless it is already there, and return the updated record.
 
     On success, the record's `video` is the file's path. On failure, its `reason` is `unavailable`,
-    `too_many_bytes`, or `not_fetched` if a retry may succeed.
+    `too_many_bytes`, or `not_fetched` if a retry may succeed. Without `downloads`, only the folder is read.
 
     Raises:
         UserError: yt-dlp is not installed, or the disk is full.
     """
     assert record.url is not None, f"{record.source} has no URL"
     place = folder / hashlib.sha256(record.url.encode()).hexdigest()[:32]
+    if not downloads and not place.exists():
+        return replace(record, reason="unavailable", detail="it has not been downloaded")
     problem = _fetch(record.url, place, max_bytes)
     if problem is not None:
         return replace(record, reason=problem[0], detail=problem[1])

@@ -4,6 +4,7 @@ Read `read.py` first, which chooses the *reader* module for each kind of source 
 `discover.py`, which lists the sources of a recipe. The subpackages are these:
 
 - `readers`, `mapped` and `published` read general formats, tables of any schema, and single datasets.
+- `pages` reads web pages, from Markdown and HTML files or from published tables.
 - `selection` chooses files and rows, and finds a dataset's splits.
 - `listings` records the listed files, and `survey` accounts for all files and suggests settings.
 - `layouts`, `tabular` and `text_files` parse folders and archives, tables, and text formats.
@@ -185,7 +186,37 @@ class ChatRecord(TextRecord):
     turns: tuple[Turn, ...] = ()
 
 
-AnyRecord = Record | EditRecord | DialogueRecord | VideoRecord | TextRecord
+@dataclass(frozen=True)
+class ImageSlot:
+    """The position of an image in a web page."""
+
+    offset: int
+    """The number of characters of the page's text that precede the image."""
+    name: str
+    """The image's path or URL."""
+    problem: str | None = None
+    """The reason why the image is not loaded, such as `no_file`."""
+    shown_side: int | None = None
+    """The longest side, in pixels, that the page states for displaying the image."""
+
+
+@dataclass(frozen=True)
+class PageRecord(Selectable):
+    """A raw web page: a text with images at positions in it. See `Record` for the shared fields."""
+
+    source: str
+    text: str | None = None
+    images: tuple[bytes, ...] = ()
+    """The image of each slot that has no problem."""
+    slots: tuple[ImageSlot, ...] = ()
+    navigation_characters: int = 0
+    """The length of the menus, footers and hidden text that were left out of `text`."""
+    reason: str | None = None
+    detail: str | None = None
+    metadata: str | None = None
+
+
+AnyRecord = Record | EditRecord | DialogueRecord | VideoRecord | TextRecord | PageRecord
 
 _TYPES_BY_KIND: dict[RecordKind, type[AnyRecord]] = {
     "image": Record,
@@ -193,6 +224,7 @@ _TYPES_BY_KIND: dict[RecordKind, type[AnyRecord]] = {
     "dialogue": DialogueRecord,
     "video": VideoRecord,
     "text": TextRecord,
+    "page": PageRecord,
 }
 RECORD_TYPES = {family: _TYPES_BY_KIND[source.record_kind] for family, source in SOURCE_SPECS.items()}
 """The record class that each family's source yields, keyed by family."""

@@ -19,6 +19,9 @@ from nextscale.jobs.ingest.sources import Record, Selectable
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.tabular.values import canonical
 
+LEDGER, URL_LEDGER = ".ledger.parquet", ".urls.parquet"
+"""The suffixes of a shard's download logs. One has a row per record, and one per URL of each web page."""
+
 
 @dataclass(frozen=True)
 class Link(Selectable):
@@ -35,6 +38,14 @@ class Link(Selectable):
     metadata: str | None = None
     reason: str | None = None
     detail: str | None = None
+
+
+@dataclass(frozen=True)
+class PageLinks(Link):
+    """The image URLs of a web page. `caption` is the page's text, and `url` is None."""
+
+    urls: tuple[str, ...] = ()
+    has_local_images: bool = False
 
 
 def picture_members(

@@ -30,6 +30,9 @@ VIDEOS = frozenset({
 """The file extensions of videos. Audio, descriptions and previews of the same name are not separate videos.
 """
 
+MARKDOWN = frozenset({"markdown", "md", "mdown", "mdx", "mkd"})
+HTML = frozenset({"htm", "html", "shtml", "xhtml"})
+
 CAPTIONS = ("txt", "caption", "text")
 """The file extensions of caption files, in order of precedence."""
 
@@ -63,6 +66,12 @@ def split(path: str) -> tuple[str, str]:
     if ending in (*CAPTIONS, "json") and _cut(stem)[1] in PICTURES | VIDEOS:
         stem = _cut(stem)[0]
     return f"{folder}{slash}{stem}", ending
+
+
+def is_page(path: str) -> bool:
+    """Return whether a file has the extension of a Markdown or HTML page."""
+    ending = path.rpartition(".")[2].lower()
+    return ending in MARKDOWN or ending in HTML
 
 
 def of_kind(kind: frozenset[str], files: Sequence[T], ending: Callable[[T], str]) -> list[T]:

@@ -20,6 +20,7 @@ from nextscale.jobs.ingest.sources import (
     AnyRecord,
     DialogueRecord,
     EditRecord,
+    PageRecord,
     Record,
     SpannedVideo,
     TextRecord,
@@ -57,6 +58,8 @@ _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
     "ingest.sources.published.sharegpt4o": kinds.ShareGpt4oSource,
     "ingest.sources.readers.texts": (kinds.TextJsonlSource, kinds.NemotronCcSource),
     "ingest.sources.readers.messages": kinds.MessagesSource,
+    "ingest.sources.pages.folder": kinds.PageFolderSource,
+    "ingest.sources.pages.tables": kinds.PageTableSource,
 }
 """The source classes that each reader module handles, keyed by the module's path below `jobs`.
 
@@ -132,6 +135,13 @@ def read_texts(
 ) -> Iterator[TextRecord]:
     """Yield the text records of a shard; see `read_pictures`. `max_bytes` limits the size of each text."""
     return _read(TextRecord, source, shard, max_bytes, wanted)
+
+
+def read_pages(
+    source: Source, shard: Shard, max_bytes: int, wanted: frozenset[str] | None = None
+) -> Iterator[PageRecord]:
+    """Yield the web pages of a shard; see `read_pictures`. An image above `max_bytes` is only left out."""
+    return _read(PageRecord, source, shard, max_bytes, wanted)
 
 
 def read_records(

@@ -565,6 +565,52 @@ class MegaMathSource(Listed):
     kind: Literal["megamath"] = "megamath"
 
 
+# Web pages -----------------------------------------------------------------------------------
+
+
+class PageFolderSource(Listed):
+    """A folder of Markdown or HTML pages with their images: docs/reference/web-pages.md."""
+
+    kind: Literal["pages"] = "pages"
+    shard_records: int = Field(default=64, ge=1)
+    """The number of pages per shard."""
+    drop_shards: int = Field(default=512, ge=1)
+    """The number of shards per drop (data partition). Logos and duplicates are found within a drop."""
+    fetch: Fetch | None = Field(default=None, exclude_if=is_none)
+    """The limits for downloading images that a page gives only by URL, or `{}` for the defaults. If null,
+    nothing is downloaded, and such images are left out.
+    """
+
+
+class PageTableSource(Listed):
+    """A published dataset with a web page per row, whose images are downloaded before curation."""
+
+    fetch: Fetch = Fetch()
+    shard_records: int = Field(default=500, ge=1)
+    """The number of pages per shard."""
+
+
+class OmniCorpusCcSource(PageTableSource):
+    """OmniCorpus-CC as whole pages: Parquet with the parallel lists `images` (URLs) and `texts`."""
+
+    kind: Literal["omnicorpus_cc"] = "omnicorpus_cc"
+
+
+class ObelicsSource(PageTableSource):
+    """OBELICS: Parquet with the parallel lists `images` (URLs) and `texts`."""
+
+    kind: Literal["obelics"] = "obelics"
+
+
+class Mmc4Source(PageTableSource):
+    """MMC4: JSON Lines with `text_list` and `image_info`, also as `.jsonl.zip`."""
+
+    kind: Literal["mmc4"] = "mmc4"
+
+
+PageSource = PageFolderSource | PageTableSource
+
+
 # Tables whose columns the recipe maps to roles -----------------------------------------------
 
 
@@ -801,6 +847,7 @@ OneThinking = TripletWebDatasetSource | TripletParquetSource | TripletJsonlSourc
 OneText = (
     SceneTextsSource | TextJsonlSource | MessagesSource | NemotronCcSource | MegaMathSource | TextTableSource
 )
+OneWeb = PageFolderSource | OmniCorpusCcSource | ObelicsSource | Mmc4Source
 _KIND = Field(discriminator="kind")
 T2ISource = Annotated[OneT2I | PluginSource | Mix[Annotated[OneT2I | PluginSource, _KIND]], _KIND]
 EditSource = Annotated[OneEdit | PluginSource | Mix[Annotated[OneEdit | PluginSource, _KIND]], _KIND]
@@ -811,16 +858,34 @@ TextSource = Annotated[OneText | PluginSource | Mix[Annotated[OneText | PluginSo
 ThinkingSource = Annotated[
     OneThinking | PluginSource | Mix[Annotated[OneThinking | PluginSource, _KIND]], _KIND
 ]
+WebSource = Annotated[OneWeb | PluginSource | Mix[Annotated[OneWeb | PluginSource, _KIND]], _KIND]
 
-OneSource = OneT2I | OneEdit | OneSubject | OneUnderstanding | OneVideo | OneText | OneThinking | PluginSource
+OneSource = (
+    OneT2I
+    | OneEdit
+    | OneSubject
+    | OneUnderstanding
+    | OneVideo
+    | OneText
+    | OneThinking
+    | OneWeb
+    | PluginSource
+)
 Source = (
-    T2ISource | EditSource | SubjectSource | UnderstandingSource | VideoSource | TextSource | ThinkingSource
+    T2ISource
+    | EditSource
+    | SubjectSource
+    | UnderstandingSource
+    | VideoSource
+    | TextSource
+    | ThinkingSource
+    | WebSource
 )
 
 
 def fetch_of(source: Section) -> Fetch | None:
     """Return the download settings of a single source, or None if the source downloads no images."""
-    return source.fetch if isinstance(source, UrlSource | _TableWithImages) else None
+    return source.fetch if isinstance(source, UrlSource | _TableWithImages | PageSource) else None
 
 
 def is_fetched(source: Source) -> bool:
@@ -890,7 +955,8 @@ def _build_plugin_field(family: str) -> tuple[Any, Any]:
 @add_fields(SOURCE_SPECS, _build_plugin_field)
 class Sources(Section):
     """The raw datasets, by family (task type). A recipe needs at least one. A source's `kind` may be omitted
-    if it has a `target` (a plug-in), or is a folder directly under `t2i`, `subject`, `video` or `edit`."""
+    if it has a `target` (a plug-in), or is a folder directly under `t2i`, `subject`, `video`, `edit` or
+    `web`."""
 
     t2i: T2ISource | None = None
     """Text-to-image data: images with captions."""
@@ -908,6 +974,8 @@ class Sources(Section):
     """Text-only data."""
     thinking: ThinkingSource | None = None
     """Chain-of-thought data: instruction, reasoning and image."""
+    web: WebSource | None = Field(default=None, exclude_if=is_none)
+    """Web pages, which become interleaved documents of their texts and images."""
 
     @model_validator(mode="before")
     @classmethod

@@ -19,6 +19,7 @@ from nextscale.jobs.ingest.sources import (
     AnyRecord,
     DialogueRecord,
     EditRecord,
+    PageRecord,
     Record,
     TextRecord,
     VideoRecord,
@@ -36,7 +37,7 @@ _MAX_COMBINED_BYTES = 256 << 20
 """The maximum size of an image that holds several views. A stage's own limit applies to each view."""
 
 
-class _UnusableError(Exception):
+class UnusableError(Exception):
     """The error for an image or video that cannot be loaded. Its arguments are the reason and the detail."""
 
 
@@ -70,6 +71,7 @@ class Loader:
         record = draft.record
         if record.reason:
             return record
+        assert not isinstance(record, PageRecord), "pages have their own loader"
         try:
             if isinstance(record, TextRecord):
                 found = checked(record.source, record.text or "", self._max_bytes)
@@ -79,17 +81,17 @@ class Loader:
             media = [downloads.get(one, one) if isinstance(one, str) else one for one in draft.media]
             if self._views > 1:
                 media = [self._cut_view(media[0], draft.view)]
-            return _with_images(record, [self._read(one, self._max_bytes) for one in media])
-        except _UnusableError as error:
+            return _with_images(record, [self.read(one, self._max_bytes) for one in media])
+        except UnusableError as error:
             return draft.reject(*error.args).record
 
     def _locate_video(self, video: Media) -> bytes | str:
         """Return the location of a video that is a plain file, and the bytes of any other video."""
         if is_url(video):
-            raise _UnusableError("bad_path", "a URL; download the video, and name its file")
+            raise UnusableError("bad_path", "a URL; download the video, and name its file")
         if isinstance(video, str) and not name_in_archive(file := self._find(video, self._max_bytes)):
             return file.uri
-        return self._read(video, self._max_bytes)
+        return self.read(video, self._max_bytes)
 
     def _cut_view(self, image: Media, view: int) -> bytes:
         # Discovery imports this module, and should not load the image decoders.
@@ -97,13 +99,14 @@ class Loader:
         from nextscale.jobs.ingest.sources.mapped.views import split_views
 
         # A limit of 0 bytes requests only the names of the records.
-        data = self._read(image, _MAX_COMBINED_BYTES if self._max_bytes else 0)
+        data = self.read(image, _MAX_COMBINED_BYTES if self._max_bytes else 0)
         try:
             return split_views(data, self._views, self._margin)[view]
         except DecodeError as error:
-            raise _UnusableError(error.reason, error.detail) from error
+            raise UnusableError(error.reason, error.detail) from error
 
-    def _read(self, media: Media, limit: int) -> bytes:
+    def read(self, media: Media, limit: int) -> bytes:
+        """Return the bytes of an image or video of at most `limit` bytes, or raise an `UnusableError`."""
         if isinstance(media, bytes):
             _require_size(len(media), limit)
             return media
@@ -111,32 +114,32 @@ class Loader:
         try:
             data = read_file(file)
         except DamagedZipError as error:
-            raise _UnusableError("damaged", str(error)) from error
+            raise UnusableError("damaged", str(error)) from error
         except UserError as error:
             if not is_missing_file(error):
                 raise
-            raise _UnusableError(SOURCE_CHANGED, CHANGED_DETAIL) from error
+            raise UnusableError(SOURCE_CHANGED, CHANGED_DETAIL) from error
         if has_changed(file, compare_time=False):
-            raise _UnusableError(SOURCE_CHANGED, CHANGED_DETAIL)
+            raise UnusableError(SOURCE_CHANGED, CHANGED_DETAIL)
         return data
 
     def _find(self, path: str, limit: int) -> FileInfo:
         if is_url(path):
-            raise _UnusableError("bad_path", "a URL; to download it, add `fetch: {}` to the source")
+            raise UnusableError("bad_path", "a URL; to download it, add `fetch: {}` to the source")
         if (file := self._files.get(path)) is None:
             is_inside = path.startswith(f"{storage.absolute(self._uri).rstrip('/')}/")
             if ".." in path.split("/") or (storage.is_absolute(path) and not is_inside):
-                raise _UnusableError("bad_path", f"{path!a:.200} is not a file in the source's folder")
-            raise _UnusableError("no_file", f"{path!a:.200} matches no file, or several")
+                raise UnusableError("bad_path", f"{path!a:.200} is not a file in the source's folder")
+            raise UnusableError("no_file", f"{path!a:.200} matches no file, or several")
         if leaves(self._uri, file):
-            raise _UnusableError("bad_path", f"{path!a:.200} is a link out of the source's folder")
+            raise UnusableError("bad_path", f"{path!a:.200} is a link out of the source's folder")
         _require_size(file.bytes, limit)
         return file
 
 
 def _require_size(size: int, limit: int) -> None:
     if size > limit:
-        raise _UnusableError("too_many_bytes", f"{size} bytes, the limit is {limit}")
+        raise UnusableError("too_many_bytes", f"{size} bytes, the limit is {limit}")
 
 
 def _with_images(record: Record | EditRecord | DialogueRecord, images: Sequence[bytes]) -> AnyRecord:

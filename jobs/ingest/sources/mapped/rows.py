@@ -17,7 +17,7 @@ from nextscale.jobs.ingest.sources.tabular.tables import Lost, iter_rows, parque
 from nextscale.jobs.ingest.sources.tabular.values import Row, is_bytes, is_list, json_value, plain
 from nextscale.jobs.ingest.sources.text_files.delimited import is_table, open_table
 from nextscale.jobs.ingest.sources.text_files.json_array import MAX_ELEMENT_BYTES
-from nextscale.jobs.ingest.sources.text_files.json_lines import is_json, iter_records
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_json, is_zipped_json, iter_records
 
 _BATCH_ROWS = 16
 FIRST_ROWS = 100
@@ -62,7 +62,8 @@ def iter_table(
         rows = iter_rows(file.uri, [], start, count, batch_rows=_BATCH_ROWS, with_bytes=with_bytes)
         yield from (parquet_row(number, *row) for number, row in enumerate(rows, start))
         return
-    found = _json_rows(file.uri, start) if is_json(file.uri) else _delimited_rows(file.uri, start, expected)
+    has_json = is_json(file.uri) or is_zipped_json(file.uri)
+    found = _json_rows(file.uri, start) if has_json else _delimited_rows(file.uri, start, expected)
     for number, row in enumerate(found):
         if number == count and row.reason != "damaged":
             return

@@ -15,7 +15,7 @@ import pyarrow.parquet as pq
 
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
-from nextscale.jobs.ingest.sources import RECORD_TYPES, AnyRecord, Turn
+from nextscale.jobs.ingest.sources import RECORD_TYPES, AnyRecord, ImageSlot, Turn
 from nextscale.jobs.ingest.sources.settings import PluginSource
 from nextscale.jobs.ingest.sources.shards import Shard
 
@@ -31,6 +31,8 @@ _MEDIA = {
 _TYPES = _MEDIA | {
     **dict.fromkeys(("start", "end"), pa.float64()),
     "turns": pa.list_(pa.struct([("role", pa.string()), ("text", pa.string())])),
+    "slots": pa.list_(pa.struct([("offset", pa.int64()), ("name", pa.string())])),
+    "navigation_characters": pa.int64(),
 }
 """The Arrow type of each record field that is not a string."""
 
@@ -75,5 +77,7 @@ def _record(kind: type[AnyRecord], row: dict[str, Any], max_bytes: int) -> AnyRe
         )
     if "turns" in row:
         row["turns"] = [Turn(**turn) for turn in row["turns"]]
+    if "slots" in row:
+        row["slots"] = [ImageSlot(**slot) for slot in row["slots"] or ()]
     values: dict[str, Any] = {name: tuple(one) if isinstance(one, list) else one for name, one in row.items()}
     return kind(**values)

@@ -20,6 +20,7 @@ from nextscale.jobs.ingest.sources import (
     AnyRecord,
     Turn,
 )
+from nextscale.jobs.ingest.sources.pages.drafts import DraftBuilder, PageError
 from nextscale.jobs.ingest.sources.selection.split_names import find_keyword
 
 _FIELDS = {"name": "source", "before": "inputs", "after": "output"}
@@ -45,7 +46,8 @@ def as_record(family: str, value: Any) -> AnyRecord:
         reasoning = {"reasoning": text(given.pop("reasoning"))}
         metadata = json.loads(_json(given.get("metadata", {}))) | reasoning
         given |= {"caption": given.pop("instruction"), "metadata": metadata}
-    fields = {_FIELDS.get(key, key): _CONVERT[key](one) for key, one in given.items()}
+    fields = _join_parts(given.pop("parts")) if "parts" in given else {}
+    fields |= {_FIELDS.get(key, key): _CONVERT[key](one) for key, one in given.items()}
     return RECORD_TYPES[family](**{"source": ""} | fields)
 
 
@@ -79,6 +81,25 @@ def _png(image: Any) -> bytes:
 
 def _contents(values: Any) -> tuple[bytes, ...]:
     return tuple(map(_content, values if isinstance(values, list | tuple) else [values]))
+
+
+def _join_parts(parts: Any) -> dict[str, Any]:
+    """Convert a page's texts and images to the fields of its record. A string is always a text."""
+    if not isinstance(parts, list | tuple):
+        raise BadValueError(f"{describe_value(parts)}, not a list of texts and images")
+    page, images = DraftBuilder(), []
+    try:
+        for part in parts:
+            page.separate("\n\n")
+            if isinstance(part, str):
+                page.add_text(text(part).strip())
+            else:
+                images.append(_content(part))
+                page.add_image((images[-1],))
+    except PageError as error:
+        raise BadValueError(f"a page with {error.detail}") from error
+    record = page.build("").record
+    return {"text": record.text, "slots": record.slots, "images": tuple(images)}
 
 
 def _json(value: Any) -> str:

@@ -15,6 +15,7 @@ from nextscale.jobs.ingest.sources.listings.entries import Facts, SplitRule, add
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import has_column, list_columns
 from nextscale.jobs.ingest.sources.mapped.rows import FIRST_ROWS, first_rows, is_any_table
+from nextscale.jobs.ingest.sources.names import is_page
 from nextscale.jobs.ingest.sources.read import SAMPLE_ROWS, sample_cells
 from nextscale.jobs.ingest.sources.selection import find_splits
 from nextscale.jobs.ingest.sources.selection.cards import (
@@ -146,7 +147,11 @@ class _FileChoice:
             return self.files
         for file in self.files:
             path, type_ = self._path_of(file), file_type(file.uri)
-            if self.setting.has_file_records:
+            if kind == "pages":
+                is_unread = bool(
+                    self._find_reason(path) if is_page(path) else matches_any(path, self._exclude)
+                )
+            elif self.setting.has_file_records:
                 is_unread = type_ not in MEDIA and matches_any(path, self._exclude)
             else:
                 is_unread = type_ in _TABLES and self._find_reason(path) is not None
@@ -327,6 +332,9 @@ def _find_splits(
     """Return the first evidence that gives several splits, or else the evidence of the paths, if any."""
     source, root = setting.source, setting.root.folder
     by_paths = None if column else find_splits.find_by_paths(list(records), configs, setting.has_file_records)
+    if setting.kind == "pages" and not column:
+        # A manual's chapters may be called `dev` or `testing`. They are splits only beside a `train`.
+        return by_paths if by_paths and (source.splits or TRAIN in by_paths.sizes) else None
     if by_paths and by_paths.are_several:
         return by_paths
     held = {file.uri for shard in listing for file in shard.files}

@@ -14,9 +14,14 @@ from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources.layouts.groups import groups_of
 from nextscale.jobs.ingest.sources.listings.entries import is_lost_row
 from nextscale.jobs.ingest.sources.listings.listing import Listing
-from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS
+from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS, is_page
 from nextscale.jobs.ingest.sources.readers import folder, pairs, videos
-from nextscale.jobs.ingest.sources.settings import FolderSource, PairsSource, VideoFolderSource
+from nextscale.jobs.ingest.sources.settings import (
+    FolderSource,
+    PageFolderSource,
+    PairsSource,
+    VideoFolderSource,
+)
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type
 from nextscale.jobs.ingest.sources.survey.setting import Setting
@@ -25,7 +30,7 @@ _MEDIA_ENDINGS = PICTURES | VIDEOS
 
 
 def list_record_files(setting: Setting, listing: Listing) -> Iterator[FileInfo]:
-    """Yield the images or videos of a folder, the outputs of pairs, or else each shard's table or tar."""
+    """Yield the images, videos or pages of a folder, the outputs of pairs, or each shard's table or tar."""
     source = setting.source
     for shard in listing:
         if isinstance(source, FolderSource):
@@ -33,6 +38,8 @@ def list_record_files(setting: Setting, listing: Listing) -> Iterator[FileInfo]:
         elif isinstance(source, PairsSource):
             files = (pairs.find_output(source, edit) for edit in pairs.group_files(source, shard))
             yield from (file for file in files if not is_lost_row(file))
+        elif isinstance(source, PageFolderSource):
+            yield from (file for file in shard.files if is_page(file.uri))
         else:
             yield _find_table(shard)
 

@@ -110,6 +110,6 @@ def _apply_rule(rule: SplitRule, location: str, cells: Mapping[str, Any]) -> str
 def _empty_content(record: AnyRecord | Link) -> dict[str, Any]:
     """Return the changes that remove a record's images, video and text, as for any record with a reason."""
     fields = dict.fromkeys(("image", "output", "video", "url", "text")) | dict.fromkeys(
-        ("inputs", "images", "turns", "spans"), ()
+        ("inputs", "images", "turns", "spans", "slots"), ()
     )
     return {name: empty for name, empty in fields.items() if hasattr(record, name)}

@@ -21,6 +21,7 @@ from nextscale.jobs.ingest.sources.survey.members import (
     sample_member,
     split_tree,
 )
+from nextscale.jobs.ingest.sources.survey.page_folders import find_pages, is_part_of_site
 from nextscale.jobs.ingest.sources.survey.preview import Preview
 from nextscale.jobs.ingest.sources.survey.proposal import Proposal
 from nextscale.jobs.ingest.sources.survey.recognise import FEW, MAX_SUBFOLDERS
@@ -51,7 +52,16 @@ def find_collection(proposal: Proposal, families: Sequence[str]) -> Collection |
     """
     if proposal.is_file or "tars" in proposal.settings:
         return None
-    return _collect(proposal.folder, *split_tree(proposal.folder, proposal.tree), {}, families)
+    collection = _collect(proposal.folder, *split_tree(proposal.folder, proposal.tree), {}, families)
+    return None if collection and _is_one_site(proposal, collection) else collection
+
+
+def _is_one_site(proposal: Proposal, collection: Collection) -> bool:
+    """Return whether the supposed datasets in a folder of pages are only its chapters and its assets."""
+    found = find_pages(proposal.folder, proposal.tree.files) if proposal.settings["kind"] == "pages" else None
+    return found is not None and all(
+        is_part_of_site(one.name, one.proposal.tree.files, found) for one, _ in collection.members
+    )
 
 
 def find_readable_collection(uri: str, families: Sequence[str]) -> Collection | None:

@@ -40,7 +40,7 @@ from nextscale.jobs.ingest.sources.tabular.list_columns import (
 )
 from nextscale.jobs.ingest.sources.tabular.values import holds_pictures, is_list, plain
 from nextscale.jobs.ingest.sources.text_files.delimited import open_table
-from nextscale.jobs.ingest.sources.text_files.json_lines import iter_lines
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_zipped_json, iter_lines
 from nextscale.jobs.ingest.sources.text_files.lines import read_head
 
 
@@ -68,6 +68,7 @@ class Contents:
 UNKNOWN = Contents("")
 IMAGES = Contents("images", "t2i", "folder")
 VIDEOS = Contents("videos", "video", "folder")
+PAGES = Contents("their images", "web", "pages")
 URLS = Contents("URLs of images", "t2i", "urls")
 PATHS = Contents(
     "paths of images or videos", fix="Use a folder that also contains the files that they name, unpacked"
@@ -84,7 +85,10 @@ _UNIWORLD = Contents("edits of UniWorld-V1", "edit", "uniworld", names_files=Tru
 _LLAVA = Contents("dialogues of LLaVA-OneVision", "understanding", "llava_onevision", names_files=True)
 _CHATS = Contents("text dialogues", "text", "messages")
 _REALEDIT = Contents("edits of RealEdit", "edit", "realedit", names_files=True)
-_OMNICORPUS = Contents("pages of OmniCorpus-CC", "subject", "omnicorpus")
+_OBELICS = Contents("pages of OBELICS", "web", "obelics")
+_MMC4 = Contents("interleaved pages of MMC4", "web", "mmc4")
+_WHOLE_PAGES = Contents("interleaved pages of OmniCorpus-CC", "web", "omnicorpus_cc")
+_OMNICORPUS = Contents("pages of OmniCorpus-CC", "subject", "omnicorpus", others=(_WHOLE_PAGES,))
 
 _BY_TYPE = {
     FileType.IMAGE: IMAGES,
@@ -149,6 +153,8 @@ def contents_of(file: FileInfo) -> Contents:
         match type_:
             case FileType.TAR:
                 return _of_tar(file.uri)
+            case FileType.ZIP if is_zipped_json(file.uri) and _is_mmc4(_json_rows(file.uri)):
+                return _MMC4
             case FileType.ZIP:
                 return _of_zip(file.uri)
             case FileType.PARQUET:
@@ -243,8 +249,14 @@ def _json_object(data: bytes) -> dict[str, Any]:
 def _of_rows(type_: FileType, rows: Rows, is_array: bool = False) -> Contents:
     """Recognise a table by its first rows. `is_array` says whether the table is one JSON array."""
     if presets := [preset for preset in PRESETS if type_ is not FileType.TEXT and preset.fits(rows)]:
-        return _of_readings(presets, rows)
+        found = _of_readings(presets, rows)
+        return replace(found, others=(*found.others, _MMC4)) if _is_mmc4(rows) else found
     names = columns_of(rows)
+    # OBELICS has the columns of OmniCorpus-CC, but stores its metadata as JSON text.
+    if {"images", "texts"} <= set(names) and any(
+        "warc_filename" in one for one in _strings(rows, "general_metadata")
+    ):
+        return replace(_OBELICS, others=(replace(_OMNICORPUS, others=()),))
     keys = set(map(column_key, names))
     for columns, contents in _PUBLISHED.get(type_, {}).items():
         # The Parquet and JSON readers need the exact column names, so only CSV matches in any spelling.
@@ -265,6 +277,10 @@ def _of_rows(type_: FileType, rows: Rows, is_array: bool = False) -> Contents:
         return _of_readings(clear, rows)
     found = _CHATS if _are_chats(rows) else _of_other_rows(type_, rows)
     return replace(found, others=tuple(_of_readings([one], rows) for one in possible)) if possible else found
+
+
+def _is_mmc4(rows: Rows) -> bool:
+    return {"text_list", "image_info"} <= set(columns_of(rows))
 
 
 def _of_readings(readings: Sequence[Reading], rows: Rows) -> Contents:

@@ -24,6 +24,8 @@ class FileType(StrEnum):
     ARROW = "Arrow file"
     SPREADSHEET = "spreadsheet"
     DATABASE = "database or record file"
+    PAGE = "page"
+    """The type of Markdown and HTML files that were recognised as data. By name, they are documents."""
     DOCUMENT = "document"
     """The type of files that are not data: documentation, settings and code."""
     OTHER = "file"

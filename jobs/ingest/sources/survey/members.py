@@ -138,6 +138,12 @@ def _recognise_member(folder: str, tree: Tree) -> Member:
         raise UserError("its name suggests that it only describes other data")
     if member.family == "text" and describes_media(member.found.files[0]):
         raise UserError("its rows seem to describe images or videos in another folder")
+    if (
+        member.found.type is FileType.PAGE
+        and len(member.found.files) <= FEW
+        and name.lower().startswith("doc")
+    ):
+        raise UserError("its few pages seem to describe the other data")
     if member.found.contents != IMAGES or member.found.type is FileType.ZIP:
         return member
     role = guess_image_role(folder, member.found.files)

@@ -13,19 +13,20 @@ from typing import cast
 
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.splits import OTHER, TEST
-from nextscale.jobs.common.media.images import DecodeError, decode_reduced
+from nextscale.jobs.common.media.images import DecodeError, decode_reduced, shorter_side
 from nextscale.jobs.common.media.previews import refuse_preview
 from nextscale.jobs.ingest.sources import (
     UNREADABLE,
     AnyRecord,
     DialogueRecord,
     EditRecord,
+    PageRecord,
     Record,
     SpannedVideo,
     VideoRecord,
     describe_text,
 )
-from nextscale.jobs.ingest.sources.fetched import Link
+from nextscale.jobs.ingest.sources.fetched import Link, PageLinks
 from nextscale.jobs.ingest.sources.listings.entries import facts_of
 from nextscale.jobs.ingest.sources.mapped.turns import validate_turns
 from nextscale.jobs.ingest.sources.names import CAPTIONS, split
@@ -45,6 +46,7 @@ _FOOTERS = 16
 """The maximum number of Parquet files whose footers are read to count a source's records."""
 _MAX_BYTES = 1 << 30
 _TEXT_LENGTH = 200
+_PAGE_IMAGES, _ICON_SIDE = 3, 64
 
 
 @dataclass(frozen=True)
@@ -150,7 +152,12 @@ def _inspect_record(record: AnyRecord | Link, root: Root, decode: bool) -> _Samp
         reason, detail = UNREADABLE, str(why)
     if not reason and isinstance(record, DialogueRecord):
         reason, detail = validate_turns(record.turns, len(record.images))
-    if decode and images:
+    if isinstance(record, PageLinks):
+        about = format_count(len(record.urls), "URL")
+    elif isinstance(record, PageRecord):  # An image that does not decode is no problem for its page.
+        about = format_count(len(images), "image")
+        images = list(islice(filter(_is_illustration, images), _PAGE_IMAGES)) if decode else []
+    elif decode and images:
         try:
             for image in images:
                 refuse_preview(image)
@@ -166,12 +173,19 @@ def _inspect_record(record: AnyRecord | Link, root: Root, decode: bool) -> _Samp
     )
 
 
+def _is_illustration(image: bytes) -> bool:
+    try:
+        return shorter_side(image) >= _ICON_SIDE
+    except DecodeError:
+        return False
+
+
 def _images(record: AnyRecord | Link) -> Sequence[bytes]:
     match record:
         case Record():
             return [] if record.image is None else [record.image]
         case EditRecord():
             return [*record.inputs, *filter(None, [record.output])]
-        case DialogueRecord():
+        case DialogueRecord() | PageRecord():
             return record.images
     return []

@@ -15,11 +15,14 @@ from typing import Any
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.names import is_page
+from nextscale.jobs.ingest.sources.pages.folder import select_pages
 from nextscale.jobs.ingest.sources.selection.cards import CARD, choose_configs, read_configs
 from nextscale.jobs.ingest.sources.settings import Listed
-from nextscale.jobs.ingest.sources.survey.contents import IMAGES, PATHS, UNKNOWN_COLUMNS, Contents
+from nextscale.jobs.ingest.sources.survey.contents import IMAGES, PAGES, PATHS, UNKNOWN_COLUMNS, Contents
 from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type
 from nextscale.jobs.ingest.sources.survey.mapping_advice import advise_mapping
+from nextscale.jobs.ingest.sources.survey.page_folders import find_pages
 from nextscale.jobs.ingest.sources.survey.recognise import FEW, Find, recognise
 from nextscale.jobs.ingest.sources.survey.setting import SOURCES
 from nextscale.jobs.ingest.sources.survey.tree import Tree, hub_snapshot, list_tree
@@ -95,6 +98,8 @@ def _propose(
         named = [file for file in tree.files if file_type(file.uri) is FileType.TAR]
     config, files = (None, named) if named else _choose_config(folder, tree, config)
     finds = recognise(folder, files, every_table=True)
+    if not named or is_page(place):
+        finds = _with_pages(folder, tree.files if named else files, finds, family)
     if named and finds and (finds[0].contents == PATHS or finds[0].type in MEDIA):
         # Path lists, images and videos are read together with the files beside them.
         finds = recognise(folder, tree.files)
@@ -122,6 +127,24 @@ def _propose(
     chosen = family or (found and found.contents.family) or _family_of(str(kind))
     is_file = folder != place and "tars" not in settings
     return Proposal(chosen, settings, found, others, folder, tree, is_file, alternatives)
+
+
+def _with_pages(folder: str, files: Sequence[FileInfo], finds: list[Find], family: str | None) -> list[Find]:
+    """Add a folder's pages to its finds. They come first if the folder's images are their illustrations."""
+    found = find_pages(folder, files) if family in (None, PAGES.family) else None
+    if not (pages := found.pages if found else select_pages(folder, files) if family == PAGES.family else ()):
+        return finds
+    images = [find for find in finds if find.contents == IMAGES and find.type is not FileType.ZIP]
+    others = [find for find in finds if find not in images]
+    weight = sum(file.bytes for file in pages) + sum(find.weight for find in images)
+    own = Find(FileType.PAGE, PAGES, pages, folder, weight)
+    # A dataset of tables or videos may come with illustrated documentation.
+    is_outweighed = any(
+        len(find.files) > len(pages) if find.type is FileType.VIDEO else find.weight > weight
+        for find in others
+        if find.contents.family
+    )
+    return [own, *others] if found and found.owns_images and not is_outweighed else [*finds, own]
 
 
 def _pin(uri: str) -> str:

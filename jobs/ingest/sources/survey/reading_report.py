@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Container, Iterator
 from dataclasses import replace
 
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.jobs.ingest.sources.survey.collection import Collection
 from nextscale.jobs.ingest.sources.survey.doubts import list_guesses
 from nextscale.jobs.ingest.sources.survey.folder_roles import ImageRole
@@ -91,7 +92,7 @@ def _describe_guess(reading: Collection, member: Member) -> Iterator[str]:
 
 def describe_family(family: str) -> str:
     """Return a phrase such as `read as photos (sources.t2i)`."""
-    return f"read as {_NOUNS[family]} (sources.{family})"
+    return f"read as {_NOUNS.get(family) or SOURCE_SPECS[family].unit} (sources.{family})"
 
 
 def describe_recipe(name: str) -> str:

@@ -89,8 +89,8 @@ class Setting:
 
     @property
     def has_file_records(self) -> bool:
-        """Whether each record is an image or video file, and not a table's row or a tar's member."""
-        return self.kind in ("folder", "pairs")
+        """Whether each record is an image, video or page file, and not a table's row or a tar's member."""
+        return self.kind in ("folder", "pairs", "pages")
 
     @property
     def has_lists(self) -> bool:

@@ -85,7 +85,9 @@ class Uses:
 
     def _reason(self, uri: str) -> str:
         type_ = file_type(uri)
-        if type_ is FileType.DOCUMENT:
+        if type_ is FileType.DOCUMENT and not (
+            self._setting.kind == "pages" and uri in self._listing.ignored
+        ):
             return "documentation, settings or code"
         if reason := self._listing.ignored.get(uri):
             return reason

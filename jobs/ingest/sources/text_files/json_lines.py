@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import codecs
 import re
+import zipfile
+import zlib
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import IO
 
+from nextscale.infra.files import storage
 from nextscale.infra.files.text import line_decoder
 from nextscale.jobs.ingest.sources.files import DAMAGE
 from nextscale.jobs.ingest.sources.text_files.json_array import DamagedError, iter_json_values
@@ -30,6 +34,29 @@ def is_json(uri: str) -> bool:
     return _JSON.fullmatch(uri) is not None
 
 
+def is_zipped_json(uri: str) -> bool:
+    """Return whether a file is named as a zip of one JSON file, such as `part.jsonl.zip`."""
+    return uri.lower().endswith(".zip") and is_json(uri[: -len(".zip")])
+
+
+@contextmanager
+def _open_zipped(uri: str) -> Iterator[IO[bytes]]:
+    """Open the only JSON file in a zip. Damage raises a plain `OSError`, as for other compressions."""
+    try:
+        with storage.open_input(uri) as stream, zipfile.ZipFile(stream) as archive:
+            members = [
+                one
+                for one in archive.infolist()
+                if is_json(one.filename) and not storage.is_leftover(one.filename)
+            ]
+            if len(members) != 1 or members[0].flag_bits & 1:
+                raise OSError("the zip must hold exactly one JSON file, without a password")
+            with archive.open(members[0]) as member:
+                yield member
+    except (zipfile.BadZipFile, zlib.error, NotImplementedError) as error:
+        raise OSError(str(error)) from error
+
+
 def iter_lines(uri: str, limit: int, opener: Opener | None = None) -> Iterator[bytes | None]:
     """Yield the unparsed UTF-8 text of each JSON record in a file.
 
@@ -50,6 +77,7 @@ def iter_records(
 
     A `start` of 0 reads the whole file. See `iter_lines` for the texts and the errors.
     """
+    opener = opener or (_open_zipped if is_zipped_json(uri) else None)
     head = read_head(uri, opener)
     mark = len(codecs.BOM_UTF8) if head.startswith(codecs.BOM_UTF8) else 0
     decode = line_decoder(whole_lines(head)[mark:])

@@ -1,0 +1,67 @@
+"""Cut a long page into consecutive pieces, each within the limits of a document.
+
+Every byte of the text and every image is in exactly one piece. An image stays with the text that leads up to
+it. Text that is too far from any image forms pieces without images. All positions are offsets into UTF-8.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from nextscale.jobs.curate.web.settings import PageLimits
+
+_BREAKS = tuple(
+    re.compile(pattern.encode())
+    for pattern in (r"\n\n(?=#)", r"\n\n", r"\n", "[.!?] |\u3002|\uff01|\uff1f", " ")
+)
+"""The places to cut, the best first: before a heading, a paragraph, a line, a sentence or a word."""
+_HEADING = re.compile(rb"\n\n(?:#[^\n]{0,200}\n\n){1,6}\Z")
+
+
+@dataclass(frozen=True)
+class Piece:
+    """A range of a page's text, with the numbers of the images in it."""
+
+    start: int
+    end: int
+    images: range
+
+
+def cut_page(text: bytes, offsets: Sequence[int], limits: PageLimits) -> Iterator[Piece]:
+    """Yield the pieces of a page, given its text and the ascending offsets of its images."""
+    start, first, size = 0, 0, limits.max_text_bytes
+    while start < len(text) or first < len(offsets):
+        last = first
+        while last < min(len(offsets), first + limits.max_images) and offsets[last] - start <= size:
+            last += 1
+        following = offsets[last] if last < len(offsets) else None
+        if following is None and len(text) - start <= size:
+            end = len(text)
+        elif last > first:
+            low, high = offsets[last - 1], min(start + size, len(text) if following is None else following)
+            # A single paragraph between two images introduces the second one.
+            end = _find_break(text, low, high, _BREAKS[:4], low)
+        else:
+            # This piece has no image, so it leaves the next image at least half a document of text.
+            high = start + size if following is None else min(start + size, following - size // 2)
+            end = _find_break(text, max(start + 1, high - size // 2), high, _BREAKS, _align(text, high))
+        yield Piece(start, end, range(first, last))
+        start, first = end, last
+
+
+def _find_break(text: bytes, low: int, high: int, breaks: Sequence[re.Pattern[bytes]], default: int) -> int:
+    """Return the last of the best breaks between two offsets. A heading stays with the text below it."""
+    for pattern in breaks:
+        if ends := [found.end() for found in pattern.finditer(text, low, high)]:
+            heading = _HEADING.search(text, low, ends[-1])
+            return heading.start() + 2 if heading else ends[-1]
+    return default
+
+
+def _align(text: bytes, offset: int) -> int:
+    """Move an offset back to the start of a character."""
+    while text[offset] & 0xC0 == 0x80:
+        offset -= 1
+    return offset

@@ -1,0 +1,108 @@
+"""Describe the pieces of a page as catalogue rows, and build their interleaved documents."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+
+import pyarrow as pa
+
+from nextscale.infra.outputs.document import Document, Segment, TextSegment, format_id, sample_id
+from nextscale.infra.outputs.splits import SPLIT, split_metadata
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.curate.behaviour import ANY_SIZE, Documents
+from nextscale.jobs.curate.documents import picture_segment
+from nextscale.jobs.curate.originals import ShardRows
+from nextscale.jobs.curate.web.cut import cut_page
+from nextscale.jobs.curate.web.score import FAMILY, PICTURE, Row, format_opening, hash_content
+from nextscale.jobs.curate.web.settings import PageLimits
+from nextscale.jobs.ingest.sources.read import read_pages
+from nextscale.jobs.ingest.sources.settings import Source
+
+PIECE = pa.struct(
+    [
+        ("content_hash", pa.string()),
+        ("opening", pa.string()),
+        ("text_start", pa.int64()),
+        ("text_bytes", pa.int64()),
+        ("pictures", pa.list_(PICTURE)),
+    ]
+)
+"""The columns in which the row of a piece differs from that of its page."""
+
+
+def plan_pieces(text: bytes, images: Sequence[Row], limits: PageLimits) -> Iterator[Row]:
+    """Cut a page with its kept images, and yield each piece's values for `PIECE`."""
+    for piece in cut_page(text, [image["offset"] for image in images], limits):
+        own = text[piece.start : piece.end]
+        pictures = [images[n] | {"offset": images[n]["offset"] - piece.start} for n in piece.images]
+        yield {
+            "content_hash": format_id(hash_content(own, pictures)),
+            "opening": format_opening(own),
+            "text_start": piece.start,
+            "text_bytes": len(own),
+            "pictures": pictures,
+        }
+
+
+def list_piece_rows(page: Row) -> list[Row]:
+    """Return the catalogue rows of a page's pieces, which are named like `guide.md#piece=2`."""
+    pieces, parent, rows = page["pieces"], format_id(page["sample_id"]), []
+    shared = page | {"page": page["source"], "parents": [parent], "pieces": None}
+    shared["bytes"] = page["bytes"] // max(1, sum(bool(piece["pictures"]) for piece in pieces))
+    for number, piece in enumerate(pieces, 1):
+        sizes = ((one["width"], one["height"]) for one in piece["pictures"])
+        width, height = min(sizes, key=min, default=(None, None))
+        id_ = sample_id(FAMILY, [f"{parent} {number} {piece['content_hash']}".encode()])
+        own = {
+            "sample_id": id_,
+            "source": f"{page['source']}#piece={number}",
+            "width": width,
+            "height": height,
+        }
+        rows.append(shared | piece | own)
+    return rows
+
+
+def build_documents(batch: ShardRows, source: Source) -> Documents:
+    """Read a unit's pages again, and yield the document of each row whose content has not changed.
+
+    The row of a whole page gives a document with all of the page's decodable images.
+    """
+    rows = defaultdict[str, list[Row]](list)
+    for row in batch.rows:
+        rows[row.get("page") or row["source"]].append(row)
+    for page in read_pages(source, batch.shard, ANY_SIZE, frozenset(rows)):
+        text, files = (
+            (page.text or "").encode(),
+            {hashlib.sha256(one).hexdigest(): one for one in page.images},
+        )
+        for row in rows.get(page.source, ()):
+            own = text[row.get("text_start", 0) :][: row["text_bytes"]]
+            expected = row.get("content_hash") or format_id(row["sample_id"])
+            is_same = format_id(hash_content(own, row["pictures"])) == expected
+            if is_same and all(picture["sha256"] in files for picture in row["pictures"]):
+                yield _interleave(row, own, files)
+
+
+def _interleave(row: Row, text: bytes, files: dict[str, bytes]) -> tuple[Document, Media]:
+    """Build a document with the loss on every text and every image."""
+    segments, start = list[Segment](), 0
+    media: Media = {}
+    for number, picture in enumerate(row["pictures"]):
+        image = picture_segment(row["sample_id"], number, picture, loss=True)
+        segments += [*_as_segments(text[start : picture["offset"]]), image]
+        media[image.member], start = files[picture["sha256"]], picture["offset"]
+    segments += _as_segments(text[start:])
+    metadata = {name: row[name] for name in ("source", "subset", "parents") if row.get(name)}
+    metadata |= split_metadata(row.get(SPLIT))
+    return Document(
+        sample_id=row["sample_id"], family=FAMILY, segments=tuple(segments), metadata=metadata
+    ), media
+
+
+def _as_segments(text: bytes) -> list[TextSegment]:
+    """Return the segment for the text between two images, or none if that is only a separator."""
+    inner = text.decode().removeprefix(" | ").strip()
+    return [TextSegment(text=inner)] if inner else []

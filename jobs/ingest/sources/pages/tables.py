@@ -1,0 +1,130 @@
+"""List and read the published datasets of web pages, which have a page per row and its images as URLs.
+
+OmniCorpus-CC and OBELICS have the parallel lists `images` and `texts`, of which one is null at each position.
+MMC4 has a page's sentences in `text_list`, and matches each entry of `image_info` to one of them. The image
+is placed after that sentence, so that the model generates it from its description.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+from nextscale.infra.files.git_lfs import refuse_pointers
+from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources import PageRecord
+from nextscale.jobs.ingest.sources.fetched import PageLinks
+from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.mapped.cells import as_media, cell, parse_nested
+from nextscale.jobs.ingest.sources.mapped.rows import TableRow, first_rows, is_any_table, iter_table
+from nextscale.jobs.ingest.sources.pages.drafts import Draft, DraftBuilder, PageError
+from nextscale.jobs.ingest.sources.pages.loading import PageLoader
+from nextscale.jobs.ingest.sources.settings import Mmc4Source, PageTableSource
+from nextscale.jobs.ingest.sources.shards import Shard, in_parts
+from nextscale.jobs.ingest.sources.tabular.tables import count_rows, parquet_files
+from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_zipped_json
+from nextscale.jobs.ingest.sources.text_files.lines import packed_copies
+
+WANTED = "Parquet or JSON files with pages"
+
+
+def list_shards(source: PageTableSource, files: Sequence[FileInfo]) -> Listing:
+    """Split every table that has the dataset's columns into shards of `shard_records` pages."""
+    listing, uris = Listing(ignored=packed_copies(files)), {file.uri for file in files}
+    zipped = {uri for uri in uris if is_zipped_json(uri) and uri[: -len(".zip")] not in uris}
+    tables = [
+        one for one in files if (is_any_table(one) or one.uri in zipped) and one.uri not in listing.ignored
+    ]
+    refuse_pointers(tables)
+    columns = _list_columns(source)
+    for file in tables:
+        first = first_rows(file)
+        if not any(
+            row.cells.keys() >= {*columns} or row.reason in ("not_parquet", "damaged") for row in first
+        ):
+            listing.ignored[file.uri] = "a table without the columns {!r} and {!r}".format(*columns)
+            continue
+        for start, count in _split_table(file, source.shard_records):
+            listing.append(Shard(f"{len(listing):06d}", (file,), count, start))
+    return listing
+
+
+def read(
+    source: PageTableSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
+) -> Iterator[PageRecord]:
+    """Yield the pages of a shard with their downloaded images. `max_bytes` limits each image."""
+    return PageLoader(source, shard, max_bytes).load(_iter_drafts(source, shard), wanted)
+
+
+def links(source: PageTableSource, shard: Shard) -> Iterator[PageLinks]:
+    """Yield the URLs to download for each page of a shard."""
+    return map(PageLoader(source, shard).list_links, _iter_drafts(source, shard))
+
+
+def _list_columns(source: PageTableSource) -> tuple[str, str]:
+    """Return the names of a dataset's columns of texts and of images."""
+    return ("text_list", "image_info") if isinstance(source, Mmc4Source) else ("texts", "images")
+
+
+def _split_table(file: FileInfo, size: int) -> Iterator[tuple[int, int]]:
+    """Yield the start and the number of rows of each shard of a table."""
+    if parquet_files([file]):
+        total = count_rows(file)
+        return ((start, min(size, total - start)) for start in range(0, total, size))
+    # A `damaged` row has the start of the row before it, so it stays in that row's shard.
+    return ((part[0], len(part)) for part in in_parts((row.start for row in iter_table(file)), size, int))
+
+
+def _iter_drafts(source: PageTableSource, shard: Shard) -> Iterator[Draft]:
+    table, count = shard.files[0], source.shard_records
+    if parquet_files([table]):
+        count = min(count, count_rows(table) - shard.start)
+    for row in iter_table(table, shard.start, count):
+        try:
+            yield Draft.refuse(row.place, row.reason, row.detail) if row.reason else _draft(source, row)
+        except PageError as error:
+            yield Draft.refuse(row.place, error.reason, error.detail)
+
+
+def _draft(source: PageTableSource, row: TableRow) -> Draft:
+    columns, page = _list_columns(source), DraftBuilder()
+    texts, images = (parse_nested(row.cells.get(name)) for name in columns)
+    if not isinstance(texts, list) or not isinstance(images, list):
+        raise PageError("bad_page", "{!r} and {!r} must be lists".format(*columns))
+    if not all(isinstance(text, str | None) for text in texts):
+        raise PageError("bad_page", f"{columns[0]!r} must hold texts")
+    (_add_matched if isinstance(source, Mmc4Source) else _add_parallel)(page, texts, images)
+    general = parse_nested(row.cells.get("general_metadata"))
+    others = {name: value for name, value in row.cells.items() if not name.endswith("metadata")}
+    others |= general if isinstance(general, dict) else {}
+    metadata = {name: value for name, value in others.items() if not isinstance(value, list | None)}
+    draft = page.build(row.place, canonical(json_value(metadata)))
+    return replace(draft, record=replace(draft.record, cells=row.cells))
+
+
+def _add_parallel(page: DraftBuilder, texts: list[str | None], images: list[Any]) -> None:
+    if len(texts) != len(images):
+        raise PageError("bad_page", f"{len(texts)} entries in 'texts', but {len(images)} in 'images'")
+    for text, image in zip(texts, as_media(images), strict=True):
+        page.add_text((text or "").strip())
+        page.separate("\n\n")
+        if image:
+            page.add_image((image,))
+
+
+def _add_matched(page: DraftBuilder, sentences: list[str | None], images: list[Any]) -> None:
+    after = defaultdict[int, list[str]](list)
+    for image in images:
+        url, index = str(cell(image, "raw_url") or ""), cell(image, "matched_text_index")
+        if type(index) is int and 0 <= index < len(sentences):
+            after[index].append(url)
+        else:
+            page.add_image((url,), "no_position")
+    for index, sentence in enumerate(sentences):
+        page.add_text((sentence or "").strip())
+        page.separate(" ")
+        for url in after[index]:
+            page.add_image((url,))
