@@ -20,6 +20,8 @@ IMAGE_NAMES = (
 )
 """The columns and rejection reasons of the shared image filters, for `FamilySpec.reserved_names`."""
 
+Layout = Literal["document", "images", "slider", "clip"]
+
 
 @dataclass(frozen=True, kw_only=True)
 class SourceSpec:
@@ -144,6 +146,12 @@ class FamilySpec:
     """The family's name in headings, such as `text-to-image`."""
     noun: str = "document"
     """The word for one curated document. Its plural must end in an added `s`."""
+    layout: Layout = "document"
+    """How the web UI's viewer shows a record.
+
+    `document` shows its texts and images in order, and `images` shows its images side by side. `slider` lays
+    two images over each other, and `clip` plays a video.
+    """
     command_label: str | None = "continue"
     """The label of the `nextscale generate` command that a run suggests, or None to suggest no command."""
     export_formats: tuple[str, ...] = ("parquet",)

@@ -68,8 +68,8 @@ def add_actions(
     change_log(home, add)
 
 
-def undo_action(home: str, number: int, *, is_redo: bool = False, revision: str = "") -> Action:
-    """Undo an action, or redo it with `is_redo`, and return it.
+def undo_action(home: str, number: int | None, *, is_redo: bool = False, revision: str = "") -> Action:
+    """Undo an action, or redo it with `is_redo`, and return it. The number None stands for the latest.
 
     Raises:
         UserError: there is no such action, a later action is in the way, the corrections no longer have the
@@ -77,7 +77,9 @@ def undo_action(home: str, number: int, *, is_redo: bool = False, revision: str 
     """
 
     def change(log: Log) -> Log:
+        nonlocal number
         log.require_revision(revision)
+        number = _find_latest(log, is_redo) if number is None else number
         known = (*log.actions, *log.withdrawn) if is_redo else log.actions
         if not (action := next((one for one in known if one.number == number), None)):
             raise UserError(f"there is no correction {number}", fix="It may have been undone already")
@@ -116,6 +118,17 @@ def with_corrections(recipe: Recipe, hashes: Mapping[str, str]) -> Recipe:
     changed = recipe.model_copy()
     changed._corrections = dict(hashes)
     return changed
+
+
+def _find_latest(log: Log, is_redo: bool) -> int:
+    """Return the number of the next action to undo or to redo, going backwards or forwards in time."""
+    undone = [one for one in log.actions if one.state == "undone"]
+    left = (
+        [*log.withdrawn, *undone[::-1]] if is_redo else [one for one in log.actions if one.state != "undone"]
+    )
+    if not left:
+        raise UserError(f"there is nothing to {'redo' if is_redo else 'undo'}")
+    return left[-1].number
 
 
 def _undo(log: Log, action: Action) -> Log:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal, get_args
 
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
@@ -249,6 +249,116 @@ class Project:
             print(f"warning: {line}", file=sys.stderr)
         return count
 
+    def replace(
+        self,
+        old: str,
+        new: str,
+        family: str = "t2i",
+        *,
+        whole_words: bool = False,
+        where: Mapping[str, Any] | None = None,
+        dry_run: bool = False,
+    ) -> list[dict[str, Any]]:
+        """Replace a phrase in the records' texts, as one correction that waits for `apply_corrections`.
+
+        Each returned change has the `record`, the number of its `segment`, and the `old` and `new` text.
+
+        Args:
+            whole_words: whether to leave the phrase alone inside a longer word.
+            where: the gallery's filters that the records must match, such as `{"topic": "cats"}`.
+            dry_run: whether to only return the changes.
+        """
+        from nextscale.pipelines.datasets.queries import replace_text
+        from nextscale.pipelines.pages.record_texts import Replacement
+
+        replacement = Replacement(old, new, whole_words)
+        return replace_text(self._workspace(), family, replacement, where or {}, dry_run)
+
+    def undo(self, number: int | None = None) -> str:
+        """Undo a correction, by default the latest, and return its description.
+
+        An applied correction stays in effect until `apply_corrections`.
+
+        Args:
+            number: the correction's number, as `nextscale correct` lists it.
+        """
+        from nextscale.assets.home.corrections import undo_action
+
+        return undo_action(self._workspace().home, number).title
+
+    def redo(self, number: int | None = None) -> str:
+        """Redo a correction that was undone since corrections were last applied, and return its description.
+
+        Args:
+            number: the correction's number. By default, this reverses the last `undo()`.
+        """
+        from nextscale.assets.home.corrections import undo_action
+
+        return undo_action(self._workspace().home, number, is_redo=True).title
+
+    def apply_corrections(self) -> None:
+        """Apply all pending and undone corrections. The next `run` builds what they affect."""
+        from nextscale.pipelines.workspace.corrections import apply_corrections
+
+        apply_corrections(self._workspace())
+
+    def search(
+        self,
+        text: str,
+        family: str = "t2i",
+        *,
+        n: int = 10,
+        cutoff: float | Literal["auto"] | None = "auto",
+        where: Mapping[str, Any] | None = None,
+    ) -> list[tuple[str, float]]:
+        """Find images by what they show, as `nextscale search` does, and return their names and similarities.
+
+        Args:
+            n: the largest number of images to return.
+            cutoff: the lowest cosine similarity. `auto` is the gallery's cut-off, and None is no cut-off.
+            where: the gallery's filters, such as `{"status": "kept"}`. They apply before the best are chosen.
+        """
+        from nextscale.pipelines.api.host_process import protect_host_process
+        from nextscale.pipelines.datasets.queries import search_images
+
+        with protect_host_process():
+            return search_images(self._workspace(), family, text, n, cutoff, where or {})
+
+    def export_dataset(
+        self,
+        out: str | os.PathLike[str],
+        family: str = "t2i",
+        *,
+        format: Literal["imagefolder", "webdataset", "parquet"] = "imagefolder",
+        where: Mapping[str, Any] | None = None,
+        records: Iterable[str] | None = None,
+        images: Literal["crops", "originals"] = "crops",
+    ) -> int:
+        """Export curated documents, as `nextscale export-dataset` does, and return their number.
+
+        Args:
+            out: the folder to create.
+            where: the gallery's filters that the records must match, such as `{"content": "a cat"}`.
+            records: the names or sample ids of the records to export. Default: all.
+            images: whether to export cropped images as the model trains on them, or whole from the source.
+        """
+        from nextscale.infra.families import EXPORTED
+        from nextscale.infra.reporter import SilentReporter
+        from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
+        from nextscale.pipelines.datasets.choices import Choices, Format, Images
+        from nextscale.pipelines.datasets.export import export
+
+        for value, known in ((family, EXPORTED), (format, get_args(Format)), (images, get_args(Images))):
+            if value not in known:
+                raise UserError(f"cannot export {value!r}", fix=f"Use one of: {', '.join(known)}")
+        require_new_folder(Path(out))
+        listed = None if records is None else [records] if isinstance(records, str) else list(records)
+        choices, warn = Choices(where or {}, listed, images), partial(print, "warning:", file=sys.stderr)
+        staging = Path(out, UNFINISHED)
+        exported = export(self._workspace(), staging, family, format, warn, SilentReporter(), choices)
+        print(f"{out}: {exported.summary}", file=sys.stderr)
+        return exported.licences.total()
+
     def folders(self, key: str) -> list[str]:
         """Return the folder or URI of each partition of a finished asset."""
         return _find_finished_folders(self._workspace(), key)
@@ -332,7 +442,8 @@ class Project:
     ) -> dg.Definitions:
         """Return the recipe's assets, checks, jobs, sensors and schedules, for your own Dagster project.
 
-        Loading them changes neither the home nor your executor, resources and jobs; see docs/reference/scheduling.md.
+        Loading them changes neither the home nor your executor, resources and jobs; see
+        docs/reference/scheduling.md.
 
         Args:
             key_prefix: a prefix for every asset key (`cats/t2i/filtered`), and for the name of every job,

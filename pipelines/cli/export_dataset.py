@@ -8,8 +8,8 @@ from typing import Annotated, Literal
 
 import typer
 
-from nextscale.infra.families import SPECS, ExportedFamily
-from nextscale.pipelines.cli.options import HomeOption
+from nextscale.infra.families import ExportedFamily
+from nextscale.pipelines.cli.options import HomeOption, WhereOption, parse_where
 from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
 
 
@@ -26,6 +26,17 @@ def export_dataset(
         ExportedFamily,
         typer.Option("--family", help="Family of the data to export."),
     ] = "t2i",
+    where: WhereOption = None,
+    records: Annotated[
+        Path | None,
+        typer.Option(
+            exists=True, dir_okay=False, help="A text file with one name or sample id to export on each line."
+        ),
+    ] = None,
+    images: Annotated[
+        Literal["crops", "originals"],
+        typer.Option(help="Export cropped images as the model trains on them, or whole from the source."),
+    ] = "crops",
 ) -> None:
     """Export the curated images, edits or dialogues as a dataset, with licences, credits and a data card.
 
@@ -40,27 +51,29 @@ def export_dataset(
     Examples:
 
     - `nextscale export-dataset -o my-dataset`
+    - `nextscale export-dataset -o my-cats --where topic=cats --images originals`
     - `nextscale export-dataset -o my-shards --format webdataset`
     - `nextscale export-dataset -o my-edits --family edit --format parquet`
     - `nextscale run --recipe finetune --set sources.t2i.uri=./my-dataset --home ./tuned`: train on it
     """
     require_new_folder(out)
     from nextscale.pipelines.api.views import make_view
+    from nextscale.pipelines.datasets.choices import Choices
     from nextscale.pipelines.datasets.export import export
     from nextscale.pipelines.workspace.home import resume
 
+    lines = records.read_text("utf-8-sig", "replace").splitlines() if records else None
+    choices = Choices(parse_where(where), lines and list(filter(None, map(str.strip, lines))), images)
     workspace = resume(home)
     with make_view() as view:
         report = view.watch("export-dataset", None)
-        records = export(
+        exported = export(
             workspace,
             out / UNFINISHED,
             family,
             form,
             lambda line: print("warning:", line, file=sys.stderr),
             report,
+            choices,
         )
-    written = records.licences.total()
-    notes = [f"{number:,} {why} and left out" for why, number in records.left_out.items()]
-    notes += [f"{records.converted:,} converted to JPEG or PNG"] * bool(records.converted)
-    print("; ".join([f"{out}: {written:,} {SPECS[family].noun}{'s' * (written != 1)}", *notes]))
+    print(f"{out}: {exported.summary}")

@@ -95,3 +95,26 @@ def ask_confirmation(question: str, command: str, as_json: bool = False) -> bool
     if as_json or not sys.stdin.isatty():
         raise UserError("cannot ask for confirmation", command, "Add --yes, or --dry-run to only list")
     return typer.confirm(question)
+
+
+WhereOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--where",
+        metavar="NAME=VALUE",
+        help="A filter of the gallery that the records must match, such as `topic=cats`, `words=red` or "
+        "`status=kept`. Can be repeated.",
+    ),
+]
+
+
+def parse_where(filters: list[str] | None) -> dict[str, str]:
+    """Convert the values of `--where` to a dict, and raise a `UserError` if one is malformed or repeated."""
+    found: dict[str, str] = {}
+    for name, equals, value in (one.partition("=") for one in filters or ()):
+        if not equals or name in found:
+            raise UserError(
+                f"{name!r} needs exactly one value", "--where", "Write NAME=VALUE, as in topic=cats"
+            )
+        found[name] = value
+    return found

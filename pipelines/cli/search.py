@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Annotated
 
 import typer
 
 from nextscale.infra.system.terminal_text import printable
-from nextscale.pipelines.cli.options import HomeOption
+from nextscale.pipelines.cli.options import HomeOption, WhereOption, parse_where
 
 
 def search(
@@ -18,6 +19,13 @@ def search(
     ] = "t2i",
     count: Annotated[int, typer.Option("--n", min=1, help="Number of images to list.")] = 10,
     home: HomeOption = None,
+    where: WhereOption = None,
+    cutoff: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NUMBER|auto", help="Lowest similarity to list. `auto` is the gallery's cut-off."
+        ),
+    ] = None,
 ) -> None:
     """Find images by what they show, and print their similarity to the text and their names.
 
@@ -28,19 +36,23 @@ def search(
 
     - `nextscale search "a bee on a flower"`
     - `nextscale search "a statue" --n 30`
+    - `nextscale search "a statue" --where status=kept --cutoff auto`
     """
     from nextscale.pipelines.api.views import make_view
-    from nextscale.pipelines.workspace.embeddings import compute_embeddings, list_embeddings, rank_images
+    from nextscale.pipelines.datasets.queries import search_images
+    from nextscale.pipelines.workspace.embeddings import compute_embeddings, list_embeddings
     from nextscale.pipelines.workspace.home import resume
 
-    workspace = resume(home)
-    project, places = workspace.project(), workspace.places()
-    if not text or not any(one.encoder for one in list_embeddings(project, places, family)):
+    workspace, filters = resume(home), parse_where(where)
+    if not text:
+        project, places = workspace.project(), workspace.places()
         with make_view() as view:
             compute_embeddings(project, places, family, view.watch("search", None))
-    embeddings = next(one for one in list_embeddings(project, places, family) if one.encoder)
-    if not text:
+        embeddings = next(one for one in list_embeddings(project, places, family) if one.encoder)
         print(f"the {family} images can be searched with {embeddings.name}")
         return
-    for name, similarity in rank_images(embeddings.iter_tables(), embeddings.embed_text(text), count):
+    found = search_images(workspace, family, text, count, cutoff, filters)
+    for name, similarity in found:
         print(f"{similarity:.3f}  {printable(name)}")
+    if not found:
+        print("no image passes the filters and the cut-off", file=sys.stderr)

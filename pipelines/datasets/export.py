@@ -8,12 +8,14 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection
 from pathlib import Path
 
-from nextscale.assets.curate.corrections import select_final
+import pyarrow as pa
+
 from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home.corrections import read_corrections
 from nextscale.assets.pack.data_cards import dataset_settings
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY, SPECS, Family
+from nextscale.infra.outputs.document import format_id
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.ingest.sources.listings.changes import changes_of
@@ -21,6 +23,7 @@ from nextscale.jobs.pack.data_cards.card import make_card
 from nextscale.jobs.pack.data_cards.contents import Licensed
 from nextscale.jobs.pack.data_cards.licences import publishable_licence
 from nextscale.jobs.pack.data_cards.markdown import render_dataset_readme
+from nextscale.pipelines.datasets.choices import Choices, list_exported_assets
 from nextscale.pipelines.datasets.records import Records
 from nextscale.pipelines.datasets.writers import DATA, IMAGES, METADATA, WRITERS
 from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
@@ -28,6 +31,7 @@ from nextscale.pipelines.workspace.fit_finetune import has_placeholder
 from nextscale.pipelines.workspace.home import Workspace
 
 _CARD = "README.md"
+_EVERYTHING = Choices()
 _ENTRIES = (IMAGES, DATA, _CARD, METADATA)
 
 
@@ -38,6 +42,7 @@ def export(
     form: str,
     warn: Callable[[str], None],
     report: Reporter,
+    choices: Choices = _EVERYTHING,
 ) -> Records:
     """Export a family's documents and a data card into the parent of the staging folder `unfinished`.
 
@@ -45,7 +50,8 @@ def export(
     `WRITERS`. The returned `Records` has the counts of the export.
 
     Raises:
-        UserError: the family needs another format, curation has not finished, or its output is damaged.
+        UserError: the family needs another format, curation has not finished, its output is damaged, or
+            the `choices` are invalid or leave no record.
     """
     if family == BASE_FAMILY and has_placeholder(workspace.recipe):
         raise UserError(
@@ -55,6 +61,8 @@ def export(
         raise UserError(
             f"{SPECS[family].noun}s can be exported only as Parquet", "--format", "Add --format parquet"
         )
+    if choices.images == "originals" and family != BASE_FAMILY:
+        raise UserError(f"{SPECS[family].noun}s are exported as they are curated", "--images", "Leave it out")
     recipe = workspace.project().recipe
     assets, folders = _find_finished_folders(workspace, family, warn)
     if pending := len(read_corrections(workspace.home).unapplied):
@@ -67,7 +75,8 @@ def export(
     removed: dict[str, Collection[str]] = {
         one: _removed_files(workspace, one, assets[0], warn) for one in read
     }
-    records = Records(recipe, family, assets, folders, removed, report)
+    only = _choose_ids(workspace, family, assets, choices, warn)
+    records = Records(recipe, family, assets, folders, removed, report, only, choices.images)
     for left in (folder / name for folder in (unfinished, unfinished.parent) for name in _ENTRIES):
         # An export that was killed may have left these files.
         shutil.rmtree(left) if left.is_dir() else left.unlink(missing_ok=True)
@@ -84,6 +93,29 @@ def export(
     return records
 
 
+def _choose_ids(
+    workspace: Workspace, family: Family, assets: list[str], choices: Choices, warn: Callable[[str], None]
+) -> set[int] | None:
+    """Return the sample ids of the chosen documents, or None if the choices do not restrict them."""
+    if not choices.where and choices.records is None:
+        return None
+    from nextscale.pipelines.pages.gallery_view import open_view  # This import loads DuckDB and FastAPI.
+
+    with open_view(workspace, family, choices.where) as view:
+        ids = set(view.find_kept_ids(assets, view.list_names() if choices.where else None).to_pylist())
+        if choices.records is not None:
+            listed = set(choices.records)
+            named = set(view.find_kept_ids(assets, pa.array(listed, pa.string())).to_pylist())
+            ids = {id_ for id_ in ids if id_ in named or format_id(id_) in listed}
+            if 0 < len(ids) < len(listed):
+                warn(f"only {len(ids):,} of the {len(listed):,} listed records exist, are kept and match")
+    if not ids:
+        raise UserError(
+            f"no kept {SPECS[family].noun} matches", workspace.home, "Check the filters and names"
+        )
+    return ids
+
+
 def _find_finished_folders(
     workspace: Workspace, family: Family, warn: Callable[[str], None]
 ) -> tuple[list[str], dict[str, list[str]]]:
@@ -95,14 +127,7 @@ def _find_finished_folders(
         UserError: the recipe does not curate the family, or none of its assets can be exported.
     """
     statuses, folders = workspace.statuses(), defaultdict[str, list[str]](list)
-    # A source's own documents are exported before generated ones. Replayed images are not curated data.
-    final = reversed(select_final(job_assets(workspace.recipe)))
-    own = (one for one in final if one.tokens and one.job.startswith("nextscale.jobs.curate."))
-    if not (wanted := [one.key for one in own if one.key.startswith(f"{family}/")]):
-        key = SPECS[family].enabled_by
-        raise UserError(
-            f"the recipe curates no {SPECS[family].noun}s", workspace.home, f"Set {key} and a source"
-        )
+    wanted = list_exported_assets(workspace.recipe, family, workspace.home)
     finished = [key for key in wanted if {one.is_usable for one in statuses if one.asset == key} == {True}]
     for key in (key for key in wanted if key not in finished):
         fix = f"Run: nextscale run --select {key} --home {shlex.quote(workspace.home)}"

@@ -7,11 +7,11 @@ import tarfile
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import BASE_FAMILY, SPECS
+from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS, SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id
@@ -26,6 +26,8 @@ from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import Unlicensed, join_licences, values_of
+from nextscale.pipelines.datasets.choices import Images
+from nextscale.pipelines.datasets.originals import CroppedImages
 
 _AUTHOR = (
     "author",
@@ -77,6 +79,8 @@ class Records:
         folders: the finished output folders of every asset, by key.
         removed: the names of files that were deleted from each family's source. Their records are left out.
         report: the reporter that receives the number of documents read.
+        only: the sample ids of the documents to export, or None for all.
+        images: whether a cropped image is exported as its crop or as its original.
     """
 
     recipe: Recipe
@@ -85,6 +89,8 @@ class Records:
     folders: Mapping[str, Sequence[str]]
     removed: Mapping[str, Collection[str]] = field(default_factory=dict)
     report: Reporter = field(default_factory=SilentReporter)
+    only: Collection[int] | None = None
+    images: Images = "crops"
     left_out: Counter[str] = field(default_factory=Counter)
     licences: Counter[tuple[str, str]] = field(default_factory=Counter)
     """The number of exported documents, by the pair (source, licence).
@@ -92,12 +98,24 @@ class Records:
     The source is a family's name, followed by the name of the part if the source is a mix.
     """
     converted: int = 0
+    cropped: int = 0
     _done: int = 0
     _has_seen_validation: bool = False
 
     @property
     def _images(self) -> Sequence[str]:
         return captioned_folders(self.folders)
+
+    @property
+    def summary(self) -> str:
+        """One line with the number of exported documents, and everything that was left out or changed."""
+        written = self.licences.total()
+        notes = [f"{number:,} {why} and left out" for why, number in self.left_out.items()]
+        notes += [f"{self.converted:,} converted to JPEG or PNG"] * bool(self.converted)
+        notes += [f"{self.cropped:,} cropped as for training (originals can be exported)"] * bool(
+            self.cropped
+        )
+        return "; ".join([f"{written:,} {SPECS[self.family].noun}{'s' * (written != 1)}", *notes])
 
     def iter_splits(self) -> Iterator[str]:
         """Yield `train`, and then `validation` if reading the training split has passed such a document."""
@@ -151,10 +169,13 @@ class Records:
         total = sum(read_manifest(one).counts.kept for one in folders)
         unit = f"{SPECS[self.family].noun.split()[-1]}s"
         self.report.progress(self._done, total, unit)
+        measured = self.folders.get(SOURCE_SPECS[BASE_FAMILY].measuring_stage, ())
         for folder in folders:
             own = self._read_raw_records(self.family, folder)
+            crops = CroppedImages(self.recipe, folder, measured, partial(self._is_wanted, forgotten))
             for document, media in _documents(folder):
-                is_validation = document.metadata.get(SPLIT) == VALIDATION
+                is_chosen = self.only is None or document.sample_id in self.only
+                is_validation = is_chosen and document.metadata.get(SPLIT) == VALIDATION
                 self._has_seen_validation |= is_validation
                 if is_validation != (split == VALIDATION):
                     continue
@@ -163,7 +184,9 @@ class Records:
                 raw = [self._raw_images.get(one, _RawRecord(BASE_FAMILY, "")) for one in images] or [
                     own.get(key) or _RawRecord(self.family, document.metadata.get("source", ""))
                 ]
-                if not forgotten.isdisjoint([key, *parents]):
+                if not is_chosen:
+                    self.left_out["not selected"] += 1
+                elif not forgotten.isdisjoint([key, *parents]):
                     self.left_out["forgotten"] += 1
                 elif any(map(self._is_removed, raw)):
                     self.left_out["deleted from the source"] += 1
@@ -173,9 +196,20 @@ class Records:
                     self.left_out["repeated"] += 1
                 else:
                     seen.add(document.sample_id)
-                    yield document, media, self._credit(raw)
+                    yield *self._choose_image(crops, document, media), self._credit(raw)
                 self._done += 1
                 self.report.progress(self._done, total, unit)
+
+    def _is_wanted(self, forgotten: Collection[str], sample_id: int, name: str) -> bool:
+        is_gone = format_id(sample_id) in forgotten or self._is_removed(_RawRecord(self.family, name))
+        return not is_gone and (self.only is None or sample_id in self.only)
+
+    def _choose_image(self, crops: CroppedImages, document: Document, media: Media) -> tuple[Document, Media]:
+        """Return a document with its original image if originals are exported, or else count its crop."""
+        if document in crops and self.images == "originals":
+            return crops.restore(document)
+        self.cropped += document in crops
+        return document, media
 
     def _read_raw_records(self, family: str, folder: str) -> dict[str, _RawRecord]:
         """Return the raw record of each document in a folder of a family's documents, by sample id."""

@@ -23,6 +23,7 @@ from nextscale.jobs.generate.serve.api import create_api
 from nextscale.pipelines.pages import (
     benchmarks,
     charts,
+    clips,
     composition,
     corrections,
     data,
@@ -43,6 +44,7 @@ from nextscale.pipelines.pages import (
     thresholds,
     training,
     variants,
+    viewer,
     watching,
 )
 from nextscale.pipelines.pages.catalogues import Catalogues
@@ -53,7 +55,7 @@ from nextscale.pipelines.pages.site import Here, Site, refuse_switch
 
 _HEADERS = {
     # Even if markup from a caption got into a page, it could neither run nor load anything.
-    "Content-Security-Policy": "default-src 'self'; img-src 'self' blob:; "
+    "Content-Security-Policy": "default-src 'self'; img-src 'self' blob:; media-src blob:; "
     "base-uri 'none'; frame-ancestors 'none'",
     "X-Content-Type-Options": "nosniff",
     "Referrer-Policy": "same-origin",
@@ -98,6 +100,8 @@ def create_app(site: Site) -> ASGIApp:
         overview,
         overview_images,
         data,
+        viewer,
+        clips,
         corrections,
         composition,
         thresholds,

@@ -41,7 +41,7 @@ _NOT_SCORES = ("sample_id", "duplicate_of", "perceptual_hash", "offset")
 """The numeric catalogue columns that identify or locate a record."""
 
 _SHOWN = "sample_id|source|status|reason|shard|unit|width|parents|intervals|candidate_times|reference|target"
-_SHOWN += "|duplicate_of|correction|height|crop_side"
+_SHOWN += "|duplicate_of|correction|height|crop_left|crop_top|crop_side|unpadded_box"
 _ON_WALLS = f"COLUMNS('^({_SHOWN}|{'|'.join(TEXTS)})$')"
 _IDS = "SELECT unnest(?::UBIGINT[])"
 _NAMES = "?::JSON::VARCHAR[]"

@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Mapping
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Form, Request, Response
-from fastapi.responses import RedirectResponse
+from fastapi.responses import JSONResponse, RedirectResponse
 
-from nextscale.assets.home.corrections import MAX_RECORDS, read_corrections, undo_action
+from nextscale.assets.home.corrections import read_corrections, undo_action
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import SPECS
-from nextscale.infra.outputs.document import parse_id
-from nextscale.jobs.curate.corrections.log import Correction, Kind, Target
-from nextscale.pipelines.pages.catalogues import Record, Search, hash_text
-from nextscale.pipelines.pages.data_filters import read_filters
-from nextscale.pipelines.pages.home import Snapshot, Stage
+from nextscale.jobs.curate.corrections.log import Action, Kind, Target
+from nextscale.pipelines.pages.catalogues import Record, hash_text
+from nextscale.pipelines.pages.gallery_view import GalleryView
+from nextscale.pipelines.pages.home import Snapshot
 from nextscale.pipelines.pages.launch_request import LaunchRequest
+from nextscale.pipelines.pages.record_texts import Replacement, build_targets
 from nextscale.pipelines.pages.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.workspace.corrections import (
@@ -30,48 +28,26 @@ from nextscale.pipelines.workspace.corrections import (
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.matched_corrections import MatchedCorrections
 
-_ACTIONS_SHOWN, _NAMES_SHOWN = 200, 3
+_ACTIONS_SHOWN, _NAMES_SHOWN, _CHANGES_SHOWN = 200, 3, 50
 
 Ids = Annotated[list[Annotated[str, Form(pattern="^([0-9a-f]{16}){1,2}$")]], Form()]
+Selection = Annotated[str, Form(pattern="^([0-9a-f]{32}( |$))*$")]
+"""The keys of selected records, separated by spaces. They share one field, as a form has at most 1,000."""
 
 routes = APIRouter(prefix="/corrections")
 
 
-def read_current_texts(
-    site: Site, home: Snapshot, family: str, records: Sequence[Record], log: MatchedCorrections
-) -> dict[int, list[str]]:
-    """Return the texts of each record's document as they will be after all corrections, by sample id.
+def report_or_redirect(request: Request, message: str, url: str, record: str = "") -> Response:
+    """Answer the gallery's script with a message and the name of a record to show. Redirect other clients."""
+    if "x-gallery" in request.headers:
+        return JSONResponse({"message": message, "record": record})
+    return RedirectResponse(url, 303)
 
-    A record without a document has the texts of its catalogue row.
-    """
-    stages = (one for one in home.stages.values() if one.family == family and one.asset.tokens)
-    drops = {one.made.partition for one in records}
-    outputs = [
-        made
-        for stage in stages
-        for drop, made in stage.outputs.items()
-        if drop is None or not drops.isdisjoint((drop, None))
-    ]
-    if SPECS[family].names_only_stage and all(
-        one.row.get("instruction") and "correction" not in one.row for one in records
-    ):
-        outputs = []  # These rows have their whole text, so the tars of all drops need not be read.
-    # The uncorrected documents come last, so that a correction that is being undone does not show.
-    outputs.sort(key=lambda made: not made.asset.corrects)
-    stored = site.catalogues.find_texts(outputs, [one.row["sample_id"] for one in records])
-    found = {}
-    for row in (record.row for record in records):
-        names = (
-            ("instruction", "reasoning")
-            if row.get("instruction")
-            else ("text" if row.get("text") else "caption",)
-        )
-        is_partial = SPECS[family].texts.in_catalogue == "excerpt"
-        own = [] if is_partial else [row.get(name) or "" for name in names if name in row]
-        texts = dict(enumerate(stored.get(row["sample_id"]) or own))
-        texts |= log.wanted.get(family, {}).get(row["sample_id"], Correction()).texts
-        found[row["sample_id"]] = [texts.get(number, "") for number in range(max(texts, default=-1) + 1)]
-    return found
+
+def describe_skipped(count: int) -> str:
+    """Return the message about the records that a correction has left alone, or "" if there are none."""
+    why = "Either no correction can keep them, or they are already left out as copies or unreadable files."
+    return f"The correction skipped {count:,} of the selected records. {why}" if count else ""
 
 
 @routes.get("")
@@ -82,7 +58,7 @@ def corrections(site: Here) -> Response:
     return site.page(
         "corrections",
         log=log,
-        actions=log.actions[::-1][:_ACTIONS_SHOWN],
+        actions=log.log.history[::-1][:_ACTIONS_SHOWN],
         names_shown=_NAMES_SHOWN,
         forgotten=home.forgotten,
         affected=affected,
@@ -103,6 +79,9 @@ def add(
     text: Annotated[list[str], Form()] = [],  # noqa: B006
     shown: Annotated[list[str], Form()] = [],  # noqa: B006
     record: str = "",
+    selection: Selection = "",
+    whole_words: Annotated[bool, Form()] = False,
+    revision: Annotated[str, Form()] = "",
 ) -> Response:
     """Add a pending correction of the chosen records, or of `everything` that matches the URL's filters.
 
@@ -111,21 +90,17 @@ def add(
     `keep` save one record's `text`s, unless they still have the hashes that the page had `shown`. The
     response leads back to the gallery, or to the page of the `record` that the URL names.
     """
-    home = site.home.look()
-    stage, log = (
-        home.stage(key),
-        MatchedCorrections(home.project, home.places, read_corrections(site.home.uri)),
-    )
-    chosen = _select_records(site, home, stage, request.query_params, None if everything else sample)
-    family, records = str(stage.family), _select_allowed(home, chosen, change)
+    view = _open_view(request, site, key)
+    view.log.log.require_revision(revision)
+    drop = "" if selection else request.query_params.get("drop", "")  # A selection can span drops.
+    chosen = view.read_matches() if everything else view.read_selected(sample + selection.split(), drop)
+    family, records = str(view.stage.family), _select_allowed(view.home, chosen, change)
     actions: list[tuple[Kind, dict[str, Target]]] = []
     if change in ("reject", "keep", "reset"):
         actions.append((change, {one.sample_id: make_target(one.row["source"], {}) for one in records}))
     if change == "replace":
-        if not find:
-            raise UserError("is empty", "find", "Type the text to replace")
-        current = read_current_texts(site, home, family, records, log)
-        if not (targets := _replace_in_texts(records, current, find, replacement)):
+        changes = Replacement(find, replacement, whole_words).list_changes(view, records)
+        if not (targets := build_targets(changes)):
             raise UserError("no text would change", "find", "Check the text; its case matters")
         actions.append(("text", targets))
     elif change in ("edit", "keep"):
@@ -134,9 +109,36 @@ def add(
         if typed:
             actions.append(("text", {records[0].sample_id: make_target(records[0].row["source"], typed)}))
     if actions:
-        log.add(family, actions)
-    query = {**request.query_params, "skipped": str(len(chosen) - len(records) or "")}
-    return RedirectResponse(_link_back(key, query, record), 303)
+        view.log.add(family, actions)
+    skipped = len(chosen) - len(records)
+    titles = [Action(number=0, family=family, kind=kind, records=own).title for kind, own in actions]
+    message = f"Saved: {' and '.join(titles)}. {describe_skipped(skipped)}" if titles else "Nothing changed."
+    query = {**request.query_params, "skipped": str(skipped or "")}
+    return report_or_redirect(request, message, _link_back(key, query, record))
+
+
+@routes.post("/preview/{key:path}")
+def preview(
+    request: Request,
+    site: Here,
+    key: str,
+    find: Annotated[str, Form()] = "",
+    replacement: Annotated[str, Form()] = "",
+    whole_words: Annotated[bool, Form()] = False,
+    selection: Selection = "",
+) -> Response:
+    """Render what a replacement would change in the selected records, or else in all that match."""
+    view, planned = _open_view(request, site, key), Replacement(find, replacement, whole_words)
+    records = view.read_selected(selection.split()) if selection else view.read_matches()
+    changes = planned.list_changes(view, records)
+    return site.page(
+        "replace_preview",
+        replacement=planned,
+        count=len(build_targets(changes)),
+        examples=[(one.record.row["source"], planned.split(one.old)) for one in changes[:_CHANGES_SHOWN]],
+        is_cut=len(changes) > _CHANGES_SHOWN,
+        revision=view.log.log.revision,
+    )
 
 
 @routes.post("/undo/{key:path}")
@@ -146,11 +148,17 @@ def undo(
     key: str,
     number: Annotated[int, Form()],
     is_redo: Annotated[bool, Form()] = False,
+    revision: Annotated[str, Form()] = "",
 ) -> Response:
-    """Undo or redo an action, and lead back to the gallery of `key` or, without one, to the list."""
-    undo_action(site.home.uri, number, is_redo=is_redo)
+    """Undo or redo an action, and lead back to the gallery of `key` or, without one, to the list.
+
+    The request is refused if the corrections have changed since the page showed their `revision`.
+    """
+    action = undo_action(site.home.uri, number, is_redo=is_redo, revision=revision)
     query = request.query_params
-    return RedirectResponse(_link_back(key, query, query.get("record", "")) if key else "/corrections", 303)
+    url = _link_back(key, query, query.get("record", "")) if key else "/corrections"
+    message = f"{'Redone' if is_redo else 'Undone'}: {action.title}."
+    return report_or_redirect(request, message, url, action.record_name)
 
 
 @routes.post("/apply")
@@ -165,32 +173,12 @@ def apply(site: Here, train: Annotated[bool, Form()] = False) -> Response:
     return RedirectResponse("/", 303)
 
 
-def _select_records(
-    site: Site, home: Snapshot, stage: Stage, query: Mapping[str, str], samples: Sequence[str] | None
-) -> list[Record]:
-    """Return the records with the given ids, or all that match the filters if `samples` is None."""
-    if not stage.has_records or samples == []:
-        raise UserError("no record is selected", fix="Select some records first")
-    if samples is None:
-        filters = read_filters(site, home, stage, query)
-        if filters.encoder:
-            raise UserError("a search by similarity matches every image", fix="Select the records instead")
-        outputs, search, facets = filters.outputs, replace(filters.search, order=""), filters.facets
-    else:
-        outputs, search, facets = (
-            stage.chosen(query.get("drop", "")),
-            Search(ids=tuple(parse_id(one[:16]) for one in samples)),
-            {},
-        )
-    if (total := site.catalogues.search(outputs, search, facets, 0, 0).total) > MAX_RECORDS:
-        raise UserError(
-            f"{total:,} records match, and the limit is {MAX_RECORDS:,}", fix="Use a threshold instead"
-        )
-    if not total:
-        raise UserError("no record matches", fix="Reload the page: the stage may have been rebuilt")
-    found = site.catalogues.search(outputs, replace(search, is_whole=True), facets, 0, total).records
-    wanted = set(samples or ())
-    return [one for one in found if not wanted or wanted & {one.sample_id, one.key}] or found
+def _open_view(request: Request, site: Site, key: str) -> GalleryView:
+    """Return the view that a request's query describes. Damaged corrections raise a `UserError`."""
+    home, log = site.home.look(), read_corrections(site.home.uri)
+    # The shown corrections are already matched, but know the home's outputs only if there are any actions.
+    matched = read_log_or_empty(site) if log.actions else MatchedCorrections(home.project, home.places, log)
+    return GalleryView(site.catalogues, home, home.stage(key), matched, request.query_params)
 
 
 def _select_allowed(home: Snapshot, records: list[Record], change: str) -> list[Record]:
@@ -207,18 +195,6 @@ def _select_allowed(home: Snapshot, records: list[Record], change: str) -> list[
     if all(refusals):
         raise UserError(str(refusals[0]), records[0].row["source"])
     return [one for one, why in zip(records, refusals, strict=True) if not why]
-
-
-def _replace_in_texts(
-    records: Sequence[Record], current: Mapping[int, Sequence[str]], find: str, replacement: str
-) -> dict[str, Target]:
-    """Return the new texts of the records in which a replacement changes something, by sample id."""
-    targets = {}
-    for one in records:
-        texts = enumerate(current[one.row["sample_id"]])
-        if changed := {at: new for at, old in texts if (new := old.replace(find, replacement)) != old}:
-            targets[one.sample_id] = make_target(one.row["source"], changed)
-    return targets
 
 
 def _link_back(key: str, query: Mapping[str, str], record: str) -> str:

@@ -4,30 +4,32 @@ from __future__ import annotations
 
 import os
 from dataclasses import replace
-from typing import Annotated, Literal
+from typing import Annotated
 
 from fastapi import APIRouter, Form, HTTPException, Path, Query, Request, Response
 from fastapi.responses import RedirectResponse
 
-from nextscale.assets.columns import describe_column
 from nextscale.assets.lineage.trace import RecordTrace, restrict_to_pair
-from nextscale.infra.families import SOURCE_SPECS, families_with_records
-from nextscale.infra.outputs.document import format_id, parse_id
-from nextscale.pipelines.pages.catalogues import TEXTS, Record, Search, hash_text
-from nextscale.pipelines.pages.content_search import IMAGES_PER_CORE_SECOND, find_text_encoder
-from nextscale.pipelines.pages.corrections import read_current_texts
+from nextscale.infra.families import EXPORTED, SOURCE_SPECS, families_with_records
+from nextscale.infra.outputs.document import parse_id
+from nextscale.pipelines.pages.catalogues import TEXTS, Search
+from nextscale.pipelines.pages.content_search import (
+    DEFAULT_BEST,
+    IMAGES_PER_CORE_SECOND,
+    find_text_encoder,
+    prepare_search,
+)
+from nextscale.pipelines.pages.corrections import describe_skipped
 from nextscale.pipelines.pages.data_filters import read_filters
-from nextscale.pipelines.pages.dataset_export import FORMATS
 from nextscale.pipelines.pages.home import Snapshot, Stage
 from nextscale.pipelines.pages.home_models import open_for_request
 from nextscale.pipelines.pages.launch_request import LaunchRequest
 from nextscale.pipelines.pages.lineage_graph import build_record_graph
 from nextscale.pipelines.pages.model_snapshot import find_read_stage, view_as_model
-from nextscale.pipelines.pages.pictures import Card, address, cards, segments
+from nextscale.pipelines.pages.pictures import add_originals, cards
 from nextscale.pipelines.pages.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, Site, link
-from nextscale.pipelines.pages.thresholds import limits_of
-from nextscale.pipelines.workspace.corrections import explain_refusal
+from nextscale.pipelines.pages.viewer import describe_record
 from nextscale.pipelines.workspace.labels import read_labels
 from nextscale.pipelines.workspace.lineage import trace_lineage
 from nextscale.pipelines.workspace.resolve import stored_models
@@ -40,9 +42,7 @@ TRACED_AT_ONCE = 1_000_000
 """The number of catalogue rows in a home above which a record's lineage loads only on a click."""
 
 _START_SECONDS = 30
-_MAX_COPIES = 10_000
 _ID = "^[0-9a-f]{16}$"
-_HASHES = ("sample_id", "duplicate_of", "perceptual_hash")
 
 Typed = Annotated[str, Query(max_length=200)]
 
@@ -93,9 +93,13 @@ def wall(
     stage = find_read_stage(home, shown, key) if model else home.stage(key)
     if not stage.has_records:
         return site.page("empty", title="Data", missing=f"{key} has no records to show yet.", select=key)
-    filters, family = read_filters(site, home, stage, request.query_params), str(stage.family)
+    log, family = read_log_or_empty(site), str(stage.family)
+    filters = read_filters(site.catalogues, home, stage, log, request.query_params)
     found = site.catalogues.search(filters.outputs, filters.search, filters.facets, (page - 1) * PAGE, PAGE)
-    tiles, hidden = _add_originals(site, shown, stage, cards(shown, site.catalogues, found.records)), 0
+    tiles, hidden = (
+        add_originals(shown, site.catalogues, stage, cards(shown, site.catalogues, found.records)),
+        0,
+    )
     if filters.data:
         reads = filters.data.count_reads([one.row["sample_id"] for one in found.records])
         tiles = [replace(one, reads=reads.get(one.record.row["sample_id"])) for one in tiles]
@@ -125,11 +129,13 @@ def wall(
         else None,
         is_current=is_current,
         hidden=hidden,
-        is_exportable=not model and family in FORMATS,
+        is_exportable=not model and family in EXPORTED,
         found=found,
         cards=tiles,
-        log=read_log_or_empty(site),
-        skipped=skipped,
+        log=log,
+        skipped=describe_skipped(skipped),
+        default_best=DEFAULT_BEST,
+        start=(page - 1) * PAGE,
         page=page,
         pages=-(-found.total // PAGE),
     )
@@ -141,65 +147,28 @@ def _estimate_embedding(home: Snapshot, family: str) -> str:
     return duration(_START_SECONDS + images / (IMAGES_PER_CORE_SECOND * (os.cpu_count() or 1)))
 
 
-def _add_originals(site: Site, home: Snapshot, stage: Stage, shown: list[Card]) -> list[Card]:
-    """Give the card of each rejected duplicate the card of the record that was kept in its place."""
-    wanted = {card.record.row["source"]: card.record.row.get("duplicate_of") for card in shown}
-    if not (ids := tuple({id_ for id_ in wanted.values() if id_ is not None})):
-        return shown
-    found = site.catalogues.search(stage.chosen(""), Search(ids=ids), {}, 0, _MAX_COPIES).records
-    kept = [one for one in found if one.row.get("duplicate_of") is None]
-    originals = {card.record.row["sample_id"]: card for card in cards(home, site.catalogues, kept)}
-    return [replace(card, original=originals.get(wanted[card.record.row["source"]])) for card in shown]
+@routes.get("/search/prepare")
+def prepare(site: Here, family: str) -> Response:
+    """Load what a search by content needs. The gallery requests this in the background."""
+    prepare_search(site.home.look(), family)
+    return Response(status_code=204)
 
 
 @routes.post("/embed")
-def embed(site: Here, family: Annotated[Literal["t2i", "subject", "thinking"], Form()]) -> Response:
+def embed(site: Here, family: Annotated[str, Form()]) -> Response:
     """Start `nextscale search`, which computes the embeddings for searching a family's images by content."""
+    if family not in families_with_records("image"):
+        raise HTTPException(400, "Only single images can be searched by content.")
     site.commands.start("search", f"--family={family}")
     return RedirectResponse("/", 303)
 
 
 @routes.get("/record/{key:path}")
 def record(site: Here, key: str, source: str, drop: str = "", model: Typed = "") -> Response:
-    """Render a record's detail page, with its images and texts, its scores, and the stage's decision.
-
-    With a `model`, the page shows the record as that model read it. Only current data can be corrected.
-    """
-    current = site.home.look()
-    home = view_as_model(current, model)
-    stage = home.stage(key)
-    found = site.catalogues.named([stage.output(drop)] if stage.has_records else [], [source]).get(source)
-    if found is None:
-        raise HTTPException(
-            404, f"{key} has no record with this name; an earlier stage may have rejected it."
-        )
-    (card,) = _add_originals(site, home, stage, cards(home, site.catalogues, [found]))
-    log = read_log_or_empty(site)
-    texts = read_current_texts(site, home, str(stage.family), [found], log)[found.row["sample_id"]]
-    pictures, scored = card.pictures, home.find(f"{stage.family}/scored", drop)
-    if len(pictures) == 1 and scored and stage.family in families_with_records("image"):
-        pictures = [address("original", scored, name=source)]
-    shown = [*(("picture", picture) for picture in pictures), *(("text", text) for text in card.texts)]
-    values = {
-        name: value for name, value in found.row.items() if value is not None and not isinstance(value, bytes)
-    }
-    return site.page(
-        "record",
-        stage=stage,
-        card=card,
-        is_current=current.find(key, found.made.partition) == found.made,
-        copies=[replace(card, original=None), card.original],
-        log=log,
-        texts=[(text, hash_text(text)) for text in texts],
-        refusal=explain_refusal(home.project.recipe, key, found.row),
-        segments=[] if card.forgotten else segments(home, found) or shown,
-        columns=[
-            (name, format_id(value) if name in _HASHES else value, describe_column(key, name))
-            for name, value in ({} if card.forgotten else values).items()
-        ],
-        is_large=sum(one.counts.total for one in home.stages.values()) > TRACED_AT_ONCE,
-        tuned_at=_rejected_by(home, stage, found),
-    )
+    """Render a record's own page, with its viewer and its lineage. See `describe_record` for `model`."""
+    values = describe_record(site, key, source, drop, model)
+    rows = sum(one.counts.total for one in site.home.last_look().stages.values())
+    return site.page("record", is_large=rows > TRACED_AT_ONCE, **values)
 
 
 @routes.get("/way/{sample}")
@@ -224,10 +193,3 @@ def forget(site: Here, sample: Annotated[str, Form(pattern=_ID)]) -> Response:
 
 def _has_words(site: Site, stage: Stage) -> bool:
     return any(name in TEXTS for name in site.catalogues.columns(next(iter(stage.outputs.values()))))
-
-
-def _rejected_by(home: Snapshot, stage: Stage, record: Record) -> Stage | None:
-    """Return the stage whose adjustable threshold rejected a record, or None if no threshold did."""
-    decided = home.stages.get(f"{stage.family}/{record.row.get('stage')}", stage)
-    limits = limits_of(decided)
-    return decided if limits and record.row["reason"] in {rule.reason for rule in limits.rules} else None

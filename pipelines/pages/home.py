@@ -277,8 +277,10 @@ class Home:
             return last
 
     def last_look(self) -> Snapshot:
-        """Return the cached snapshot without checking for changes, for a page's many image requests."""
-        return self._last or self.look()
+        """Return the cached snapshot, for a page's many image requests. Only a takedown renews it."""
+        uri = storage.join(self.uri, LIST)
+        has_takedown = storage.exists(uri) and storage.file_info(uri).version not in (self._recipe or ())
+        return self.look() if has_takedown or self._last is None else self._last
 
     def distrust(self) -> None:
         """Invalidate the cached snapshot, so that the next request for a current one reads the home again."""

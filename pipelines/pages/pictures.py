@@ -9,7 +9,7 @@ import io
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from pathlib import PurePosixPath
 from typing import Any, Literal
@@ -26,9 +26,10 @@ from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import Document, TextSegment, format_id
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.common.media.images import DecodeError, decode_reduced
+from nextscale.jobs.curate.t2i.main_subject.columns import find_crop
 from nextscale.jobs.ingest.sources.shards import Shard, read_shards
-from nextscale.pipelines.pages.catalogues import TEXTS, Catalogues, Record
-from nextscale.pipelines.pages.home import Made, Snapshot
+from nextscale.pipelines.pages.catalogues import TEXTS, Catalogues, Record, Search
+from nextscale.pipelines.pages.home import Made, Snapshot, Stage
 from nextscale.pipelines.pages.model_snapshot import view_as_model
 from nextscale.pipelines.pages.site import Here, link
 
@@ -36,7 +37,7 @@ FRAMES = 4
 """The number of frames shown for a video clip."""
 
 SMALL, LARGE = 320, 1536
-"""The longer side of an image in pixels: in a gallery, and on a record's detail page."""
+"""The longer side of an image in pixels: in a gallery, and in the viewer."""
 
 routes = APIRouter()
 
@@ -44,6 +45,7 @@ _LOCATING_COLUMNS = ["sample_id", "source", "status", "shard", "unit", "bytes", 
 _LOCATING_COLUMNS += ["unpadded_box", "picture_bytes", "compared"]
 
 
+_MAX_COPIES = 10_000
 _CACHED = {"Cache-Control": "private, max-age=3600"}
 _reading, _listing = threading.Lock(), threading.Lock()
 """The locks that serialise reading images and listing tars.
@@ -66,8 +68,22 @@ class Card:
     reads: int | None = None
     """The number of times that a model has read the record, in the gallery of that model's data."""
 
+    @property
+    def is_cropped(self) -> bool:
+        """Whether the record's document shows only a part of its original image."""
+        return bool(find_crop(self.record.row) or self.record.row.get("unpadded_box"))
 
-def cards(home: Snapshot, catalogues: Catalogues, records: Sequence[Record]) -> list[Card]:
+    @property
+    def aspect(self) -> float:
+        """The likely width over height of each image, by which the gallery is laid out until they load."""
+        row = self.record.row
+        is_square = find_crop(row) and self.record.made.asset.tokens and row["status"] == "kept"
+        return (
+            1 if is_square or not isinstance(row.get("height"), int) else row["width"] / max(1, row["height"])
+        )
+
+
+def cards(home: Snapshot, catalogues: Catalogues, records: Sequence[Record], side: int = SMALL) -> list[Card]:
     """Build the gallery tiles for records of one stage. A forgotten record's tile has no image or text."""
     if not records:
         return []
@@ -84,8 +100,21 @@ def cards(home: Snapshot, catalogues: Catalogues, records: Sequence[Record]) -> 
         # An excerpt, such as a dialogue's first question, is often the same for all records.
         if not gone and spec.texts.in_catalogue == "excerpt" and spec.name not in TEXT_ONLY:
             texts = [text for kind, text in segments(home, record) if kind == "text"] or texts
-        found.append(Card(record, [], [], True) if gone else Card(record, _pictures(home, shown), texts))
+        found.append(
+            Card(record, [], [], True) if gone else Card(record, _pictures(home, shown, side), texts)
+        )
     return found
+
+
+def add_originals(home: Snapshot, catalogues: Catalogues, stage: Stage, shown: list[Card]) -> list[Card]:
+    """Give the card of each rejected duplicate the card of the record that was kept in its place."""
+    wanted = {card.record.row["source"]: card.record.row.get("duplicate_of") for card in shown}
+    if not (ids := tuple({id_ for id_ in wanted.values() if id_ is not None})):
+        return shown
+    found = catalogues.search(stage.chosen(""), Search(ids=ids), {}, 0, _MAX_COPIES).records
+    kept = [one for one in found if one.row.get("duplicate_of") is None]
+    originals = {card.record.row["sample_id"]: card for card in cards(home, catalogues, kept)}
+    return [replace(card, original=originals.get(wanted[card.record.row["source"]])) for card in shown]
 
 
 def segments(home: Snapshot, record: Record, side: int = LARGE) -> list[tuple[str, str]]:
@@ -117,20 +146,30 @@ def address(route: str, made: Made, **query: Any) -> str:
     )
 
 
-def _pictures(home: Snapshot, record: Record) -> list[str]:
+def find_candidate_frames(home: Snapshot, record: Record) -> dict[float, str]:
+    """Return the URL of the thumbnail of each frame that a clip's document could show, by its time."""
+    row, tracked = record.row, home.find("video/tracked", record.made.partition)
+    if not (intervals := row.get("intervals")) or tracked is None:
+        return {}
+    times = row.get("candidate_times") or [intervals[0]["start"], *(one["end"] for one in intervals)]
+    return {
+        time: address("thumbnail", tracked, name=row["source"], column="thumbnails", frame=number)
+        for number, time in enumerate(times)
+    }
+
+
+def _pictures(home: Snapshot, record: Record, side: int) -> list[str]:
     made, row = record.made, record.row
     family, source = made.asset.family, row["source"]
     if family in TEXT_ONLY:
         return []
     if "parents" in row or family not in SOURCE_SPECS or not SOURCE_SPECS[family].has_thumbnails:
-        return _document_images(home, record)
+        return _document_images(home, record, side)
     # The stored thumbnails are smaller than a gallery's tiles, so a document's own images are preferred.
-    if made.asset.tokens and (images := _document_images(home, record)):
+    if made.asset.tokens and (images := _document_images(home, record, side)):
         return images
-    if row.get("intervals") and (tracked := home.find("video/tracked", made.partition)):
-        last = len(row["candidate_times"]) - 1 if row.get("candidate_times") else len(row["intervals"])
-        frames = sorted({last * number // (FRAMES - 1) for number in range(FRAMES)})
-        return [address("thumbnail", tracked, name=source, column="thumbnails", frame=n) for n in frames]
+    if frames := list(find_candidate_frames(home, record).values()):
+        return list(dict.fromkeys(frames[(len(frames) - 1) * n // (FRAMES - 1)] for n in range(FRAMES)))
     scored = home.find(SOURCE_SPECS[family].measuring_stage, made.partition)
     undecoded = row.get("width", 0) is None or (made.asset.key.endswith("/fetched") and row["reason"])
     if scored is None or undecoded:
@@ -138,13 +177,13 @@ def _pictures(home: Snapshot, record: Record) -> list[str]:
     names = [row["reference"], row["target"]] if "reference" in row else [source]
     columns = ["before", "after"] if family in families_with_records("edit") else [None]
     return [
-        address("thumbnail", scored, name=name, column=column, sharp=1)
+        address("thumbnail", scored, name=name, column=column, sharp=1, side=side)
         for name in names
         for column in columns
     ]
 
 
-def _document_images(home: Snapshot, record: Record) -> list[str]:
+def _document_images(home: Snapshot, record: Record, side: int) -> list[str]:
     made, path = record.made, f"data/{record.row.get('unit')}.tar"
     # If the number of images is fixed, the page need not wait for the tar to be opened.
     family = made.asset.key.partition("/")[0]
@@ -156,15 +195,15 @@ def _document_images(home: Snapshot, record: Record) -> list[str]:
         and record.row["status"] == "kept"
     ):
         return [
-            address("member", made, path=path, name=f"{record.sample_id}.{n}", side=SMALL)
+            address("member", made, path=path, name=f"{record.sample_id}.{n}", side=side)
             for n in range(count)
         ]
-    images = [content for kind, content in segments(home, record, SMALL) if kind == "picture"]
+    images = [content for kind, content in segments(home, record, side) if kind == "picture"]
     if not images and record.made.asset.corrects and record.row.get("correction") == "rejected":
         # A document that a correction rejected is still in the tars of the stage before.
         before = home.find(record.made.asset.corrects, record.made.partition)
         if before and (row := _rows_by_name(before).get(record.row["source"])):
-            return _document_images(home, Record(before, row))
+            return _document_images(home, Record(before, row), side)
     return images
 
 
@@ -178,16 +217,19 @@ def thumbnail(
     frame: int = 0,
     sharp: bool = False,
     model: str = "",
+    side: int = SMALL,
 ) -> Response:
     """Return the JPEG thumbnail that a stage stored when it measured a record.
 
-    With `sharp`, a larger one is made from the source if the record is a file of its own, and is unchanged.
+    With `sharp`, a larger one is made from the source if the record is unchanged. A record inside an archive
+    or a table is slow to read, so it is read only for the `side` of the viewer.
     """
     home = view_as_model(site.home.last_look(), model)
     made = home.stage(key).output(drop)
     with suppress(UserError, HTTPException):
-        if sharp and "#" not in name and (data := _read_source_image(home, made, name, column)):
-            return _respond_with_jpeg(data, SMALL)
+        is_worthwhile = sharp and (side == LARGE or "#" not in name)
+        if is_worthwhile and (data := _read_source_image(home, made, name, column)):
+            return _respond_with_jpeg(data, LARGE if side == LARGE else SMALL)
     with _reading, suppress(LookupError):
         shard, sample = _index(made)[name]
         path = f"data/{shard}.{'motion' if column == 'thumbnails' else 'scores'}.parquet"

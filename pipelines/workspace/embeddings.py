@@ -38,6 +38,9 @@ CACHE = "cache/search-1"
 SEARCH_MODEL = "google/siglip-base-patch16-224"
 """The image-text encoder for a recipe that has none of its own."""
 
+_TEXT_CUTOFFS = {"SigLIP": 0.06}
+"""The cut-off of each encoder for which `bench.curation.search_cutoff` has chosen one."""
+
 _SEARCH_EMBEDDING = Embedding(encoder=TransformersEmbedder(model=SEARCH_MODEL))
 _JOB = "nextscale.jobs.curate.pictures.embed:run"
 _BLOCK = 512
@@ -58,6 +61,11 @@ class Embeddings:
     column: str = "embedding"
     encoder: tuple[Embedding, str | None, tuple[str, ...]] | None = field(default=None, compare=False)
     """The arguments of `open_embedder` if the encoder also embeds texts, or else None."""
+
+    @property
+    def text_cutoff(self) -> float | None:
+        """The similarity from which an image matches a text, or None if it is unknown for this encoder."""
+        return _TEXT_CUTOFFS.get(self.name)
 
     def iter_tables(self) -> Iterator[tuple[pa.Array, Matrix]]:
         """Yield the images' names and their vectors of unit length [N, D], table by table."""

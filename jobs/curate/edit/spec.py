@@ -24,6 +24,7 @@ SPEC = FamilySpec(
         "edit/synthetic": "curation.t2i.filters.min_side",
         "edit/size_matched": "curation.edit.filters.min_side",
     },
+    layout="slider",
     noun="edit",
     target="image",
     texts=TextSpec(

@@ -21,6 +21,7 @@ SPEC = FamilySpec(
     enabled_by="sources.subject",
     images=2,
     min_side_settings={"subject/grouped": "curation.subject.filters.min_side"},
+    layout="images",
     noun="subject pair",
     target="image",
     texts=TextSpec(cleaning="one_line", in_catalogue="all", is_single=True),

@@ -22,6 +22,7 @@ SPEC = FamilySpec(
     has_topics=True,
     images=1,
     min_side_settings={"t2i/filtered": "curation.t2i.filters.min_side"},
+    layout="images",
     noun="captioned image",
     target="image",
     texts=TextSpec(cleaning="one_line", in_catalogue="all", is_single=True, required_columns=("caption",)),

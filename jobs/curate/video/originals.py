@@ -32,12 +32,13 @@ FRAME_SIZE = "frame_size"
 
 
 def read_again(
-    part: ShardRows, source: Source, max_bytes: int, *, skip_changed: bool = False
+    part: ShardRows, source: Source, max_bytes: int, *, skip_changed: bool = False, downloads: bool = True
 ) -> Iterator[tuple[Row, VideoRecord]]:
     """Re-read a unit's clips from the source, and yield each row with its clip, in shard order.
 
     Each clip is cropped as its row specifies. A clip gets the reason `unavailable` if its downloaded video is
-    no longer in the cache and cannot be downloaded again. See `match` for `skip_changed`.
+    no longer in the cache and cannot be downloaded again, or `downloads` is off. See `match` for
+    `skip_changed`.
 
     Raises:
         UserError: the source no longer matches the catalogue, or a site refuses to answer at the moment.
@@ -54,7 +55,7 @@ def read_again(
     def same_if_ours(row: Row, clip: VideoRecord) -> bool:
         return clip.url is not None or same(row, clip)
 
-    clips = read_clips(source, part.shard, max_bytes, part.sources, fetching(max_bytes))
+    clips = read_clips(source, part.shard, max_bytes, part.sources, fetching(max_bytes, downloads))
     for row, clip in match(part, clips, same_if_ours, "video", skip_changed=skip_changed):
         if clip.reason == "not_fetched":
             raise UserError(
@@ -89,7 +90,9 @@ def content_of(clip: VideoRecord) -> tuple[int, str]:
     return file.bytes, file.version if storage.is_remote(clip.video) else checksum(Path(clip.video))
 
 
-def fetching(max_bytes: int) -> Fetch:
+def fetching(max_bytes: int, downloads: bool = True) -> Fetch:
     """Return a function that downloads videos into the user's cache, where later stages find them again."""
     caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    return partial(fetch_video, folder=caches / "nextscale" / "videos", max_bytes=max_bytes)
+    return partial(
+        fetch_video, folder=caches / "nextscale" / "videos", max_bytes=max_bytes, downloads=downloads
+    )

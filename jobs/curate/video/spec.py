@@ -21,6 +21,7 @@ SPEC = FamilySpec(
     ),
     enabled_by="sources.video",
     min_side_settings={"video/filtered": "curation.video.filters.min_side"},
+    layout="clip",
     noun="clip",
     texts=TextSpec(cleaning="one_line", in_catalogue="first"),
     is_held_out_by_group=True,

@@ -4,7 +4,6 @@ import "./charts.js";
 import "./forms.js";
 import "./graph.js";
 import "./samples.js";
-import "./selection.js";
 import { NO_SERVER, clearError, findField, readMessage, showError } from "./errors.js";
 
 const problem = document.querySelector("#problem");

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 import pyarrow as pa
 
 CROP = ("crop_left", "crop_top", "crop_side")
@@ -27,3 +30,11 @@ SCHEMA = pa.schema(
         (EMBEDDING, pa.binary()),  # fp16, little-endian
     ]
 )
+
+
+def find_crop(row: Mapping[str, Any]) -> tuple[int, int, int] | None:
+    """Return the left, top and side of a catalogue row's crop, or None if its photo stays whole."""
+    left, top, side = (row.get(name) for name in CROP)
+    if left is None or top is None or side is None or side == row["width"] == row["height"]:
+        return None
+    return left, top, side

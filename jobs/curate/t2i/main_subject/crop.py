@@ -5,7 +5,7 @@ from __future__ import annotations
 from PIL import Image, ImageDraw
 
 from nextscale.jobs.curate.originals import Row, crop_image
-from nextscale.jobs.curate.t2i.main_subject.columns import CROP
+from nextscale.jobs.curate.t2i.main_subject.columns import CROP, find_crop
 
 
 def crop_original(row: Row, data: bytes) -> tuple[Row, bytes]:
@@ -13,9 +13,9 @@ def crop_original(row: Row, data: bytes) -> tuple[Row, bytes]:
 
     The sample id stays that of the original, so that lineage and takedowns still find the document.
     """
-    left, top, side = (row.get(name) for name in CROP)
-    if left is None or top is None or side is None or side == row["width"] == row["height"]:
+    if not (crop := find_crop(row)):
         return row, data
+    left, top, side = crop
     return crop_image(row, data, (left, top, left + side, top + side))
 
 

@@ -1,0 +1,44 @@
+// Write the gallery's filters into its address, and read them back after Back or a click on a link.
+
+import { changeAddress, readParameter } from "./address.js";
+import { render } from "./navigation.js";
+import { announce, enqueue, request } from "./requests.js";
+
+const TYPING_PAUSE_MS = 300;
+const form = document.querySelector("#filters");
+const content = document.querySelector("[data-prepare]");
+
+let typing;
+let isEncoderReady = false;
+
+export function fillFilters() {
+  clearTimeout(typing);
+  for (const field of form?.elements ?? []) {
+    if (field.type === "radio") field.checked = field.value === readParameter(field.name);
+    else if (field.name) field.value = readParameter(field.name);
+  }
+}
+
+function applyFilters(field, isTyped) {
+  if (field === content) form.elements.like.value = "";
+  if (field === content && !isEncoderReady) announce("The search starts as soon as its encoder has loaded.");
+  const page = field.name === "size" ? readParameter("page") : "";
+  const address = changeAddress({ ...Object.fromEntries(new FormData(form)), page }, location.pathname);
+  // Typing in one field is a single step for Back.
+  history[isTyped && history.state?.field === field.name ? "replaceState" : "pushState"]({ field: field.name }, "", address);
+  scrollTo(0, 0);
+  enqueue(render);
+}
+
+document.addEventListener("input", ({ target }) => {
+  if (!form || target.form !== form) return;
+  clearTimeout(typing);
+  if (target.matches("select, [type=radio]")) applyFilters(target, false);
+  else typing = setTimeout(applyFilters, TYPING_PAUSE_MS, target, true);
+});
+
+// The encoder loads once the thumbnails have arrived. If it cannot be loaded, the first search says why.
+addEventListener("load", async () => {
+  if (content) await request(content.dataset.prepare).catch(() => {});
+  isEncoderReady = true;
+});
