@@ -1,6 +1,6 @@
 """Every family of `infra/families.py` is wired into the recipe, the graph, the safety stages and takedowns.
 
-These tests cover what cannot be derived from a family's record. A failure says what to add.
+These tests cover what cannot be derived from a family's spec. A failure says what to add.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home import forgotten_images
 from nextscale.assets.home.forgotten import Forgotten, add_forgotten
 from nextscale.assets.planner.plan import materialize_stale
-from nextscale.infra.families import FAMILIES, FAMILY_SPECS, SOURCE_SPECS, TEXT_ONLY
+from nextscale.infra.families import FAMILIES, FAMILY_SPECS, SOURCE_SPECS, TEXT_ONLY, import_family_module
 from nextscale.infra.outputs.document import format_id
 from nextscale.jobs.common.recipe import Curation
+from nextscale.jobs.curate.behaviour import Behaviour, load_behaviour
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.ingest.sources.settings import Sources
@@ -78,21 +79,21 @@ def test_released_families_keep_their_positions():
 
 
 def test_the_recipe_has_a_source_and_a_section_for_each_family():
-    assert list(Sources.model_fields) == list(SOURCE_SPECS), (
-        "add it to Sources in jobs/ingest/sources/settings.py"
-    )
-    assert SOURCE_SPECS.keys() <= Curation.model_fields.keys(), (
-        "add it to Curation in jobs/common/recipe/__init__.py"
-    )
+    assert list(Sources.model_fields) == list(SOURCE_SPECS)
+    assert SOURCE_SPECS.keys() <= Curation.model_fields.keys()
+
+
+@pytest.mark.parametrize("family", FAMILIES)
+def test_a_family_has_the_modules_that_load_lazily(family):
+    assert isinstance(load_behaviour(family), Behaviour)
+    assert {"COLUMNS", "HINTS"} <= vars(import_family_module(family, "glossary")).keys()
 
 
 @pytest.mark.parametrize("family", FAMILIES)
 def test_a_family_publishes_documents_that_a_stage_can_mix(recipe, assets, family):
-    assert family in recipe._curated_families(), (
-        "add it to _curated_families in jobs/common/recipe/__init__.py"
-    )
+    assert family in recipe._curated_families(), "correct `enabled_by` in its spec.py"
     found = publishers(assets, family)
-    assert found, "add its assets to job_assets in assets/graph.py, and set `tokens` in its last stage"
+    assert found, "set `tokens` in its last stage"
     assert {asset.has_images for asset in found} == {family not in TEXT_ONLY}, (
         "`has_images` and `images` differ"
     )
@@ -102,11 +103,11 @@ def test_a_family_publishes_documents_that_a_stage_can_mix(recipe, assets, famil
 def test_a_record_names_existing_assets_and_recipe_keys(recipe, assets, spec):
     source = SOURCE_SPECS.get(spec.name)
     stages = [source.measuring_stage, source.preview_stage] if source else []
-    assert {*stages, *spec.min_side_settings} <= assets.keys(), "correct its record in infra/families.py"
+    assert {*stages, *spec.min_side_settings} <= assets.keys(), "correct its spec.py"
     for key in (spec.enabled_by, *spec.min_side_settings.values()):
         value = recipe
         for name in key.split("."):
-            assert hasattr(value, name), f"the recipe has no {key}: correct its record in infra/families.py"
+            assert hasattr(value, name), f"the recipe has no {key}: correct its spec.py"
             value = getattr(value, name)
 
 
@@ -172,7 +173,7 @@ def takedown(ray_session, tmp_path_factory):
 def test_a_forgotten_image_is_rejected_when_it_arrives_again(takedown, family):
     *_, reasons = takedown
     assert reasons[family] == {forgotten_file(family): "forgotten", "unrelated.png": None}, (
-        "check `record_kind` and `measuring_stage` in infra/families.py; that stage must call `measure`"
+        "check `record_kind` and `measuring_stage` in its spec.py; that stage must call `measure`"
     )
 
 

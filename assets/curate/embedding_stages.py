@@ -8,6 +8,7 @@ from typing import Any
 from nextscale.assets.checks import EMBEDDINGS, Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.tokenize.tokenizer import semantic_assets
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.job import Resources
 from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.recipe import Recipe
@@ -66,7 +67,7 @@ class StageEncoder:
         if self.pretrained is not None and not find_shipped(self.pretrained):
             correction = "images are preprocessed by the pretrained encoder's own processor, not cropped"
             more |= {"version": corrected, "corrections": {corrected: correction}}
-        key, inputs = f"{family}/embedded", (f"{family}/scored", *self.inputs)
+        key, inputs = f"{family}/embedded", (SOURCE_SPECS[family].measuring_stage, *self.inputs)
         settings = settings.model_copy(update={"pretrained": self.pretrained})
         return stage(key, "curate.pictures.embed", inputs, settings, about, (EMBEDDINGS,), **more)
 

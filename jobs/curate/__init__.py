@@ -1,8 +1,9 @@
 """Data curation: the jobs that turn raw records into filtered, deduplicated training documents.
 
 A *record* is a raw sample of a source, and a *document* is a training sample made of texts and images. A
-*family* is a task type with its own folder: `t2i`, `edit`, `subject`, `video`, `text`, `thinking` and
-`understanding`. The other folders and files contain the code that the families share.
+*family* is a task type with its own folder, such as `t2i` or `edit`; `infra/families.py` lists them. The
+other folders and files contain the code that the families share. That code learns about a family from the
+`spec.py`, `behaviour.py` and `glossary.py` in the family's folder.
 
 Read `stages.py` first. It implements the three kinds of stage: measure the records, decide which to keep, and
 write the documents. A stage processes one *drop* (a data partition of several shards), split into *units*

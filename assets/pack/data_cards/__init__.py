@@ -15,6 +15,7 @@ from typing import Any
 from nextscale.assets.checks import Check, Published, ThresholdCheck, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.pack.data_cards.publishable import describe_plugin, describe_source, public_settings
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.redaction.settings import Redaction
@@ -44,7 +45,7 @@ def card_asset(recipe: Recipe, stage: str, earlier: Sequence[JobAsset]) -> JobAs
     passed = set(_upstream_keys(packs, known))
     steps = [asset for asset in earlier if asset.key in passed]
     licensed_by = {
-        one.key: _licence_asset_key(recipe, one, known)
+        one.key: _licence_asset_key(recipe, one)
         for tokens in packs.records_from
         for one in _per_drop_assets(known[known[tokens].inputs[0]], known)
     }
@@ -101,7 +102,7 @@ def _per_drop_assets(documents: JobAsset, known: Assets) -> list[JobAsset]:
     return [one for one in _record_inputs(documents, known) if one.partitioning == "drop"]
 
 
-def _licence_asset_key(recipe: Recipe, documents: JobAsset, known: Assets) -> str:
+def _licence_asset_key(recipe: Recipe, documents: JobAsset) -> str:
     """Return the key of the asset that knows the licences of a dataset's documents.
 
     This is the family's licence score if it has one, and otherwise the stage that stores the source's
@@ -110,7 +111,7 @@ def _licence_asset_key(recipe: Recipe, documents: JobAsset, known: Assets) -> st
     for name, score in _scores(recipe, documents.family).items():
         if score._label == "licence":
             return score_key(documents.family, name)
-    return next(key for key in _upstream_keys(documents, known) if key.endswith(("/scored", "/checked")))
+    return SOURCE_SPECS[documents.family].measuring_stage
 
 
 def _scores(recipe: Recipe, family: str) -> Mapping[str, Score]:

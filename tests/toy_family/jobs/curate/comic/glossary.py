@@ -1,0 +1,2 @@
+COLUMNS = {"*": {"panels": "The number of panels in the strip."}}
+HINTS = {"exact_duplicate": "Draw a new comic"}
