@@ -133,6 +133,8 @@ class FamilySpec:
     """The asset that writes texts about curated `t2i` images. Its corrections follow those images."""
     pair_stage: str | None = None
     """The asset that writes the documents, if each pairs two records: its `reference` and its `target`."""
+    piece_stage: str | None = None
+    """The asset that writes the documents, if each is a piece of a record, with `parents` and `pictures`."""
     names_only_stage: str | None = None
     """The asset that writes the documents, if only its inputs' catalogues have the records' content."""
     restores_with: str | None = None

@@ -28,6 +28,7 @@ from nextscale.assets.lineage.match import Among, Condition, Row, matching
 from nextscale.assets.lineage.trace import RecordTrace, trace_records
 from nextscale.assets.pack.packing import HELD_OUT, PACKS
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import SOURCE_SPECS, SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.infra.outputs.manifest import INPUTS, MANIFEST, Manifest, read_manifest
@@ -125,7 +126,10 @@ def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
     families: dict[str, str] = {}
     read = [fate for fate in plan.fates if is_first(fate.place)]
     names = {record: fate.row["source"] for fate in read for record in fate.records}
-    for fate in read + [document.fate for document in plan.documents]:
+    # A record that is downloaded, and later cut into pieces, has its own id only at the measuring stage.
+    cut = {SOURCE_SPECS[name].measuring_stage for name, spec in SPECS.items() if spec.piece_stage}
+    measured = [fate for fate in plan.fates if fate.place.asset.key in cut]
+    for fate in read + measured + [document.fate for document in plan.documents]:
         records[fate.sample_id] |= {names[record] for record in fate.records}
         families[fate.sample_id] = fate.place.asset.key.partition("/")[0]
     for image in plan.embedded:

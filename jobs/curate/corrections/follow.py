@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -24,6 +25,7 @@ from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.curate.content_keys import (
     KeyedRecord,
+    compute_keys,
     is_among,
     make_key,
     parse_probe,
@@ -33,6 +35,9 @@ from nextscale.jobs.curate.content_keys import (
 from nextscale.jobs.curate.corrections.log import Contents, Identity
 
 _PAIRS = {one.pair_stage: SOURCE_SPECS[name].measuring_stage for name, one in SPECS.items() if one.pair_stage}
+_PIECES = {
+    one.piece_stage: SOURCE_SPECS[name].measuring_stage for name, one in SPECS.items() if one.piece_stage
+}
 
 MEASURED_BY = {
     **{
@@ -41,6 +46,7 @@ MEASURED_BY = {
         if name not in TEXT_ONLY
     },
     **_PAIRS,
+    **_PIECES,
     **{
         one.written_stage: SOURCE_SPECS[BASE_FAMILY].measuring_stage
         for one in SPECS.values()
@@ -69,6 +75,12 @@ class Listing:
         """The `sample_id`, `source` and `probe` of each record. A derived record has its images' lowest."""
         if self.folder == self.measures:
             return self._images
+        if self.stage in _PIECES:
+            rows = read_table(
+                storage.join(self.folder, CATALOGUE), ["sample_id", "source", "parents", "pictures"]
+            )
+            rows = rows.filter(rows["parents"].is_valid())
+            return rows.append_column("probe", pa.repeat(pa.scalar(0, pa.uint64()), len(rows)))
         columns = ["sample_id", "source", "status", "task", "reference", "target"]
         rows = read_table(storage.join(self.folder, CATALOGUE), columns)
         if self._sides == ("source",):  # Only the kept rows have a document.
@@ -81,6 +93,8 @@ class Listing:
         """Yield the records that have one of the probes, except for those with a `known` sample id."""
         rows = self.rows.filter(is_among(self.rows["probe"], probes))
         rows = rows.filter(pc.invert(is_among(rows["sample_id"], known)))
+        if self.stage in _PIECES:
+            return map(_identify_piece, rows.to_pylist())
         if self.folder != self.measures:
             return self._derive_keys(rows)
         found = read_keys(self.folder, rows)
@@ -170,6 +184,12 @@ def _choose(id_: int, identity: Identity, candidates: Collection[KeyedRecord], p
     if len(ids) == len(missing) == 1:
         return ids
     return {one.sample_id for one in candidates if one.name == identity.name}
+
+
+def _identify_piece(row: Mapping[str, Any]) -> KeyedRecord:
+    """Give a piece the keys of its own images. They differ from those of a whole record with these images."""
+    keys = (make_key(0, [key, "piece"]) for key in compute_keys(row))
+    return KeyedRecord(row["sample_id"], row["source"], tuple(keys))
 
 
 def _limit_to_table(record: KeyedRecord) -> KeyedRecord:
