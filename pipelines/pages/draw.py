@@ -17,6 +17,7 @@ from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
 from nextscale.jobs.generate.serve.order import Order
 from nextscale.pipelines.pages.home import Home
 from nextscale.pipelines.pages.home_models import open_for_request
+from nextscale.pipelines.pages.overview_images import find_latest_samples
 from nextscale.pipelines.pages.site import Here
 from nextscale.pipelines.workspace.labels import Label, get_title, read_labels
 from nextscale.pipelines.workspace.resolve import find_current_model, find_model, stored_models
@@ -48,7 +49,13 @@ def draw(site: Here, model: str = "", versus: str = "") -> Response:
     }
     # An unfinished training has only checkpoints, and its name selects the newest.
     newest = {name.partition("@")[0]: name for name in reversed(stored)}
-    return site.page("draw", groups=groups, model=newest.get(model, model), versus=newest.get(versus, versus))
+    return site.page(
+        "draw",
+        groups=groups,
+        examples=find_latest_samples(site)[1],
+        model=newest.get(model, model),
+        versus=newest.get(versus, versus),
+    )
 
 
 class HomeModels:

@@ -12,6 +12,7 @@ from fastapi.responses import RedirectResponse
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.home.locate import raw_family
 from nextscale.assets.home.running_jobs import find_running_jobs
+from nextscale.infra.families import SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output, digest
 from nextscale.jobs.train.progress import read_standing
@@ -70,6 +71,7 @@ def overview(site: Here, seen: str = "") -> Response:
         home=home,
         steps=list_steps(home),
         shown=shown,
+        families=SPECS,
         lanes=_group_into_lanes(home),
         flows=flows,
         forgotten=forgotten,

@@ -15,7 +15,7 @@ from nextscale.jobs.train.progress import running_trainings
 from nextscale.pipelines.pages.catalogues import Search
 from nextscale.pipelines.pages.home import Snapshot, Stage
 from nextscale.pipelines.pages.pictures import cards
-from nextscale.pipelines.pages.site import Here, link
+from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training import read_fixed_samples
 from nextscale.pipelines.pages.watching import list_samples
 from nextscale.pipelines.workspace.labels import run_of
@@ -58,7 +58,7 @@ def find_file(site: Here, source: Annotated[str, Query(max_length=200)]) -> Resp
         records = site.catalogues.search(stage.chosen(""), Search(source=source), {}, 0, 2).records
         if len(records) == 1:
             drop, name = records[0].made.partition, records[0].row["source"]
-            return RedirectResponse(link(f"/record/{stage.key}", drop=drop, source=name))
+            return RedirectResponse(link(f"/record/{stage.key}", drop=drop, source=name) + "#lineage")
         if records:
             return RedirectResponse(link(f"/data/{stage.key}", source=source))
     return RedirectResponse(link("/data", source=source))
@@ -66,17 +66,26 @@ def find_file(site: Here, source: Annotated[str, Query(max_length=200)]) -> Resp
 
 @routes.get("/samples")
 def show_samples(site: Here) -> Response:
-    """Render the samples of a running training, or else of the recipe's last stage that has any."""
+    """Render the latest samples."""
+    caption, images = find_latest_samples(site)
+    return site.page("overview_samples", caption=caption, images=images)
+
+
+def find_latest_samples(site: Site) -> tuple[str, list[tuple[str, str]]]:
+    """Return a caption, and the prompts and URLs of a few samples.
+
+    They come from a running training, or else from the recipe's last stage that has any.
+    """
     home = site.home.look()
     for folder in running_trainings(site.home.uri):
         if (found := list_samples(site, run_of(folder)))["images"]:
             caption = f"The running training, at step {found['step']:,}"
-            return site.page("overview_samples", caption=caption, images=found["images"][:_SAMPLES])
+            return caption, found["images"][:_SAMPLES]
     for name in reversed(home.project.recipe.trainings):
         images = list({row["prompt"]: url for row, url in read_fixed_samples(home, name)}.items())
         if not images and (made := home.find(f"training/{name}", None)):
             images = list_samples(site, run_of(made.folder))["images"]
         if images:
             images = images[:: len(images) // _SAMPLES or 1][:_SAMPLES]
-            return site.page("overview_samples", caption=f"Generated after the stage {name}", images=images)
-    return site.page("overview_samples", caption="Samples appear here once a model has trained.", images=[])
+            return f"Generated after the stage {name}", images
+    return "Samples appear here once a model has trained.", []

@@ -9,6 +9,7 @@ from typing import Annotated
 from fastapi import APIRouter, Query, Response
 from fastapi.responses import RedirectResponse
 
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.merge import is_within
 from nextscale.pipelines.pages.launch import Fields
 from nextscale.pipelines.pages.setting_edits import apply_edits, list_unbuilt, read_edits
@@ -54,15 +55,16 @@ def show_settings(site: Here, section: Typed = "", words: Typed = "", saved: boo
     else:
         found = [one for one in fields if _get_section(one.key) == section]
         groups = _group_by_parent(found) if found else _group_common(fields)
-    values = list_values(start_draft(site.home.uri, None), recipe)
     return site.page(
         "settings",
-        sections=list(dict.fromkeys(_get_section(one.key) for one in fields)),
+        sections=_list_sections(fields),
         section=section if found else "",
         words=words,
         groups=groups,
         hidden=len(found[_MAX_MATCHES:]) if words else 0,
-        origins={one.key: _find_origin(values, one.key) for rows in groups.values() for _, one in rows},
+        origins=_find_origins(
+            site.home.uri, recipe, [one.key for rows in groups.values() for _, one in rows]
+        ),
         saved=saved,
         due=sum(not one.is_usable for one in home.stages.values()),
     )
@@ -93,6 +95,13 @@ def _get_section(key: str) -> str:
     return ".".join(parts[:-1][: 2 if parts[0] in _DIVIDED else 1]) or "general"
 
 
+def _list_sections(fields: list[SettingField]) -> list[str]:
+    """Return the names of the pages in the recipe's order, with each section before its entries."""
+    names = list(dict.fromkeys(_get_section(one.key) for one in fields))
+    tops = [one.partition(".")[0] for one in names]
+    return sorted(names, key=lambda one: (tops.index(one.partition(".")[0]), "." in one))
+
+
 def _matches(field: SettingField, words: str) -> bool:
     text = f"{field.key} {field.help}".lower()
     return all(word in text for word in words.lower().split())
@@ -116,7 +125,12 @@ def _group_common(fields: list[SettingField]) -> Groups:
     return groups
 
 
-def _find_origin(values: list[RecipeValue], key: str) -> RecipeValue | None:
-    """Return the value that explains a key, or None for a default. The user's values come first."""
-    inside = (one for one in values if is_within(one.key, key))
-    return max(inside, key=lambda one: (one.key == key, one.layer == "user"), default=None)
+def _find_origins(home: str, recipe: Recipe, keys: list[str]) -> dict[str, RecipeValue | None]:
+    """Return the value that explains each key. Within a section, the user's values come first."""
+    draft, tops = start_draft(home, None), {key.partition(".")[0] for key in keys}
+    values = [one for top in tops for one in list_values(draft, recipe, top)]
+    values.sort(key=lambda one: (one.layer != "user", one.layer == "default"))
+    exact = {one.key: one for one in values}
+    return {
+        key: exact.get(key) or next((one for one in values if is_within(one.key, key)), None) for key in keys
+    }

@@ -111,9 +111,13 @@ def image(site: Here, token: str, dataset: int, example: int, number: int) -> Re
 def estimate(site: Here, token: str, offer: int) -> Response:
     """Render the times that curating and training take on this machine, or why an offer does not work."""
     estimates = _find(site, token).estimates
+    _inspections.move_to_end(token)
     try:
         with _estimating:  # A reloaded page waits for the estimate that is under way, and does not repeat it.
             if offer not in estimates:
+                # An abandoned inspection must not delay a newer one. A page that is still open asks again.
+                if token != next(reversed(_inspections)):
+                    return site.page("estimate", retry=link(f"/start/{token}/estimate", offer=offer))
                 estimates[offer] = _estimate_offer(site, token, offer)
     except UserError as error:
         return site.page("estimate", problem=str(error))

@@ -4,6 +4,7 @@ import { NO_SERVER, clearError, showError } from "./errors.js";
 
 const $ = (selector, within = document) => within.querySelector(selector);
 const form = $("#order");
+const { placeholder } = form.prompt;
 let inputs = [];
 let current;
 
@@ -16,7 +17,7 @@ function edit(files) {
   $("#inputs").hidden = !files.length;
   $("#inputs span").replaceChildren(...files.map((file) => picture(file, "Image to edit")));
   $("#go").textContent = files.length ? "Edit" : "Generate";
-  form.prompt.placeholder = files.length ? "Change the background to black." : "a red circle left of a blue star";
+  form.prompt.placeholder = files.length ? "Change the background to black." : placeholder;
   form.prompt.value = $("#files").value = "";
   form.prompt.focus();
 }
@@ -114,3 +115,10 @@ form.addEventListener("submit", async (submission) => {
 
 $("#files").addEventListener("change", ({ target }) => edit([...target.files]));
 $("#anew").addEventListener("click", () => edit([]));
+
+for (const example of document.querySelectorAll("#examples button")) {
+  example.addEventListener("click", () => {
+    form.prompt.value = example.value;
+    form.requestSubmit($("#go"));
+  });
+}

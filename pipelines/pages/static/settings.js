@@ -43,3 +43,7 @@ addEventListener("beforeunload", (event) => {
   if (!bar.hidden) event.preventDefault();
 });
 if (time) showDailyTime();
+
+// On a phone, the current section can lie beyond the edge of the screen.
+const section = document.querySelector(".settings-page nav [aria-current]");
+section?.parentElement.scrollTo(section.offsetLeft - innerWidth / 3, 0);
