@@ -54,7 +54,7 @@ gpu-test: setup  ## compare your GPU with the CPU, and its speed and memory with
 cluster-test: setup  ## run a recipe on several hosts that fail; needs Linux, root, iproute2, PostgreSQL, rclone and Slurm
 	$(BIN)/python -m pytest -q --capture=no -m cluster tests/cluster
 
-deploy-test: setup  ## run what infra/deploy describes, without a container engine; see docs/reference/cluster.md#kubernetes
+deploy-test: setup  ## run what infra/deploy describes, without a container engine; see docs/reference/deployment.md#kubernetes
 	$(BIN)/python -m pytest -v -m deploy tests/deploy
 
 image:  ## build the last commit as nextscale:<commit>

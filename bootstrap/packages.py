@@ -43,7 +43,7 @@ class Installer:
         run_uv(
             [*self._prepare_install(build), "--dry-run", "--reinstall"],
             f"TORCH={build} cannot be installed, so no package was changed. Check the network, or choose "
-            "pypi, cpu, cu126, cu130 or cu132: see docs/guide/getting-started.md",
+            "pypi, cpu, cu126, cu130 or cu132: see docs/reference/installation.md",
         )
 
     def remove_torch(self) -> None:

@@ -2,7 +2,7 @@
 
     python examples/train_minimal.py IMAGES OUT
 
-The defaults suit Fashion-MNIST and a few minutes of a CPU. See docs/reference/transformer.md#change-the-model.
+The defaults suit Fashion-MNIST and a few minutes of a CPU. See docs/guide/change-model.md.
 
 Shapes: I images, B batch, C channels, H W pixels, N codes of an image over all scales.
 """

@@ -221,7 +221,7 @@ def test_an_old_uv_fetches_a_recent_one(checkout, programs):
 
 
 def test_the_locked_torch_and_torchvision_were_published_together_in_every_build_that_the_docs_name():
-    page = (ROOT / "docs/guide/getting-started.md").read_text()
+    page = (ROOT / "docs/reference/installation.md").read_text()
     named = set(re.findall(r"\b(?:pypi|cpu|cu1\d\d)\b", page))
     assert {"cpu", "cu126"} <= named <= set(PUBLISHED[PINS["torch"], PINS["torchvision"]])
     required = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]

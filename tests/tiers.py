@@ -21,6 +21,7 @@ SLOW_FIXTURES = {"ray_session", "browser", "published"}
 
 PARTS = {
     "fine-tuning": ("docs/test_tutorial_fine_tune",),
+    "guide": ("docs/test_guide",),
     "tutorials": ("docs/",),
     "web-ui": ("pipelines/test_ui", "pipelines/pages/"),
     "api": ("pipelines/api/", "pipelines/cli/test_cli_plugins", "pipelines/cli/test_cli_own_judges"),

@@ -2,8 +2,8 @@
 
     python -m bench.ablations.grpo_study --model FOLDER [--home FOLDER]
 
-The model should be half trained; docs/reference/reinforcement.md says which one was used. It trains on prompts about
-several shapes. It is evaluated on held-out prompts before and after training, with the same seeds. With
+The model should be half trained; docs/results/reinforcement.md says which one was used. It trains on prompts
+about several shapes. It is evaluated on held-out prompts before and after training, with the same seeds. With
 `--home`, an interrupted study resumes.
 """
 

@@ -52,7 +52,7 @@ def measure(datasets: Path, example: Path, work: Path) -> dict[str, Any]:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("datasets", type=Path, help="the folder of all datasets; see docs/results/unified-base.md")
+    parser.add_argument("datasets", type=Path, help="the datasets' folder; see docs/results/unified-base.md")
     parser.add_argument("example", type=Path, help="the folder that `nextscale example-data` wrote")
     with TemporaryDirectory() as folder:
         write_result("example-copies", measure(**vars(parser.parse_args()), work=Path(folder)), ["imagehash"])

@@ -156,7 +156,7 @@ def main(datasets: Path, out: Path, round_: int) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("datasets", type=Path, help="the folder of all datasets; see docs/results/unified-base.md")
+    parser.add_argument("datasets", type=Path, help="the datasets' folder; see docs/results/unified-base.md")
     parser.add_argument("out", type=Path, help="a new folder for the round's data")
     parser.add_argument("--round", dest="round_", type=int, required=True, help="the round's number, from 1")
     main(**vars(parser.parse_args()))

@@ -1,7 +1,8 @@
 """Compare our recipes with VAR's transformer and a diffusers UNet, at equal CPU time.
 
 All results are cached in WORK_FOLDER. The same command resumes where it stopped, and only an interrupted
-training starts again. Use a new folder after you change a recipe. docs/results/baselines.md describes the method.
+training starts again. Use a new folder after you change a recipe. docs/results/baselines.md describes the
+method.
 
 Shapes: N images, C channels, H W pixels.
 """

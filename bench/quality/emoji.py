@@ -2,7 +2,7 @@
 
     python -m bench.quality.emoji ./my-emoji --sheet emoji.png
 
-This takes about 15 minutes on one core. docs/reference/pretrained.md#the-emoji-model explains the metrics.
+This takes about 15 minutes on one core. docs/results/shipped-models.md#the-emoji-model explains the metrics.
 """
 
 from __future__ import annotations

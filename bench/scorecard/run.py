@@ -16,6 +16,7 @@ from pathlib import Path
 
 from bench.harness import RESULTS, describe_run, write_result
 from bench.scorecard.scoring import Setup
+from bench.scorecard.table import format_table
 
 PARTS = ("videos", "subjects", "edits", "copies")
 
@@ -44,6 +45,8 @@ def main() -> None:
     parts = json.loads(path.read_bytes())["figures"] if path.exists() else {}
     parts[arguments.part] = describe_run() | {"decisions": decisions}
     write_result("scorecard", parts, ["av", "opencv-python-headless", "torch", "transformers"])
+    if parts.keys() >= set(PARTS):
+        print(format_table(parts, with_goals=True))
 
 
 if __name__ == "__main__":

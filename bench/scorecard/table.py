@@ -1,4 +1,4 @@
-"""Format the scorecard's results as the table in docs/reference/curation.md. A test checks that the page has it."""
+"""Format the scorecard's results as the table in docs/results/curation.md."""
 
 from __future__ import annotations
 
@@ -52,16 +52,17 @@ LINES = (
 )
 
 
-def format_table(parts: Mapping[str, Any]) -> str:
-    """Return the Markdown table for the `figures` of `scorecard-cpu.json`."""
-    rows = ["| decision | nextscale | goal | other tools |", "|---|---|---|---|"]
+def format_table(parts: Mapping[str, Any], *, with_goals: bool = False) -> str:
+    """Return the Markdown table for the `figures` of `scorecard-cpu.json`. The docs leave out the goals."""
+    header = ["decision", "nextscale", "other tools", *["goal"] * with_goals]
+    rows = [f"| {' | '.join(header)} |", "|---" * len(header) + "|"]
     entries = [entry for part in parts.values() for entry in part["decisions"]]
     for line in LINES:
         methods = {entry["method"]: entry for entry in entries if entry["decision"] == line.decision}
         methods.pop("before", None)  # The manual does not show the earlier release.
         after = methods.pop("after")
         peers = "<br>".join(f"{name}: {_format_entry(entry)}" for name, entry in methods.items())
-        cells = (line.label, _format_entry(after), _format_goal(line, after), peers)
+        cells = (line.label, _format_entry(after), peers, *[_format_goal(line, after)] * with_goals)
         rows.append(f"| {' | '.join(cells)} |")
     return "\n".join(rows)
 

@@ -21,8 +21,8 @@ def api_page(root: Path) -> str:
     """Return the Markdown page that documents every name in `nextscale.__all__`, with its public members."""
     blocks = [
         "# Python API reference",
-        "Everything that `import nextscale` exports. For examples, see [Python](../python.md). "
-        "For other names, see [what is public](../upgrading.md#what-is-public).",
+        "Everything that `import nextscale` exports. For examples, see [Python](../guide/python.md). "
+        "For other names, see [what is public](upgrading.md#what-is-public).",
     ]
     # Functions come before classes.
     for name in sorted(nextscale.__all__, key=lambda name: name[0].isupper()):

@@ -10,8 +10,12 @@ from pathlib import Path
 
 from docs.tools.api import api_page
 from docs.tools.commands import commands_page
+from docs.tools.limits import limits_page
 from docs.tools.recipe import recipe_page
+from docs.tools.results import results_pages
+from docs.tools.rules import rules_page
 from docs.tools.sampling_keywords import KEYWORDS_FILE, keywords_source
+from docs.tools.source_kinds import source_kinds_page
 from nextscale.jobs.common.recipe.schema import editor_schema, recipe_schema
 from nextscale.pipelines.cli.main import app
 
@@ -24,6 +28,10 @@ def generated() -> dict[str, str]:
         "docs/reference/recipe.md": recipe_page(recipe_schema()),
         "docs/reference/commands.md": commands_page(app),
         "docs/reference/api.md": api_page(ROOT),
+        "docs/reference/rules.md": rules_page(),
+        "docs/reference/source-kinds.md": source_kinds_page(),
+        "docs/reference/limits.md": limits_page(),
+        **results_pages(ROOT),
         "pipelines/recipes/recipe.schema.json": json.dumps(editor_schema(), indent=1) + "\n",
         KEYWORDS_FILE: keywords_source(),
     }

@@ -1,6 +1,7 @@
 """Build the documentation site into `build/docs/site`.
 
-The build fails on a broken link or anchor, and on a page that the index does not list.
+The build fails on a broken link or anchor, and on a page that no index lists. The addresses in
+`redirects.yml` lead to the pages that have replaced them.
 
 Pages link to each other and to source files by their paths in the repository. To make the site
 self-contained, each linked file outside `docs/` becomes a page below `repository/`.
@@ -20,6 +21,9 @@ import yaml
 
 TOOLS = Path(__file__).parent
 
+INDEXES = {"Guide": "index.md", "Reference": "reference/index.md", "Results": "results/index.md"}
+"""The index page of each tab of the site. Its tables give the tab's navigation."""
+
 _CODE = r"^ *(?P<fence>`{3,}).*?^ *(?P=fence)|(?P<ticks>`+)[^`].*?(?P=ticks)"
 _LINK = re.compile(_CODE + r"|\]\((?![a-z]+:)(?P<path>[^)#\s]+)(?P<anchor>#[^)\s]*)?\)", re.M | re.S)
 """The pattern for relative Markdown links. It also matches code, to skip it; only a link sets `path`."""
@@ -33,20 +37,23 @@ def build(root: Path, output: Path) -> list[str]:
     shutil.rmtree(output, ignore_errors=True)
     shutil.copytree(TOOLS / "theme", output / "pages/theme")
     docs = root / "docs"
-    navigation = _navigation((docs / "index.md").read_text(encoding="utf-8"))
-    listed = {"index.md", *(page for pages in navigation.values() for page in pages)}
+    tabs = {name: _navigation(docs, index) for name, index in INDEXES.items() if (docs / index).exists()}
+    listed = {*INDEXES.values(), *(page for tab in tabs.values() for pages in tab.values() for page in pages)}
     pages = sorted(docs.rglob("*.md"))
     problems = [
-        f"{page.relative_to(root)}: add a row for this page to docs/index.md"
+        f"{page.relative_to(root)}: add a row for this page to its index.md"
         for page in pages
         if page.relative_to(docs).as_posix() not in listed
     ]
     problems += _stage(root, pages, output / "pages")
     settings = yaml.safe_load((TOOLS / "zensical.yml").read_text(encoding="utf-8"))
     settings["nav"] = [
-        {"Overview": "index.md"},
-        *({name: pages} for name, pages in navigation.items() if pages),
+        {tab: [{"Overview": INDEXES[tab]}, *({name: pages} for name, pages in sections.items() if pages)]}
+        for tab, sections in tabs.items()
     ]
+    if (redirects := docs / "tools/redirects.yml").exists():
+        moved = yaml.safe_load(redirects.read_text(encoding="utf-8"))
+        settings["plugins"].append({"redirects": {"redirect_maps": moved}})
     (output / "mkdocs.yml").write_text(yaml.safe_dump(settings, sort_keys=False), encoding="utf-8")
     command = [sys.executable, "-m", "zensical", "build", "--strict"]
     result = subprocess.run(command, cwd=output, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
@@ -56,10 +63,14 @@ def build(root: Path, output: Path) -> list[str]:
     return problems
 
 
-def _navigation(index: str) -> dict[str, list[str]]:
-    """Parse the site's navigation from `index.md`, mapping each heading to the pages in its table."""
-    sections = (section.partition("\n") for section in index.split("\n## ")[1:])
-    return {name: re.findall(r"^\| \[.*?\]\((\w[^)#]*\.md)\)", text, re.M) for name, _, text in sections}
+def _navigation(docs: Path, index: str) -> dict[str, list[str]]:
+    """Map each heading of an index page to the pages in its table, as paths within the site."""
+    navigation = {}
+    for section in (docs / index).read_text(encoding="utf-8").split("\n## ")[1:]:
+        links = re.findall(r"^\| \[.*?\]\(([^)#]*\.md)\)", section, re.M)
+        files = (Path(os.path.normpath((docs / index).parent / link)) for link in links)
+        navigation[section.partition("\n")[0]] = [_place(docs.parent, file).as_posix() for file in files]
+    return navigation
 
 
 def _stage(root: Path, pages: list[Path], folder: Path) -> list[str]:

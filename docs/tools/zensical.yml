@@ -1,4 +1,4 @@
-# Zensical's settings. site.py adds `nav`, from docs/index.md.
+# Zensical's settings. site.py adds `nav`, from the index pages, and the redirects.
 site_name: nextscale
 docs_dir: pages
 site_dir: site
@@ -8,7 +8,7 @@ extra: {polyfills: [theme/iframe-worker.js]}    # the search needs it for that; 
 extra_css: [theme/tables.css]
 theme:
   font: false                                   # no web fonts
-  features: [content.code.copy, navigation.footer, navigation.sections, search.highlight]
+  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
   palette:
     - {media: "(prefers-color-scheme: light)", scheme: default}
     - {media: "(prefers-color-scheme: dark)", scheme: slate}

@@ -1,4 +1,4 @@
-# After `make image`, write .env into this folder as docs/reference/cluster.md shows, and: docker compose up --wait
+# After `make image`, write .env into this folder as docs/reference/deployment.md shows, and: docker compose up --wait
 # This runs a team's server on one host. `maintainer` logs in at localhost:8000, and `reader` gets a read-only
 # view at localhost:8001.
 name: nextscale

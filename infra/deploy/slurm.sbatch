@@ -1,5 +1,5 @@
 #!/bin/bash
-# Start Ray on the nodes of a Slurm job, and `nextscale run` on the first one. See docs/reference/cluster.md.
+# Start Ray on the nodes of a Slurm job, and `nextscale run` on the first one. See docs/guide/cluster.md.
 #
 #     source .venv/bin/activate
 #     sbatch --nodes 4 --gpus-per-node 8 infra/deploy/slurm.sbatch --recipe my.yaml --home /shared/home

@@ -56,7 +56,9 @@ def transport_report(machines: Sequence[Machine]) -> list[str]:
             note = f", as {transport.detail}; that slows down training at scale"
         else:
             note = f" ({transport.detail})" + (f", but {transport.problem}" if transport.problem else "")
-        advice = ". See docs/reference/gpus.md#the-network" if transport.name == "TCP" or transport.problem else ""
+        advice = (
+            ". See docs/reference/gpus.md#the-network" if transport.name == "TCP" or transport.problem else ""
+        )
         lines.append(f"NCCL on {_summarise_addresses(where)}: {transport.name}{note}{advice}")
     if len({transport.name for transport in places}) > 1:
         lines.append(

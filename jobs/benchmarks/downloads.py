@@ -43,7 +43,10 @@ def require_downloaded(settings: PromptSettings | CanvasPromptSettings, with_dat
     if dataset is None or storage.is_remote(dataset) or not _is_missing(dataset):
         return
     if settings.kind == "editcanvas":
-        fix = "The paper's samples are not published; replace `dataset` with `make`, as in docs/reference/benchmarks.md"
+        fix = (
+            "The paper's samples are not published; replace `dataset` with `make`, "
+            "as in docs/reference/benchmarks.md"
+        )
         raise UserError("the samples of editcanvas have not been built yet", dataset, fix)
     if settings.kind not in DATASETS or Path(dataset).expanduser().exists() or not is_hub_name(dataset):
         raise missing_dataset_error(settings.kind, dataset)

@@ -123,7 +123,9 @@ def _read(spec: JobSpec[Any], left_out: Counter[str]) -> Iterator[tuple[Case, Se
         what = f"cannot be read as {settings.kind} ({type(error).__name__}: {one_line(error)})"
         places = (settings.repository, getattr(settings, "subject_repository", None), settings.dataset)
         where = " and ".join(filter(None, places))
-        raise UserError(what, where, "docs/reference/benchmarks.md names the files and their versions") from error
+        raise UserError(
+            what, where, "docs/reference/benchmarks.md names the files and their versions"
+        ) from error
 
 
 def _require_samples(cases: Sequence[Case], left_out: Counter[str], asset: str) -> None:

@@ -223,7 +223,7 @@ class PluginScorer(Plugin):
 
 
 class PluginBenchmark(_Measured, PluginScorer):
-    """Your own benchmark, which consists of a scoring plug-in and its prompts. See docs/reference/extending.md."""
+    """Your own benchmark: a scoring plug-in and its prompts. See docs/reference/extending.md."""
 
     prompts: list[Annotated[str, Field(pattern=r"\S")]] | None = Field(default=None, min_length=1)
     """The benchmark's prompts. With null, they come from the `prompts` method of the plug-in's target."""

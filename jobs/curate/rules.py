@@ -2,7 +2,7 @@
 
 Each rule is defined once, in the folder of its family. A family's list of rules determines its decisions, the
 order of rejection reasons, the detail texts, the funnel chart, the data quality check of the kept records,
-and the table in docs/reference/curation.md.
+and the table in docs/reference/rules.md.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Rule:
         }
 
     def describe(self, defaults: Section) -> str:
-        """Format the rule as a table row for docs/reference/curation.md: its reason, measure, setting and default."""
+        """Format the rule as a table row for docs/reference/rules.md, with its setting's default."""
         default = _format_number(getattr(defaults, self.setting))
         return f"| `{self.reason}` | {self.about} | `{self.setting}: {default}` |"
 

@@ -1,7 +1,7 @@
 """Compute a model's image quality and memorisation metrics, for `evaluation/<stage>/metrics`.
 
-docs/reference/evaluation.md describes the protocol. A metric that cannot be computed is explained under `missing` in
-the results, and all other metrics are still computed.
+docs/reference/evaluation.md describes the protocol. A metric that cannot be computed is explained under
+`missing` in the results, and all other metrics are still computed.
 
 Shapes: N images, P prompts, D width of an embedding.
 """

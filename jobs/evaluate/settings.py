@@ -132,7 +132,7 @@ LEAST_IMAGES = 32
 
 
 class Metrics(Section):
-    """Metrics that compare generated with real images, using pretrained encoders; see docs/reference/evaluation.md."""
+    """Metrics from pretrained encoders, on generated and real images: docs/reference/evaluation.md."""
 
     stages: list[str] | None = None
     """The stages to evaluate. null means the last of `evaluation.stages`, or else the last stage."""

@@ -23,7 +23,8 @@ _LESSONS = {
     "--set model.pretrained=flowers-v2 is faster",
     20_000: "enough for a few kinds of thing, if each fills a few hundred similar photos; not for varied "
     "scenes, faces or words that the captions rarely use",
-    float("inf"): "enough for many kinds of thing, given a GPU, a larger model and more steps: docs/reference/gpus.md",
+    float("inf"): "enough for many kinds of thing, given a GPU, a larger model and more steps: "
+    "docs/guide/gpus.md",
 }
 """Messages that tell the user what a model can learn from a dataset of a given size.
 

@@ -139,7 +139,7 @@ def _advise(error: UserError, uri: str) -> UserError:
     elif "--kind" in fix and "Use --family" in fix:
         fix = "Leave out --family"
     elif "--kind" in fix:
-        fix = "Name a folder with images, videos, edits or texts; docs/reference/sources.md lists the layouts"
+        fix = "Name a folder with images, videos, edits or texts; docs/guide/sources.md lists the layouts"
     return UserError(error.what, error.where or uri, fix or f"For the details, run: {inspect}")
 
 

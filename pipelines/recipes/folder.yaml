@@ -27,7 +27,7 @@ sources:
     # Other kinds of source:
     #   {kind: webdataset, uri: s3://bucket/tars}, with key.jpg and key.txt in each tar
     #   {kind: parquet, uri: ./tables, image_column: jpg, caption_column: caption}
-    # For published datasets in their own schemas, and for more families, see docs/reference/sources.md.
+    # For published datasets in their own schemas, and for more families, see docs/guide/sources.md.
   # video: {uri: ./videos}   # interleaved frames and text; add `video` to a stage's mixture
   subject: t2i          # searches each folder of the t2i images for pairs that show the same subject
 

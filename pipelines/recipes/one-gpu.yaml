@@ -17,7 +17,7 @@ device: cuda
 
 sources:
   t2i:
-    kind: folder        # for other kinds, see docs/reference/sources.md
+    kind: folder        # for other kinds, see docs/guide/sources.md
     uri: ./pictures
     shard_records: 512
 

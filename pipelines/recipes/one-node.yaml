@@ -16,7 +16,7 @@ device: cuda
 
 sources:
   t2i:
-    kind: webdataset    # key.jpg and key.txt in each tar, as img2dataset writes them; for other kinds, see docs/reference/sources.md
+    kind: webdataset    # key.jpg and key.txt in each tar, as img2dataset writes them; for other kinds, see docs/guide/sources.md
     uri: ./tars
 
 curation:

@@ -33,7 +33,7 @@ sources:
     kind: mix
     parts:
       uniworld: {kind: uniworld, uri: s3://data/uniworld-v1}
-      realedit: {kind: realedit, uri: s3://data/realedit}   # download its images first: see docs/reference/sources.md
+      realedit: {kind: realedit, uri: s3://data/realedit}   # download its images first: see docs/reference/edits.md
       sharegpt4o: {kind: sharegpt4o, uri: s3://data/sharegpt-4o-image}
   subject: {kind: omnicorpus, uri: s3://data/omnicorpus-cc, fetch: *fetch}   # ours: 5.3.2 names no dataset
   video:                              # ours: without the interleaved web pages of OmniCorpus-CC
@@ -78,7 +78,7 @@ curation:
   video:                              # 5.4; the limits on Koala's scores and the two halved classes are the defaults
     scores: *safety                   # ours: long clips are split, not discarded; captions decide the classes, not SigLIP
     flow: {kind: raft, model: large}  # the size is ours
-    motion: {mode: paper}             # the thresholds are ours; docs/reference/curation.md#videos compares this rule with our own
+    motion: {mode: paper}             # the thresholds are ours; docs/reference/videos.md#stages compares this rule with our own
   t2i:
     filters: {min_side: 256}          # ours, like the other heuristic filters and the aesthetic model
     scores:

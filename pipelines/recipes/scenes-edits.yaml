@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=recipe.schema.json
-# Continues `builtin` on edits and descriptions. docs/results/baselines.md explains why `builtin` is poor at them.
+# Continues `builtin` on edits and descriptions. docs/results/ablations.md explains why `builtin` is poor at them.
 #
 #     nextscale run --recipe scenes-edits --home ./edits
 #     nextscale export --home ./edits -o my-model

@@ -225,7 +225,7 @@ def compare(workspace: Workspace, models: Sequence[str] = (), *, with_curves: bo
         workspace
     )
     if len(found) < 2 and not models:
-        fix = "Train again with other settings, or add `variants` or `seeds` as docs/reference/evaluation.md shows"
+        fix = "Train again with other settings, or add `variants` or `seeds`: docs/reference/evaluation.md"
         raise UserError("the home has nothing to compare", workspace.home, fix)
     # A model is keyed by the name that a user gave it only if the caller used that name. Otherwise, naming a
     # model would change the keys that a script reads.

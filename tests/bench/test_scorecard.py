@@ -14,14 +14,17 @@ PARTS = json.loads((ROOT / "bench/results/scorecard-cpu.json").read_text())["fig
 
 def test_the_manual_has_the_table_of_the_results():
     table = format_table(PARTS)
-    assert table in (ROOT / "docs/reference/curation.md").read_text(), f"put this table into docs/reference/curation.md:\n{table}"
+    assert table in (ROOT / "docs/results/curation.md").read_text(), (
+        f"put this table into docs/results/curation.md:\n{table}"
+    )
 
 
 def test_a_goal_that_is_not_reached_is_marked():
     worse = copy.deepcopy(PARTS)
     for entry in worse["subjects"]["decisions"]:
         entry["precision"] = 0.9
-    assert format_table(worse).count("missed") == format_table(PARTS).count("missed") + 1
+    before, after = (format_table(parts, with_goals=True).count("missed") for parts in (PARTS, worse))
+    assert after == before + 1
 
 
 def test_precision_and_recall():

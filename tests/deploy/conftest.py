@@ -19,7 +19,10 @@ def tools() -> None:
     lacking = [one for one in _PROGRAMS if not shutil.which(one, path=PATH)] + ["root"] * (os.getuid() != 0)
     lacking += [f"${one}" for one in ("DAGSTER_CHART", "KUBERAY_CHART") if one not in os.environ]
     if lacking:
-        pytest.exit(f"the deployment's test needs {', '.join(lacking)}; see docs/reference/cluster.md#kubernetes", 1)
+        pytest.exit(
+            f"the deployment's test needs {', '.join(lacking)}; see docs/reference/deployment.md#kubernetes",
+            1,
+        )
 
 
 @pytest.fixture(scope="session")

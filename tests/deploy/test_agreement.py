@@ -13,7 +13,7 @@ from nextscale.infra.config.settings import prepare_dagster_home
 
 def test_versions_are_the_pinned_ones() -> None:
     assert load("kubernetes/ray-cluster.yaml")[0]["spec"]["rayVersion"] == version("ray")
-    for file in (DEPLOY / VALUES, DEPLOY / "../../docs/reference/cluster.md"):
+    for file in (DEPLOY / VALUES, DEPLOY / "../../docs/reference/deployment.md"):
         assert f"dagster/dagster --version {version('dagster')} " in file.read_text()
 
 

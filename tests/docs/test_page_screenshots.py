@@ -1,4 +1,4 @@
-"""The screenshots of docs/reference/web-ui.md and the demo's overview, from the finished demo home in `DEMO_HOME`."""
+"""The screenshots of docs/reference/web-ui.md and the demo's overview, from the demo home in `DEMO_HOME`."""
 
 import os
 import shlex

@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 import pytest
+import yaml
 
 from docs.tools.site import build
 
@@ -12,9 +13,13 @@ pytestmark = pytest.mark.integration
 ROOT = Path(__file__).parents[2]
 INDEX = "# Home\n\n## Guides\n\n| page |\n|---|\n| [Guide](guide.md) |\n"
 
+FROZEN = ("pipelines/recipes/format-", "pipelines/recipes/0.", "model/weights/", "tests/releases/")
+"""The records of earlier releases are never edited, so they may name a page that redirects."""
+
 
 def built(root, guide, other=None):
-    (root / "docs").mkdir()
+    (root / "docs/tools").mkdir(parents=True)
+    (root / "docs/tools/redirects.yml").write_text("old.md: guide.md")
     (root / "docs/index.md").write_text(INDEX)
     (root / "docs/guide.md").write_text(f"# Guide\n\n## Set `a.b` (MoE)\n\n{guide}\n")
     (root / "README.md").write_text("# Read me\n\n## Install\n")
@@ -34,11 +39,30 @@ def dead_references(text):
 
 
 def test_the_pages_that_messages_and_recipes_name_exist():
-    folders = ("assets", "bench", "examples", "infra", "jobs", "model", "pipelines", "src")
-    kinds = (".py", ".yaml", ".html", ".md", ".sbatch")
+    folders = (
+        "assets",
+        "bench",
+        "bootstrap",
+        "examples",
+        "infra",
+        "jobs",
+        "model",
+        "pipelines",
+        "src",
+        "tests",
+    )
+    kinds = (".py", ".yaml", ".html", ".js", ".json", ".md", ".sbatch")
     files = [file for folder in folders for file in (ROOT / folder).rglob("*") if file.suffix in kinds]
-    assert [(file, one) for file in files for one in dead_references(file.read_text())] == []
-    control = "docs/index.md#install, docs/index.md#gone, docs/gone.md"
+    files += [ROOT / name for name in ("Makefile", "pyproject.toml", "README.md", "CONTRIBUTING.md")]
+    redirects = yaml.safe_load((ROOT / "docs/tools/redirects.yml").read_text())
+    dead = []
+    for file in set(files) - {Path(__file__)}:
+        text, path = file.read_text(), file.relative_to(ROOT).as_posix()
+        for mention in dead_references(text):
+            if not (path.startswith(FROZEN) and mention.removeprefix("docs/").partition("#")[0] in redirects):
+                dead.append((path, mention))
+    assert sorted(dead) == []
+    control = "docs/index.md#start, docs/index.md#gone, docs/gone.md"
     assert list(dead_references(control)) == ["docs/index.md#gone", "docs/gone.md"]
 
 
@@ -48,6 +72,7 @@ def test_linked_files_are_in_the_site_and_nothing_is_loaded_from_a_network(tmp_p
     site = tmp_path / "build/site"
     page = (site / "guide.html").read_text()
     assert 'href="repository/result.json.html"' in page
+    assert "guide.html" in (site / "old.html").read_text()
     assert "12345" in (site / "repository/result.json.html").read_text()
     assert not re.findall(r'<(?:script|link|img)[^>]*"https?:', page)
 

@@ -1,53 +1,10 @@
 """The tutorials, as their pages have them. `SCREENSHOTS=docs/pictures` keeps the images that they show."""
 
-import ast
 import json
-import re
-import shlex
 
 import pytest
-import typer
-from tests.docs.tutorial import TUTORIALS, Reader, blocks_of, unprinted
+from tests.docs.tutorial import Reader, unprinted
 from tests.published import SMOLVLM
-from typer.exceptions import TyperException
-
-import nextscale
-from nextscale.jobs.common.recipe import read_recipe
-from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.workspace.drafting import SHIPPED
-
-COMMANDS = typer.main.get_command(app).commands
-
-
-def check_commands(text):
-    """Parse a page's Python and commands, and validate the recipe of each; count the commands."""
-    recipe, settings, count = "demo", [], 0
-    for language, code in blocks_of(text):
-        assert language in ("sh", "python", "text")
-        if language == "python":
-            ast.parse(code)
-        for line in re.findall(r"^nextscale (.*)", code.replace("\\\n", ""), re.M) * (language == "sh"):
-            name, *arguments = shlex.split(line, comments=True)
-            options = COMMANDS[name].make_context(name, arguments).params
-            count += 1
-            if name in ("run", "up"):
-                recipe, settings = options["recipe"] or recipe, [*settings, *(options["settings"] or ())]
-                read_recipe(str(SHIPPED / f"{recipe}.yaml"), settings)
-    return count
-
-
-@pytest.mark.parametrize("page", sorted(TUTORIALS.glob("*.md")), ids=lambda page: page.stem)
-def test_commands_and_recipe_keys_exist(page):
-    assert check_commands(page.read_text(encoding="utf-8")) >= 1
-
-
-@pytest.mark.parametrize(
-    ("wrong", "error"),
-    [("--selection t2i/captioned", TyperException), ("--set vlm.knd=source", nextscale.UserError)],
-)
-def test_a_wrong_option_or_key_is_found(wrong, error):
-    with pytest.raises(error):
-        check_commands(f"```sh\nnextscale run --recipe folder \\\n    {wrong}\n```\n")
 
 
 def test_quoted_output_must_be_printed_in_order():

@@ -17,7 +17,7 @@ from tests.ports import find_free_port
 from tests.waiting import child_process, wait_for_line
 
 ROOT = Path(__file__).parents[2]
-TUTORIALS = ROOT / "docs/tutorials"
+GUIDE = ROOT / "docs/guide"
 
 
 def images_folder(default):
@@ -44,13 +44,13 @@ class Reader:
     """A terminal in `root`, which stands in for a clone, and the numbered steps of a page."""
 
     def __init__(self, name, root):
-        self.text = (TUTORIALS / name).read_text(encoding="utf-8")
+        self.text = (GUIDE / name).read_text(encoding="utf-8")
         sections = re.split(r"^## ", self.text, flags=re.M)
         self.steps = {section.partition(".")[0]: blocks_of(section) for section in sections}
         self.folder = root
         (root / "bench").symlink_to(ROOT / "bench")
-        self._environment = {k: v for k, v in os.environ.items() if not k.startswith("NEXTSCALE_")}
-        self._environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        self.environment = {k: v for k, v in os.environ.items() if not k.startswith("NEXTSCALE_")}
+        self.environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         self._last_folder = root / "pwd"
 
     def follow(self, step):
@@ -60,7 +60,7 @@ class Reader:
             if language == "text":
                 assert unprinted(code, outputs[-1]) is None, outputs[-1]
             else:
-                outputs.append(self._run(language, code))
+                outputs.append(self.run(language, code))
         return "".join(outputs)
 
     @contextmanager
@@ -68,19 +68,20 @@ class Reader:
         """Follow a step that ends with `nextscale up`, but on a free port; yield its address."""
         _, command = self.steps[str(step)].pop()
         self.follow(step)
-        with serving(command, self.folder, self._environment) as address:
+        with serving(command, self.folder, self.environment) as address:
             yield address
 
     def has_finished(self):
         """Whether no block of the page is left."""
         return not any(self.steps.values())
 
-    def _run(self, language, code):
+    def run(self, language, code):
+        """Run one block; return what it prints."""
         forked = f'nextscale() {{ "{warm_python()}" "$(type -P nextscale)" "$@"; }}'
         shell = ["bash", "-ec", f'{forked}\n{code}pwd > "$0"', self._last_folder]
         command = {"sh": shell, "python": [warm_python(), "-c", code]}[language]
         pipe = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
-        done = subprocess.run(command, cwd=self.folder, env=self._environment, **pipe)
+        done = subprocess.run(command, cwd=self.folder, env=self.environment, **pipe)
         print(code, done.stdout, sep="\n")
         assert done.returncode == 0
         if language == "sh":
@@ -90,11 +91,11 @@ class Reader:
 
 @contextmanager
 def serving(command, folder, environment=None):
-    """Run a `nextscale up` command line on a free port; yield its address."""
+    """Run a command line of `nextscale up` or `nextscale serve` on a free port; yield its address."""
     port = find_free_port()
     shell = ["bash", "-c", f"exec {command.strip()} --port {port}"]
     with child_process(
         shell, stop_signal=signal.SIGINT, cwd=folder, env=environment, stdout=subprocess.PIPE
     ) as process:
-        wait_for_line(process.stdout, "the address of `nextscale up`", containing="nextscale is at")
+        wait_for_line(process.stdout, "the server's address", containing=f"is at http://127.0.0.1:{port}")
         yield f"http://127.0.0.1:{port}"

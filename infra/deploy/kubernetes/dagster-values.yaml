@@ -1,5 +1,5 @@
 # envsubst < dagster-values.yaml | helm upgrade --install nextscale dagster/dagster --version 1.13.27 -f -
-# Needs REGISTRY and COMMIT, services.yaml, and the secrets and the recipe of docs/reference/cluster.md#kubernetes.
+# Needs REGISTRY and COMMIT, services.yaml, and the secrets and the recipe of docs/reference/deployment.md#kubernetes.
 global:
   dagsterHome: /home/nextscale # the image's user can write there
   postgresqlSecretName: tokens

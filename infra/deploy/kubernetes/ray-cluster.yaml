@@ -1,5 +1,5 @@
 # envsubst < ray-cluster.yaml | kubectl apply -f -
-# Needs REGISTRY and COMMIT, KubeRay 1.7, and the secrets and the recipe of docs/reference/cluster.md#kubernetes.
+# Needs REGISTRY and COMMIT, KubeRay 1.7, and the secrets and the recipe of docs/reference/deployment.md#kubernetes.
 apiVersion: ray.io/v1
 kind: RayCluster
 metadata: {name: nextscale}

@@ -1,6 +1,6 @@
 # envsubst < services.yaml | kubectl apply -f -
 # The proxy, database, network policy and volume that go with Ray and Dagster's Helm chart.
-# Needs REGISTRY and COMMIT, and the secrets of docs/reference/cluster.md.
+# Needs REGISTRY and COMMIT, and the secrets of docs/reference/deployment.md.
 
 # Dagster's servers ask for no login, so other namespaces may reach only the proxy.
 apiVersion: networking.k8s.io/v1

@@ -60,7 +60,7 @@ def read_samples(folder: str) -> Iterator[Sample]:
     """
     uri = storage.join(folder, INDEX)
     if not storage.exists(uri):
-        fix = "Specify a folder of samples, or replace `dataset` with `make`: see docs/reference/benchmarks.md"
+        fix = "Specify a folder of samples, or replace `dataset` with `make`: docs/reference/benchmarks.md"
         raise UserError(f"has no {INDEX}: the benchmark has not been built yet", folder, fix)
     for number, line in enumerate(split_lines(decode_file(storage.read_bytes(uri, MAX_BYTES))), start=1):
         try:
@@ -69,4 +69,6 @@ def read_samples(folder: str) -> Iterator[Sample]:
         except ValidationError as error:
             first = error.errors()[0]
             what = ": ".join([*map(str, first["loc"]), first["msg"]])
-            raise UserError(what, f"{uri}, line {number}", "docs/reference/benchmarks.md has the format") from error
+            raise UserError(
+                what, f"{uri}, line {number}", "docs/reference/benchmarks.md has the format"
+            ) from error

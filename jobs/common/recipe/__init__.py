@@ -147,7 +147,7 @@ class Recipe(Section):
     inference: Inference = Field(default=Inference(), exclude_if=lambda section: section == Inference())
     """The device, batch size and precision for batch inference over records."""
     sources: Sources
-    """The raw datasets, by family (task type): docs/reference/sources.md."""
+    """The raw datasets, by family (task type): docs/guide/sources.md."""
     expected: dict[Family, Records] = Field(default={})
     """The expected sizes of sources that `nextscale plan` should not list, such as data that does not exist
     yet. No other command uses them.
@@ -196,7 +196,7 @@ class Recipe(Section):
     a home that has already run without data cards.
     """
     nightly: Nightly = Field(default=Nightly(), exclude_if=lambda section: section == Nightly())
-    """The times at which Dagster's schedule `nightly` updates the packs, once enabled: docs/reference/scheduling.md."""
+    """The times when the schedule `nightly` updates the packs, if enabled: docs/reference/scheduling.md."""
     forgotten: list[SampleId] = Field(default_factory=list)
     """Sample ids to exclude from all packs. `nextscale forget` adds to a separate list in the home."""
     fit: FitSection | None = Field(default=None, exclude_if=is_none)

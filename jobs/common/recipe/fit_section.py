@@ -86,7 +86,7 @@ class FittedSource(Section):
 
 
 class FitSection(Section):
-    """The ways in which a recipe adapts to the machine, the data and the base model: docs/reference/fit.md."""
+    """The rules that adapt a recipe to the machine, the data and the base model: docs/reference/fit.md."""
 
     pixels: list[Side] = Field(default=[], max_length=16)
     """The image sizes, in pixels per side, among which a new home chooses. `--fit` names one of them."""

@@ -1,7 +1,8 @@
 """Detect a recipe's format version, and convert its values to the current format.
 
 The format decides which release's defaults and meanings apply. The default of a field never changes, because
-fingerprints may omit it. docs/reference/upgrading.md#recipe-formats explains how a new format gets a different default.
+fingerprints may omit it. docs/reference/upgrading.md#recipe-formats explains how a new format gets a
+different default.
 
 Paths are dotted keys, in which `*` matches every key of a group. Values are not validated yet: they are
 strings if they come from YAML, and any object, including validated sections, if they come from Python.

@@ -397,7 +397,9 @@ def _raise_if_fatal(error: APIStatusError, settings: OpenAiEndpoint, detail: str
     if error.status_code in (404, 405):
         fix = "Correct vlm.model, or vlm.base_url, which usually ends in /v1"
         if shutdown := describe_shutdown(settings.model):
-            fix = f"{shutdown}; docs/reference/benchmarks.md#judges lists others. Otherwise, correct `base_url`"
+            fix = (
+                f"{shutdown}; docs/reference/benchmarks.md#judges lists others. Otherwise, correct `base_url`"
+            )
         raise UserError(f"no model {settings.model!r}, or a wrong URL ({detail})", url, fix)
     if error.status_code == 402 or error.code == "insufficient_quota":
         raise UserError(f"the account has no credit left ({detail})", url, "Top it up, then run again")

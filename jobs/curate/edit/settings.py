@@ -117,7 +117,7 @@ class EditCuration(Section):
     limits: EditLimits = EditLimits()
     filters: EditFilters = EditFilters()
     scores: Annotated[Scores, scores_of("edit")] = Field(default={}, exclude_if=_is_empty)
-    """Further named scores for the source's edits, either built in or plug-ins (docs/reference/extending.md)."""
+    """Further named scores for the source's edits, built in or plug-ins (docs/reference/extending.md)."""
     judge: Literal["measured", "vlm"] = "measured"
     """The method that judges whether an edit follows its instruction. `measured`: no model is used; edits of
     synthetic scenes are checked against their ground truth, and other edits by whether their change suits

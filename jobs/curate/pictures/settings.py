@@ -180,7 +180,8 @@ class Captions(Section):
     """Maximum caption length in characters."""
     fallback: str | None = Field(default=None, min_length=1, exclude_if=is_none)
     """The caption for images that get none from the source or from a model, such as `a photo of Rex`.
-    `{folder}` stands for the image's class: docs/reference/sources.md#classes. Null: such images are rejected.
+    `{folder}` stands for the image's class: docs/reference/folders.md#classes. Null: such images are
+    rejected.
     """
     template: str | None = Field(default=None, min_length=1, exclude_if=is_none)
     """A template that rewrites every caption. `sks, {caption}` adds a trigger word, and a text without

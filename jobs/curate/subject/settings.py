@@ -58,7 +58,7 @@ class SubjectCuration(Section):
 
     filters: Filters = Filters()
     scores: Annotated[Scores, scores_of("subject")] = Field(default={}, exclude_if=_is_empty)
-    """Further named scores to store and filter by, either built in or plug-ins (docs/reference/extending.md)."""
+    """Further named scores to store and filter by, built in or plug-ins (docs/reference/extending.md)."""
     duplicates: Duplicates = Duplicates()
     """The thresholds for deduplication within a group, where a pair of near-duplicates would teach copying.
     """

@@ -97,7 +97,7 @@ class T2ICuration(Section):
 
     filters: Filters = Filters()
     scores: Annotated[Scores, scores_of("t2i")] = Field(default={}, exclude_if=_is_empty)
-    """Further named scores to store and filter by, either built in or plug-ins (docs/reference/extending.md)."""
+    """Further named scores to store and filter by, built in or plug-ins (docs/reference/extending.md)."""
     duplicates: Duplicates = Duplicates()
     altered_copies: Literal["within_drops", "across_drops"] | None = Field(default=None, exclude_if=is_none)
     """Where to search for mirrored, cropped and framed copies, which takes a few milliseconds per image.
@@ -115,8 +115,8 @@ class T2ICuration(Section):
     """
     selection: Selection = Selection()
     main_subject: MainSubject | None = Field(default=None, exclude_if=is_none)
-    """The cropping of photos to their subject, and the selection of typical photos (docs/guide/photos.md). Null:
-    neither is done.
+    """The cropping of photos to their subject, and the selection of typical photos
+    (docs/reference/images.md). Null: neither is done.
     """
     topics: Topics = Topics()
     balance: Balance = Balance()

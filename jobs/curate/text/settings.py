@@ -57,7 +57,7 @@ class TextCuration(Section):
     """Maximum size of a text in bytes, checked before any other filter."""
     filters: TextFilters = TextFilters()
     scores: Annotated[Scores, scores_of("text")] = Field(default={}, exclude_if=_is_empty)
-    """Further named scores to store and filter by, either built in or plug-ins (docs/reference/extending.md)."""
+    """Further named scores to store and filter by, built in or plug-ins (docs/reference/extending.md)."""
     duplicates: TextDuplicates = TextDuplicates()
     weights: dict[str, float] = Field(default_factory=dict)
     """The relative weight of each subset in the mix, counted in characters. Subsets are the parts of a `mix`

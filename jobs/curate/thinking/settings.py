@@ -40,7 +40,7 @@ class ThinkingCuration(Section):
     """
     filters: ThinkingFilters = ThinkingFilters()
     scores: Annotated[Scores, scores_of("thinking")] = Field(default={}, exclude_if=_is_empty)
-    """Further named scores for the source's triplets, either built in or plug-ins (docs/reference/extending.md)."""
+    """Further named scores for the source's triplets, built in or plug-ins (docs/reference/extending.md)."""
 
 
 class WriteSettings(Redacting):

@@ -58,7 +58,7 @@ class UnderstandingCuration(Section):
     """
     dialogues: Dialogues = Dialogues()
     scores: Annotated[Scores, scores_of("understanding")] = Field(default={}, exclude_if=_is_empty)
-    """Further named scores for the source's dialogues, either built in or plug-ins (docs/reference/extending.md)."""
+    """Further named scores for the source's dialogues, built in or plug-ins (docs/reference/extending.md)."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -24,7 +24,7 @@ class DisFlow(Section):
 
 
 class RaftFlow(Section):
-    """Optical flow by torchvision's RAFT, which checks the motion that DIS finds (docs/reference/curation.md#raft)."""
+    """Optical flow by torchvision's RAFT, which checks DIS's result (docs/reference/videos.md#raft)."""
 
     kind: Literal["raft"] = "raft"
     model: Literal["small", "large"] = "small"
@@ -147,7 +147,7 @@ class VideoCuration(Section):
     source_scores: SourceScores = SourceScores()
     filters: VideoFilters = VideoFilters()
     scores: Annotated[Scores, scores_of("video")] = Field(default={}, exclude_if=_is_empty)
-    """Further named scores to store and filter by, either built in or plug-ins (docs/reference/extending.md)."""
+    """Further named scores to store and filter by, built in or plug-ins (docs/reference/extending.md)."""
     duplicates: Duplicates = Duplicates()
     """The thresholds for finding duplicates among clips of different videos."""
     classes: dict[str, VideoClass] = CLASSES

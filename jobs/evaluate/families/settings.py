@@ -13,7 +13,7 @@ from nextscale.jobs.train.settings import TrainSettings
 
 
 class FamilyEvaluation(Section):
-    """The held-out loss of each family, and the model's results for held-out examples: docs/reference/evaluation.md."""
+    """Each family's held-out loss, and the results for held-out examples: docs/reference/evaluation.md."""
 
     documents: int = Field(default=256, ge=1, le=8192)
     """The maximum number of held-out documents of each family on which the loss is measured."""

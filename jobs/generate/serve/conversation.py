@@ -1,8 +1,8 @@
 """Convert chat messages to the dialogue turns that a model takes as input. Does not import torch.
 
 Most training documents have no system message and only one question, with the images before the question. A
-model that was trained only on such documents answers with nonsense in any other format. docs/reference/serving.md has
-the measurements.
+model that was trained only on such documents answers with nonsense in any other format.
+docs/reference/serving.md has the measurements.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Define the recipe's `sources` section, which says where each family's raw data comes from.
 
-docs/reference/sources.md has an example of every kind of source.
+docs/reference/source-kinds.md lists every kind of source.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ Where = dict[str, Condition | _Values]
 
 
 class Splits(Section):
-    """The uses of a dataset's own splits: docs/reference/sources.md#splits. A split without a use is left out."""
+    """The uses of a dataset's own splits: docs/reference/splits.md. A split without a use is left out."""
 
     train: Names | None = None
     """The splits to train on. Null: those whose names say so."""
@@ -102,12 +102,12 @@ class Listed(Section):
     """A source that is read from files. It is split into shards (units of work) and drops (partitions)."""
 
     uri: str
-    """The source's local folder or URI, such as `s3://bucket/prefix`: docs/reference/sources.md#storage."""
+    """The source's local folder or URI, such as `s3://bucket/prefix`: docs/reference/storage.md#storage."""
     drop_shards: int = Field(default=64, ge=1)
     """The number of shards per drop (data partition)."""
     include: Names | None = Field(default=None, exclude_if=is_none)
     """The patterns of the files to read, such as `cats/**` or `*.png`:
-    docs/reference/sources.md#choosing-files-and-rows.
+    docs/reference/splits.md#choosing-files-and-rows.
     Null: all files.
     """
     exclude: Names | None = Field(default=None, exclude_if=is_none)
@@ -134,7 +134,7 @@ class Listed(Section):
 
 
 class FolderSource(Listed):
-    """A folder of images, with captions in `.txt` files of the same name or in lists: docs/reference/sources.md."""
+    """A folder of images, with captions in `.txt` files or in lists: docs/reference/folders.md."""
 
     kind: Literal["folder"] = "folder"
     shard_records: int = Field(default=256, ge=1)
@@ -253,7 +253,7 @@ class MessagesSource(Listed):
 
 
 class PluginSource(Plugin):
-    """Your own generator of records, for any family: docs/reference/extending.md. The yielded records are stored."""
+    """Your own generator of records, for any family: docs/reference/extending.md. Its records are stored."""
 
     kind: Literal["plugin"] = "plugin"
     shards: int = Field(default=1, ge=1, le=1_000_000)
@@ -743,7 +743,7 @@ class _TableWithImages(TableSource):
 
 
 class ImageTableSource(_TableWithImages):
-    """Tables of images, with any column names: docs/reference/sources.md#tables-of-any-schema."""
+    """Tables of images, with any column names: docs/reference/tables.md."""
 
     kind: Literal["table"] = "table"
     columns: ImageColumns
@@ -754,28 +754,28 @@ class ImageTableSource(_TableWithImages):
 
 
 class EditTableSource(_TableWithImages):
-    """Tables of image edits, with any column names: docs/reference/sources.md#tables-of-any-schema."""
+    """Tables of image edits, with any column names: docs/reference/tables.md."""
 
     kind: Literal["table"] = "table"
     columns: EditColumns
 
 
 class DialogueTableSource(_TableWithImages):
-    """Tables of dialogues about images, with any column names: docs/reference/sources.md#tables-of-any-schema."""
+    """Tables of dialogues about images, with any column names: docs/reference/tables.md."""
 
     kind: Literal["table"] = "table"
     columns: DialogueColumns
 
 
 class TripletTableSource(_TableWithImages):
-    """Tables of instructions, reasoning and images: docs/reference/sources.md#tables-of-any-schema."""
+    """Tables of instructions, reasoning and images: docs/reference/tables.md."""
 
     kind: Literal["table"] = "table"
     columns: TripletColumns
 
 
 class VideoTableSource(TableSource):
-    """Tables of videos or their spans, with any column names: docs/reference/sources.md#tables-of-any-schema."""
+    """Tables of videos or their spans, with any column names: docs/reference/tables.md."""
 
     kind: Literal["table"] = "table"
     columns: VideoColumns
@@ -784,7 +784,7 @@ class VideoTableSource(TableSource):
 
 
 class TextTableSource(TableSource):
-    """Tables of texts, with any column names: docs/reference/sources.md#tables-of-any-schema."""
+    """Tables of texts, with any column names: docs/reference/tables.md."""
 
     kind: Literal["table"] = "table"
     columns: TextColumns

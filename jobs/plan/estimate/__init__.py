@@ -1,4 +1,4 @@
-"""Estimate a recipe's time, cost and memory before anything runs, for `nextscale plan`. See docs/reference/gpus.md.
+"""Estimate a recipe's time, cost and memory in advance, for `nextscale plan`. See docs/reference/gpus.md.
 
 For time and cost, start with `work.py`. It computes each asset's *work*: the records that it reads and its
 *passes* through networks (`networks.py`). `hours.py` converts work to hours and money, with each job's

@@ -29,7 +29,7 @@ def retired_models(jobs: Mapping[str, BaseModel]) -> list[str]:
     This is never an error, because another provider may continue to serve the model.
     """
     users = {one.model: key for key, settings in reversed(list(jobs.items())) for one in _endpoints(settings)}
-    fix = "Stored answers stay valid, but another model's are not comparable; see docs/reference/benchmarks.md"
+    fix = "Stored answers stay valid, but another model's are not comparable: docs/reference/benchmarks.md"
     return [f"{key}: {said}. {fix}" for model, key in users.items() if (said := describe_shutdown(model))]
 
 

@@ -161,7 +161,9 @@ def test_a_folder_without_a_usable_image_says_what_to_change(tmp_path):
 
 
 def test_the_example_in_the_docs_is_valid_and_needs_its_samples():
-    page = (Path(__file__).parents[3] / "docs/reference/benchmarks.md").read_text().split("\n## EditCanvas")[1]
+    page = (
+        (Path(__file__).parents[3] / "docs/reference/benchmarks.md").read_text().split("\n## EditCanvas")[1]
+    )
     example = yaml.safe_load(re.findall(r"```yaml(.*?)```", page, re.DOTALL)[0])["benchmarks"]
     assert TypeAdapter(Benchmarks).validate_python(example)["canvas"].make.size == 560
     with pytest.raises(ValidationError, match="not published"):

@@ -28,9 +28,7 @@ from nextscale.jobs.train.world import ALONE
 from nextscale.model.transformer.layout import pack
 
 PAGE = (
-    (Path(__file__).parents[3] / "docs/reference/transformer.md")
-    .read_text()
-    .split("# Move it to a recipe")[1]
+    (Path(__file__).parents[3] / "docs/guide/change-model.md").read_text().split("# Move it to a recipe")[1]
 )
 SMALL = ("--scales", "1", "2", "--tokenizer-steps=2", "--layers=1", "--heads=1", "--batch=4")
 

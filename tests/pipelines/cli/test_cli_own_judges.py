@@ -1,4 +1,4 @@
-"""Rewards and benchmarks as users meet them: the example package on a cluster, and docs/reference/extending.md."""
+"""Rewards and benchmarks as users meet them: the example package on a cluster, and the docs."""
 
 import json
 import re
@@ -50,7 +50,9 @@ def made(said):
 
 
 def shown(heading, language):
-    section = (PACKAGE.parents[1] / "docs/reference/extending.md").read_text().partition(f"\n## {heading}\n")[2]
+    section = (
+        (PACKAGE.parents[1] / "docs/reference/extending.md").read_text().partition(f"\n## {heading}\n")[2]
+    )
     return re.search(rf"```{language}\n(.*?)```", section, re.S)[1]
 
 

@@ -1,4 +1,4 @@
-"""Plug-ins as their users meet them: docs/reference/extending.md, the example package, edits, moves, kills, sliders."""
+"""Plug-ins as their users meet them: the docs, the example package, edits, moves, kills, sliders."""
 
 from __future__ import annotations
 
@@ -34,6 +34,7 @@ from nextscale.pipelines.workspace.home import resume
 pytestmark = [pytest.mark.chaos, pytest.mark.usefixtures("ray_session")]
 
 PAGE = (PACKAGE.parents[1] / "docs/reference/extending.md").read_text()
+FILTER_PAGE = (PACKAGE.parents[1] / "docs/guide/own-filter.md").read_text()
 BLUE = "curation.t2i.scores.blue"
 
 COUNTED = """
@@ -44,7 +45,8 @@ with open("calls", "a") as file:
 
 
 def blocks(heading, language):
-    section = PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    pages = f"{PAGE}\n## A filter\n{FILTER_PAGE}"
+    section = pages.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     return re.findall(rf"```{language}\n(.*?)```", section, re.S)
 
 

@@ -154,7 +154,10 @@ def find_examples():
     """Yield each command with `--set` that names a shipped recipe, or that is in a help text."""
     helps = sorted((ROOT / "pipelines/cli").glob("*.py"))
     pages = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")), *sorted(SHIPPED.glob("*.yaml"))]
-    for path in [*helps, *(page for page in pages if "reference" not in page.parts)]:
+    for path in [
+        *helps,
+        *(page for page in pages if page.name not in ("recipe.md", "commands.md", "api.md")),
+    ]:
         text = path.read_text().replace("\\\n", " ")
         pattern = (
             r"- `nextscale (run|plan|up|demo) (.*?)`"

@@ -1,4 +1,4 @@
-"""docs/reference/sources.md: an example of every kind of source, and every example is a recipe's."""
+"""The reference has an example of every kind of source, and every example is a recipe's."""
 
 import re
 from collections.abc import Iterator
@@ -14,12 +14,13 @@ from nextscale.jobs.ingest.sources import settings as kinds
 from nextscale.jobs.ingest.sources.read import reader_of
 from nextscale.jobs.ingest.sources.settings import Sources
 
-PAGE = (Path(__file__).parents[4] / "docs/reference/sources.md").read_text()
+DOCS = Path(__file__).parents[4] / "docs/reference"
+PAGE = "".join(page.read_text() for page in sorted(DOCS.glob("*.md")))
 
 
 def examples(page: str) -> list[Sources]:
     """The examples of a page, as sources of a recipe; pictures are drawn where an example names none."""
-    blocks = re.findall(r"```yaml\n(.*?)```", page, re.S)
+    blocks = re.findall(r"```yaml\n(sources:.*?)```", page, re.S)
     drawn = {"t2i": {"kind": "scenes", "count": 1}}
     documents = [document for block in blocks for document in yaml.safe_load_all(block)]
     return [Sources.model_validate(drawn | document["sources"]) for document in documents]
