@@ -80,6 +80,7 @@ jobs:
       matrix:
         part:
           - fine-tuning
+          - guide
           - tutorials
           - web-ui
           - api

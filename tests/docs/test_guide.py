@@ -60,11 +60,9 @@ def check_commands(text):
         ):
             name, *arguments = shlex.split(line, comments=True)
             options = COMMANDS[name].make_context(name, arguments).params
-            # Some sources of `unified` are valid only once their folders exist.
-            if options.get("recipe") and "sources.text.uri" not in line:
-                recipe = SHIPPED / f"{options['recipe']}.yaml"
-                if not options["recipe"].endswith(".yaml"):
-                    read_recipe(str(recipe), options["settings"] or ())
+            # Without images, a shipped recipe is valid only with its fit, which test_overrides.py applies.
+            if options.get("recipe") and "sources.t2i" in line:
+                read_recipe(str(SHIPPED / f"{options['recipe']}.yaml"), options["settings"])
     for name, arguments in re.findall(r"`nextscale ([a-z-]+)([^`]*)`", text):
         known = {flag for option in COMMANDS[name].params for flag in (*option.opts, *option.secondary_opts)}
         assert set(re.findall(r" (--[a-z-]+)", arguments)) <= known
@@ -79,7 +77,7 @@ def test_commands_and_recipe_keys_exist(name):
     ("wrong", "error"),
     [
         ("```sh\nnextscale run \\\n    --selection t2i/captioned\n```", TyperException),
-        ("```sh\nnextscale run --recipe folder --set vlm.knd=source\n```", nextscale.UserError),
+        ("```sh\nnextscale run --recipe folder --set sources.t2i.url=x\n```", nextscale.UserError),
         ("```\nnextscale status\n```", AssertionError),
         ("Run `nextscale clean --everything`.", AssertionError),
     ],
