@@ -36,9 +36,13 @@ def explain_rejection(home: Snapshot, stage: Stage, row: Row) -> Rejection | Non
         value, limit, label = found.groups()
         end = "min_" if float(value) < float(limit) else "max_"  # A plug-in's score has a rule for each end.
         rule = next((one for one in rules if one.setting.startswith(end)), rule)
-        name = rule.measure if isinstance(rule.measure, str) else rule.setting.partition("_")[2]
+        score = (
+            f"its {rule.measure.replace('_', ' ')} score is"
+            if isinstance(rule.measure, str)
+            else "it measures"
+        )
         side = "below the minimum" if rule.setting.startswith("min_") else "above the maximum"
-        detail = f"its score for {name.replace('_', ' ')} is {value}{label}, {side} of {limit}"
+        detail = f"{score} {value}{label}, {side} of {limit}"
     verb = "Failed with" if row["status"] == "errored" else "Rejected as"
     sentence = ": ".join(filter(None, (f"{verb} “{reason.replace('_', ' ')}”", detail.rstrip("."))))
     return Rejection(f"{sentence}.", decided.key, rule)

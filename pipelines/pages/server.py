@@ -30,11 +30,15 @@ from nextscale.assets.execution.dagster_internals import code_server, daemon_com
 from nextscale.assets.execution.history_files import share_history_files
 from nextscale.assets.execution.runs import LOCATION
 from nextscale.infra.config.settings import resolve_home
+from nextscale.infra.errors import UserError
+from nextscale.infra.families import BASE_FAMILY
 from nextscale.infra.system.processes import Child
 from nextscale.infra.system.web import Guard
 from nextscale.pipelines.cli.up import LOOPBACK, TOKEN_VARIABLE
 from nextscale.pipelines.pages.app import create_app, open_site
+from nextscale.pipelines.pages.content_search import prepare_search
 from nextscale.pipelines.pages.dagster_link import add_link_back
+from nextscale.pipelines.pages.home import Home
 from nextscale.pipelines.pages.home_models import read_ahead
 from nextscale.pipelines.pages.site import DAGSTER
 from nextscale.pipelines.workspace.home import take_turn_to_open
@@ -85,10 +89,16 @@ def main(port: int) -> None:
                 dagster.set_result(
                     Guard(add_link_back(create_app_from_workspace_process_context(context, DAGSTER)))
                 )
+                threading.Thread(target=_load_search, args=(site.home,), daemon=True).start()
                 daemon.process.wait()
         finally:
             # Otherwise a request that waits for the workspace would keep this process alive.
             workspace.cancel()
+
+
+def _load_search(home: Home) -> None:
+    with suppress(UserError):  # The first search reports the problem.
+        prepare_search(home.look(), BASE_FAMILY)
 
 
 @contextmanager

@@ -1,8 +1,8 @@
 // Write the gallery's filters into its address, and read them back after Back or a click on a link.
 
 import { changeAddress, readParameter } from "./address.js";
-import { render } from "./navigation.js";
-import { announce, enqueue, request } from "./requests.js";
+import { refreshGrid } from "./navigation.js";
+import { enqueue, request } from "./requests.js";
 
 const TYPING_PAUSE_MS = 300;
 const form = document.querySelector("#filters");
@@ -10,9 +10,11 @@ const content = document.querySelector("[data-prepare]");
 
 let typing;
 let isEncoderReady = false;
+let isSearchWaiting = false;
 
 export function fillFilters() {
   clearTimeout(typing);
+  isSearchWaiting = false;
   for (const field of form?.elements ?? []) {
     if (field.type === "radio") field.checked = field.value === readParameter(field.name);
     else if (field.name) field.value = readParameter(field.name);
@@ -21,13 +23,15 @@ export function fillFilters() {
 
 function applyFilters(field, isTyped) {
   if (field === content) form.elements.like.value = "";
-  if (field === content && !isEncoderReady) announce("The search starts as soon as its encoder has loaded.");
+  // A search must not wait for its encoder in the queue, where it would hold up the viewer.
+  isSearchWaiting = content?.value && !isEncoderReady;
+  if (isSearchWaiting) return document.querySelector("#total").replaceChildren("The search starts as soon as its encoder has loaded…");
   const page = field.name === "size" ? readParameter("page") : "";
-  const address = changeAddress({ ...Object.fromEntries(new FormData(form)), page }, location.pathname);
+  const address = changeAddress({ ...Object.fromEntries(new FormData(form)), page });
   // Typing in one field is a single step for Back.
   history[isTyped && history.state?.field === field.name ? "replaceState" : "pushState"]({ field: field.name }, "", address);
   scrollTo(0, 0);
-  enqueue(render);
+  enqueue(refreshGrid);
 }
 
 document.addEventListener("input", ({ target }) => {
@@ -41,4 +45,5 @@ document.addEventListener("input", ({ target }) => {
 addEventListener("load", async () => {
   if (content) await request(content.dataset.prepare).catch(() => {});
   isEncoderReady = true;
+  if (isSearchWaiting) applyFilters(content, true);
 });
