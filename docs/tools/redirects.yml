@@ -198,5 +198,6 @@ upgrading.md#faults-that-may-need-a-rebuild: reference/migrating.md#faults-that-
 upgrading.md#changed-behaviour: reference/migrating.md#changed-behaviour
 upgrading.md#migrating-from-010: reference/migrating.md#migrating-from-010
 vlm.md: reference/vlm.md
+vlm.md#backends: guide/captions.md#choose-a-backend
 vlm.md#caption-a-folder: guide/captions.md
 vlm.md#limit-the-time: guide/captions.md#limit-the-time

@@ -7,7 +7,9 @@ import ast
 import re
 import shlex
 import shutil
+from collections.abc import Mapping
 from contextlib import ExitStack
+from typing import get_origin
 
 import pytest
 import typer
@@ -16,7 +18,8 @@ from tests.published import DINOV2, SIGLIP
 from typer.exceptions import TyperException
 
 import nextscale
-from nextscale.jobs.common.recipe import read_recipe
+from nextscale.infra.config.yaml_model import _models_in
+from nextscale.jobs.common.recipe import Recipe, read_recipe
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
@@ -85,6 +88,23 @@ def test_commands_and_recipe_keys_exist(name):
 def test_a_wrong_option_a_wrong_key_or_a_block_that_would_not_run_is_found(wrong, error):
     with pytest.raises(error):
         check_commands(wrong)
+
+
+def is_recipe_key(model, parts):
+    """Return whether a dotted key exists below a section. The part after a mapping is a free name."""
+    field = model.model_fields.get(parts[0])
+    if field is None:
+        return False
+    rest = parts[2 if get_origin(field.annotation) in (dict, Mapping) else 1 :]
+    return not rest or any(is_recipe_key(section, rest) for section in _models_in(field.annotation))
+
+
+def test_the_keys_in_sentences_and_tables_exist():
+    keys = re.findall(
+        rf"(?:`|--set '?)((?:{'|'.join(Recipe.model_fields)})\.[\w.<>]+)", "".join(PAGES.values())
+    )
+    wrong = [key for key in [*keys, "stages.a.step"] if not is_recipe_key(Recipe, key.split("."))]
+    assert [key for key in wrong if not key.endswith(".py")] == ["stages.a.step"]
 
 
 def test_only_a_note_with_a_reason_exempts_a_block():
