@@ -10,8 +10,10 @@ from fastapi import APIRouter, Form, HTTPException, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.execution.killed import end_killed_runs
+from nextscale.assets.home.corrections import read_corrections
 from nextscale.assets.home.locate import raw_family
 from nextscale.assets.home.running_jobs import find_running_jobs
+from nextscale.infra.errors import UserError
 from nextscale.infra.families import SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output, digest
@@ -23,7 +25,6 @@ from nextscale.pipelines.pages.launch_request import LaunchRequest
 from nextscale.pipelines.pages.overview_images import choose_shown_stages
 from nextscale.pipelines.pages.pipeline_steps import StepName, list_steps
 from nextscale.pipelines.pages.schedules import read_triggers
-from nextscale.pipelines.pages.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.start import is_empty, start
 from nextscale.pipelines.pages.thresholds import limits_of
@@ -114,7 +115,7 @@ def _activity(site: Site, home: Snapshot) -> dict[str, Any]:
     return {
         "runs": [(run.run_id, run.job_name, run.status.value.lower()) for run in runs],
         "running": sorted(step.step_key.replace("__", "/") for step in steps if step.end_time is None),
-        "corrections": len(read_log_or_empty(site).unapplied),
+        "corrections": _count_unapplied_corrections(site),
         "jobs": find_running_jobs(site.home.uri),
         "trainings": [(key, standing) for key, standing in unfinished if standing],
         "told": None if site.read_only else site.commands.told(),
@@ -123,6 +124,13 @@ def _activity(site: Site, home: Snapshot) -> dict[str, Any]:
         ],
         "triggers": read_triggers(instance, home.project.recipe),
     }
+
+
+def _count_unapplied_corrections(site: Site) -> int:
+    try:
+        return len(read_corrections(site.home.uri).unapplied)
+    except UserError:  # Every page has a notice about the damaged file.
+        return 0
 
 
 @routes.post("/run")

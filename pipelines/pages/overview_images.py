@@ -23,7 +23,7 @@ from nextscale.pipelines.workspace.labels import run_of
 _RECORDS = 8
 """The number of records in a family's row."""
 
-_CANDIDATES = 256
+_CANDIDATES = 2000
 """The number of a stage's first records among which the row is spread. They lie in few shards."""
 
 _SAMPLES = 6

@@ -14,9 +14,10 @@ _SHORTEN = """
     const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
     while (texts.nextNode()) texts.currentNode.data = texts.currentNode.data.replaceAll(arguments[0], '…');
 """
-_LOADED = (
-    "return [...document.images].every(one => one.complete || one.getBoundingClientRect().top > innerHeight)"
-)
+_LOADED = """
+    const isOutside = ({ top, left, width }) => top > innerHeight || left > innerWidth || !width;
+    return [...document.images].every(one => one.complete || isOutside(one.getBoundingClientRect()));
+"""
 
 
 def resize(browser, height):
@@ -25,8 +26,11 @@ def resize(browser, height):
 
 
 def screenshot(browser, path, hidden_folder):
-    """Save the window with 256 colours, which keeps the file small. Paths lose the given prefix."""
+    """Save the window as a JPEG, or as a small PNG with 256 colours. Paths lose the given prefix."""
     wait_on_page(browser, lambda: browser.execute_script(_LOADED), "the visible images to load")
     browser.execute_script(_SHORTEN, os.fspath(hidden_folder))
     image = Image.open(io.BytesIO(browser.get_screenshot_as_png())).convert("RGB")
-    image.quantize(method=Image.Quantize.FASTOCTREE).save(path, optimize=True)
+    if path.suffix == ".jpg":
+        image.save(path, quality=82, subsampling=0, optimize=True)
+    else:
+        image.quantize(method=Image.Quantize.FASTOCTREE).save(path, optimize=True)

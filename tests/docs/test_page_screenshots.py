@@ -1,4 +1,4 @@
-"""The screenshots of docs/reference/web-ui.md and the demo's overview, from the demo home in `DEMO_HOME`."""
+"""Draw the demo's overview from `DEMO_HOME`, and take the web UI's screenshots from `PHOTOS_HOME`."""
 
 import os
 import shlex
@@ -10,17 +10,15 @@ from PIL import Image
 from tests.docs.screenshots import resize, screenshot
 from tests.docs.tutorial import images_folder, serving
 from tests.pipelines.browser import browser as browser
-from tests.pipelines.browser import click, sees
+from tests.pipelines.browser import click, sees, text_of, wait_on_page
 
 import nextscale
 from nextscale.infra.outputs.manifest import Output, read_manifest
 
-pytestmark = [
-    pytest.mark.chaos,
-    pytest.mark.skipif("DEMO_HOME" not in os.environ, reason="needs DEMO_HOME"),
-]
+pytestmark = pytest.mark.chaos
 
 
+@pytest.mark.skipif("DEMO_HOME" not in os.environ, reason="needs DEMO_HOME")
 def test_overview_of_the_demo(tmp_path):
     statuses = nextscale.Project(home=os.environ["DEMO_HOME"]).status()
     (folder,) = (one.folder for one in statuses if one.asset == "evaluation/rl/overview")
@@ -31,8 +29,9 @@ def test_overview_of_the_demo(tmp_path):
     )
 
 
-def test_pages_of_the_demo(browser, tmp_path):
-    home = Path(os.environ["DEMO_HOME"]).resolve()
+@pytest.mark.skipif("PHOTOS_HOME" not in os.environ, reason="needs PHOTOS_HOME")
+def test_pages_of_a_home_with_photos(browser, tmp_path):
+    home = Path(os.environ["PHOTOS_HOME"]).resolve()
     command = shlex.join([str(Path(sys.executable).with_name("nextscale")), "up", "--home", str(home)])
     with serving(command, tmp_path) as address:
 
@@ -42,23 +41,39 @@ def test_pages_of_the_demo(browser, tmp_path):
 
         def save(name, *words):
             sees(browser, list(words))
-            screenshot(browser, images_folder(tmp_path) / f"page-{name}.png", home.parent)
+            screenshot(browser, images_folder(tmp_path) / f"page-{name}.jpg", home.parent)
 
-        show("/", 860)
-        save("overview", "near duplicate")
-        show("/data/edit/audited", 700)
-        save("data", "600 records")
-        show("/thresholds/t2i/filtered", 1060)
-        field = browser.find_element("id", "min_sharpness")
-        field.clear()
-        field.send_keys("60")
-        save("thresholds", "min_sharpness: 60", "near_duplicate")
-        show("/recipe", 560)
-        save("recipe", "demo.yaml:")
+        def fill(name, text):
+            field = browser.find_element("name", name)
+            field.clear()
+            field.send_keys(text)
+
+        show("/", 985)
+        wait_on_page(
+            browser, lambda: not browser.find_elements("css selector", ".record-row:empty"), "records"
+        )
+        save("overview", "Generated after")
+        show("/data/t2i/captioned?source=tulip", 700)
+        save("data", "records")
+        for box in browser.find_elements("css selector", ".tile [type=checkbox]")[1:8:3]:
+            browser.execute_script("arguments[0].click()", box)
+        save("corrections", "Reject")
+        show("/thresholds/t2i/filtered", 900)
+        fill("min_sharpness", "150")
+        save("thresholds", "min_sharpness: 150", "recounted")
         show("/training", 900)
-        click(browser, "sft/", "[data-model] a")
-        save("model", "mean of the last 2 steps", "step 40")
-        show("/draw", 720)
-        browser.find_element("name", "seed").send_keys("1")
-        browser.find_element("name", "prompt").send_keys("a red circle left of a blue star\n")
+        click(browser, "pretrain/", "[data-model] a")
+        save("model", "Lineage", "held out")
+        show("/draw?model=scenes", 720)
+        fill("seed", "1")
+        fill("prompt", "a red circle left of a blue star\n")
         save("draw", "Finished.")
+        show("/start", 800)
+        fill("path", nextscale.Project(home=home).recipe("sources.t2i.uri")[0]["value"] + "/shoes\n")
+        sees(browser, ["Choose a recipe"])
+        wait_on_page(browser, lambda: "Estimating" not in text_of(browser), "the estimates")
+        fill("path", "/data/photos/shoes")
+        save("start")
+        show("/settings", 800)
+        fill("stages.pretrain.steps", "4000")
+        save("settings", "will run again")

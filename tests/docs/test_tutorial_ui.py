@@ -81,9 +81,12 @@ class Visit:
         return {status.asset for status in self.project.status() if status.state != "fresh"}
 
     def materialize(self):
-        self.wait(
-            lambda: self.instance.get_dynamic_partitions("t2i_drops"), "the first drop to be discovered"
-        )
+        self.browser.get(self.address)
+        self.press("Curate the data")
+        self.find(".next progress[value]")
+        self.find("#output:not([open])")
+        sees(self.browser, ["has finished.", "Next: train the model"])
+        self.find(".record-row img")
         self.go_to_dagster()
         self.press("Materialize all")
         sees(self.browser, ["Failed and missing"])
@@ -102,20 +105,31 @@ class Visit:
         assert not self.not_fresh()
 
     def schedule(self):
+        earlier = len(self.runs("bring_up_to_date"))
         (self.reader.folder / "day-2").rename(self.reader.folder / "hearts/day-2")
         self.press("nextscale overview", "a")
+        self.press("Change the time", "a")
+        self.find("#daily-time").send_keys("0430A")
+        sees(self.browser, ["30 4 * * *", "will run again"])
+        self.press("Save")
+        sees(self.browser, ["Saved."])
+        self.press("Overview", "header a")
         for name in ("pack_new_drops", "nightly"):
             self.find(f"#switch-{name}").send_keys(Keys.SPACE)
             self.find(f"#switch-{name}[aria-checked=true]")
         states = {one.instigator_name: one.is_running for one in self.instance.all_instigator_state()}
         assert (states["pack_new_drops"], states["nightly"]) == (True, True)
-        self.finish("bring_up_to_date")
+        schedules = (one for one in self.instance.all_instigator_state() if one.instigator_name == "nightly")
+        assert next(schedules).instigator_data.cron_schedule == "30 4 * * *"
+        self.finish("bring_up_to_date", earlier)
         assert self.project.catalogue("t2i/captioned").num_rows == 40
         assert "packs/finetune" not in self.not_fresh()
         assert "training/finetune" in self.not_fresh()
         self.browser.get(self.address)
-        sees(self.browser, ["stale", "40 images → 40 kept", ", success.", ":00. Last run: none."])
-        resize(self.browser, 860)
+        sees(self.browser, ["stale", "40 images → 40 kept", ", success.", ":30. Last run: none."])
+        resize(self.browser, 900)
+        self.find(".record-row img")
+        self.find(".samples img")
         self.save("stale")
 
     def models(self):
@@ -231,6 +245,7 @@ class Visit:
         self.open_training_page()
         self.press("Stop with a checkpoint")
         sees(self.browser, ["was stopped."])
+        click(self.browser, "Log", "summary")
         step = int(re.search(r"stopped at step (\d+)", text_of(self.browser))[1])
         self.press("Resume")
         self.open_model("favourite")
@@ -251,11 +266,13 @@ class Visit:
         self.open_model("favourite")
         self.press("Browse its training records", "a")
         self.find("[name=source]").send_keys("day-2/02")
-        sees(self.browser, ["\n1 record\n"])
-        self.find(".wall a").click()
+        self.wait(lambda: len(self.read_all(".tile")) == 1, "one record")
+        self.find(".tile > a").click()
+        self.press("Which models read this?", "a")
         sees(self.browser, ["packs/finetune", "favourite", self.other])
         assert len(self.browser.find_elements("css selector", "lineage-graph path")) == 5
         resize(self.browser, 660)
+        self.browser.execute_script("document.querySelector('#lineage').scrollIntoView()")
         self.save("record")
         self.go_to_dagster()
         self.press("Lineage", "a")

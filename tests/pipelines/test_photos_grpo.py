@@ -1,5 +1,6 @@
 """GRPO on a folder of photos from the recipe alone: curated captions, published encoders, a second judge."""
 
+import re
 import sys
 from pathlib import Path
 
@@ -125,6 +126,10 @@ def test_plan_export_and_the_web_ui_know_the_comparison(run, command, tmp_path):
     with dg.DagsterInstance.local_temp() as instance, open_site(result.home, instance) as site:
         client = TestClient(create_app(site))
         assert "dinov2 (not optimised): " in client.get("/training").text
+        names = re.findall(r'data-model="(.*?)"', client.get("/training").text)
+        compared = client.get("/variants/data", params={"first": names[-1], "second": names[0]}).text
+        assert "learnt from rewards" in compared
+        assert "Both models have the same curated documents" in compared
         for path in ("/", "/cards", f"/assets/{COMPARISON}", f"/assets/{TRAINING}"):
             assert client.get(path).is_success, path
 

@@ -135,11 +135,15 @@ def test_a_rejected_picture_is_found_and_kept_by_moving_a_slider(
     browser: webdriver.Chrome, server: str, project: Project
 ) -> None:
     browser.get(f"{server}/data")
-    browser.find_element("id", "reason").send_keys("blurred")
+    browser.find_element("css selector", "[name=reason][value=blurred]").send_keys(webdriver.Keys.SPACE)
     sees(browser, ["\n2 records"])
-    assert browser.switch_to.active_element.get_attribute("id") == "reason", "the keyboard keeps its place"
-    browser.find_element("css selector", ".wall a").click()
-    sees(browser, [f"{MARKUP}.png rejected", "<script>document.title", "filtered blurred"])
+    assert browser.switch_to.active_element.get_attribute("name") == "reason", "the keyboard keeps its place"
+    browser.find_element("css selector", ".tile > a").click()
+    click(browser, "Which models read this?", "a")
+    sees(
+        browser,
+        [f"{MARKUP}.png rejected", "Rejected as “blurred”", "<script>document.title", "filtered blurred"],
+    )
     assert browser.execute_script("return [...document.images].every(image => image.naturalWidth)")
     record = browser.current_url
     click(browser, "Adjust this threshold", "a")
@@ -191,16 +195,49 @@ def test_a_picture_is_drawn_and_edited(browser: webdriver.Chrome, server: str, t
     assert browser.find_element("css selector", ".warnings img").get_property("naturalWidth") == 128
 
 
+def test_a_setting_is_checked_previewed_and_saved(
+    browser: webdriver.Chrome, server: str, project: Project
+) -> None:
+    def type_limit(text: str) -> None:
+        field = browser.find_element("name", "curation.t2i.filters.max_aspect")
+        field.send_keys(webdriver.Keys.CONTROL, "a", webdriver.Keys.NULL, text)
+
+    before = resume(project.home).recipe
+    browser.get(f"{server}/settings?words=max_aspect")
+    type_limit("wide")
+    sees(browser, ["valid number"])
+    assert not browser.find_element("id", "save").is_enabled()
+    type_limit("2.5")
+    sees(browser, ["will run again: t2i/filtered"])
+    assert resume(project.home).recipe == before
+    click(browser, "Save")
+    sees(browser, ["Saved."])
+    assert resume(project.home).recipe.curation.t2i.filters.max_aspect == 2.5
+    click(browser, "Set by the Settings page", "a")
+    click(browser, "Take back", "[value$=max_aspect]")
+    wait_on_page(browser, lambda: resume(project.home).recipe == before, "the setting to be taken back")
+
+
 def test_pages_fit_a_phone_and_load_nothing_from_elsewhere(browser: webdriver.Chrome, server: str) -> None:
     size = {"width": 360, "height": 700, "deviceScaleFactor": 1, "mobile": False}
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
-    for path in ("", "data", "thresholds", "training", "variants", "draw", "assets/t2i/filtered"):
+    for path in (
+        "",
+        "data",
+        "thresholds",
+        "training",
+        "variants",
+        "draw",
+        "settings",
+        "start",
+        "assets/t2i/filtered",
+    ):
         browser.get(f"{server}/{path}")
         assert browser.execute_script("return document.documentElement.scrollWidth") <= 360, path
         assert browser.get_log("browser") == [], "where the content security policy reports what it blocks"
 
 
-@pytest.mark.parametrize("path", ["/stop", "/dagster/graphql?query={version}"])
+@pytest.mark.parametrize("path", ["/stop", "/settings/preview", "/dagster/graphql?query={version}"])
 def test_another_site_is_refused(browser: webdriver.Chrome, server: str, path: str) -> None:
     assert httpx.post(server + path, follow_redirects=True, timeout=DEADLINE_SECONDS).is_success
     browser.get("data:text/html," + quote(f'<form method="post" action="{server}{path}"><button>Win'))
