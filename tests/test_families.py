@@ -29,10 +29,13 @@ from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 from nextscale.pipelines.workspace.drafting import begin
 
 PLUGIN = """\
+from pathlib import Path
+
 def records(keys, files, text):
     for file in files:
         values = {"image": file, "images": [file], "before": file, "after": "result.png"}
         values["turns"] = [text, "Yes."]
+        values["parts"] = [text, Path(file)]
         yield {"name": file} | {key: values.get(key, text) for key in keys}
 """
 
@@ -42,7 +45,7 @@ KEYS = {
 }
 # These lists follow from the keys, so that a wrong `record_kind` cannot exempt a family from the tests.
 WITH_ONE_IMAGE = [family for family, keys in KEYS.items() if "image" in keys]
-WITH_IMAGES = [family for family, keys in KEYS.items() if {"image", "images", "before"} & set(keys)]
+WITH_IMAGES = [family for family, keys in KEYS.items() if {"image", "images", "before", "parts"} & set(keys)]
 
 
 def enable_all_families(root, files=lambda _family: [], text="A text."):

@@ -27,7 +27,7 @@ class WebBehaviour(Behaviour):
         return build_documents(batch, source)
 
     def plan_restoring(self, wanted: WantedRecords) -> Sequence[Unit[Any]]:
-        """Restore the wanted pieces, and the wanted pages' pieces with images, or else their pieces of text."""
+        """Restore the wanted pieces and pages. A page gives its pieces with images, or else all of them."""
         from nextscale.jobs.curate.web.documents import list_piece_rows
 
         forgotten = set(map(format_id, wanted.forgotten))

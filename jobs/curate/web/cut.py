@@ -17,6 +17,7 @@ _BREAKS = tuple(
     for pattern in (r"\n\n(?=#)", r"\n\n", r"\n", "[.!?] |\u3002|\uff01|\uff1f", " ")
 )
 """The places to cut, the best first: before a heading, a paragraph, a line, a sentence or a word."""
+_CAPTION = re.compile(rb"\s*Fig(ure|\.) [^\n]*")
 _HEADING = re.compile(rb"\n\n(?:#[^\n]{0,200}\n\n){1,6}\Z")
 
 
@@ -40,9 +41,7 @@ def cut_page(text: bytes, offsets: Sequence[int], limits: PageLimits) -> Iterato
         if following is None and len(text) - start <= size:
             end = len(text)
         elif last > first:
-            low, high = offsets[last - 1], min(start + size, len(text) if following is None else following)
-            # A single paragraph between two images introduces the second one.
-            end = _find_break(text, low, high, _BREAKS[:4], low)
+            end = _end_after_image(text, offsets[last - 1], start + size, following, size)
         else:
             # This piece has no image, so it leaves the next image at least half a document of text.
             high = start + size if following is None else min(start + size, following - size // 2)
@@ -51,11 +50,23 @@ def cut_page(text: bytes, offsets: Sequence[int], limits: PageLimits) -> Iterato
         start, first = end, last
 
 
+def _end_after_image(text: bytes, image: int, limit: int, following: int | None, size: int) -> int:
+    """Choose the end of a piece, between its last image and `limit`. `following` is the next image."""
+    high = min(limit, len(text) if following is None else following)
+    caption = _CAPTION.match(text, image, len(text) if following is None else following)
+    low = caption.end() if caption and caption.end() <= limit else image
+    # A single paragraph between two images introduces the second one.
+    end = _find_break(text, low, high, _BREAKS[:4], low)
+    # The text up to a heading is not enough if the next image is too far away to take the rest.
+    is_taken = following is not None and following - end <= size
+    return end if is_taken else _find_break(text, end, high, _BREAKS[1:4], end)
+
+
 def _find_break(text: bytes, low: int, high: int, breaks: Sequence[re.Pattern[bytes]], default: int) -> int:
     """Return the last of the best breaks between two offsets. A heading stays with the text below it."""
     for pattern in breaks:
         if ends := [found.end() for found in pattern.finditer(text, low, high)]:
-            heading = _HEADING.search(text, low, ends[-1])
+            heading = _HEADING.search(text, max(0, low - 2), ends[-1])
             return heading.start() + 2 if heading else ends[-1]
     return default
 

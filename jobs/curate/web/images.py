@@ -15,13 +15,14 @@ import pyarrow.compute as pc
 
 from nextscale.jobs.curate.pictures import looks
 from nextscale.jobs.curate.pictures.duplicates import near_duplicates
-from nextscale.jobs.curate.pictures.settings import Duplicates
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.web.rules import IMAGE_RULES
 from nextscale.jobs.curate.web.settings import PageImageFilters
 
 Row = dict[str, Any]
 
+_MAX_DISTANCE, _MAX_COLOUR_DIFFERENCE = 7, 12.0
+"""The limits within which images are copies. Scaling changes more bits of a logo's hash than of a photo's."""
 _MIN_PAGES = 3
 """The number of pages from which an image can be a logo. Two pages often share an illustration."""
 _EDGE_BYTES = 60
@@ -65,8 +66,8 @@ def _apply_rules(table: pa.Table, filters: PageImageFilters) -> list[Row]:
     for image, reason, detail in zip(list_kept(images), *verdicts, strict=True):
         image.update(reason=reason, detail=detail)
     files = {image["sha256"]: number for number, image in enumerate(images) if not image["reason"]}
-    signatures, limits = looks.Looks.of(table.take(pa.array(files.values(), pa.int64()))), Duplicates()
-    firsts = near_duplicates(signatures, limits.max_distance, limits.max_colour_difference)
+    signatures = looks.Looks.of(table.take(pa.array(files.values(), pa.int64())))
+    firsts = near_duplicates(signatures, _MAX_DISTANCE, _MAX_COLOUR_DIFFERENCE)
     look_of = dict(zip(files, number_groups(firsts), strict=True))
     return [image | {"look": look_of.get(image["sha256"])} for image in images]
 

@@ -20,6 +20,7 @@ SPEC = FamilySpec(
     ),
     enabled_by="sources.web",
     min_side_settings={"web/interleaved": "curation.web.images.min_side"},
+    piece_stage="web/interleaved",
     stage_units={"web/interleaved": "pieces"},
     reserved_names=f"{IMAGE_NAMES} opening characters words word_length symbols alphabetic stop_words "
     "bullet_lines ellipsis_lines repeated_lines top_phrase signature short long few_words not_words "

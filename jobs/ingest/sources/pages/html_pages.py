@@ -14,26 +14,17 @@ from lxml import etree
 
 from nextscale.jobs.ingest.sources.pages.drafts import Draft, DraftBuilder, PageError, require_at_most
 from nextscale.jobs.ingest.sources.pages.image_tags import Element, find_shown_side, list_versions
-from nextscale.jobs.ingest.sources.pages.navigation import NavigationFinder, count_characters
+from nextscale.jobs.ingest.sources.pages.navigation import NavigationFinder
 from nextscale.jobs.ingest.sources.tabular.values import canonical
 
-MAX_CHARACTERS, MAX_TAGS, MAX_DEPTH = 8_000_000, 100_000, 256
+MAX_CHARACTERS, MAX_TAGS, MAX_DEPTH, MAX_ATTRIBUTES = 8_000_000, 100_000, 256, 256
 """The limits of an HTML page without its embedded images."""
 
-_UNSEEN = (
-    "title",
-    "script",
-    "style",
-    "template",
-    "svg",
-    "iframe",
-    "select",
-    "textarea",
-    "video",
-    "audio",
-    "annotation",
+_UNSEEN = "title script style template svg iframe select textarea video audio annotation"
+_PARAGRAPHS = (
+    "address article aside blockquote center details div dl fieldset figcaption figure footer "
+    "h1 h2 h3 h4 h5 h6 header hr main ol p pre section table ul"
 )
-_PARAGRAPHS = "address article aside blockquote center details div dl fieldset figcaption figure footer h1 h2 h3 h4 h5 h6 header hr main ol p pre section table ul"
 _GAPS = {
     **dict.fromkeys(_PARAGRAPHS.split(), "\n\n"),
     **dict.fromkeys(("br", "caption", "dd", "dt", "li", "summary", "tr"), "\n"),
@@ -43,6 +34,8 @@ _IMAGES = ("img", "amp-img")
 _END = re.compile(r"</(body|html)\s*>|<wbr>", re.IGNORECASE)
 """The tags that libxml2 treats unlike a browser: it would drop the text after them, or nest it."""
 _HIDDEN = re.compile(r"display\s*:\s*none", re.IGNORECASE)
+_STANDS_FOR_TEXT = re.compile(r"\b(math|(la)?tex|equation|formula\w*|emoji|smiley)\b")
+"""The pattern of the classes of images that are replaced by their `alt` text, as a sentence needs them."""
 _OPT_OUT = re.compile(r"\b(noai|noimageai|noml)\b")
 
 
@@ -56,7 +49,7 @@ def parse_html(place: str, markup: str, embedded: Mapping[str, bytes], metadata:
     _respect_opt_out(root)
     stated = {"title": root.xpath("normalize-space(head/title)"), "lang": root.get("lang")}
     metadata = {name: str(value) for name, value in stated.items() if value} | dict(metadata)
-    etree.strip_elements(root, *_UNSEEN, with_tail=False)
+    etree.strip_elements(root, *_UNSEEN.split(), with_tail=False)
     for fallback in list(root.iter("noscript")):
         _unwrap_fallback(fallback)
     extractor = _Extractor(root, embedded)
@@ -67,16 +60,30 @@ def parse_html(place: str, markup: str, embedded: Mapping[str, bytes], metadata:
 def _parse_tree(markup: str) -> Element:
     require_at_most(len(markup), MAX_CHARACTERS, "characters of HTML")
     require_at_most(markup.count("<"), MAX_TAGS, "tags")
+    data = f"{_END.sub('', markup)}<p>".encode()
     # Without `huge_tree`, libxml2 stops at its own limits and returns a part of the page.
-    parser = etree.HTMLParser(encoding="utf-8", huge_tree=True, remove_comments=True, remove_pis=True)
-    root = etree.fromstring(f"{_END.sub('', markup)}<p>".encode(), parser)
-    if root is None:
-        return etree.Element("html")
-    depth = 0
-    for event, _ in etree.iterwalk(root, ("start", "end")):
-        depth += 1 if event == "start" else -1
-        require_at_most(depth, MAX_DEPTH, "levels of nesting", "page_too_deep")
-    return root
+    options = {"encoding": "utf-8", "huge_tree": True, "remove_comments": True, "remove_pis": True}
+    # The first pass builds no tree, which would take quadratic time in the number of a tag's attributes.
+    etree.fromstring(data, etree.HTMLParser(target=_LimitChecker(), **options))
+    root = etree.fromstring(data, etree.HTMLParser(**options))
+    return etree.Element("html") if root is None else root
+
+
+class _LimitChecker:
+    """A target for lxml's parser, which raises a `PageError` at the first tag beyond a limit."""
+
+    _depth = 0
+
+    def start(self, _tag: str, attributes: Mapping[str, str]) -> None:
+        self._depth += 1
+        require_at_most(self._depth, MAX_DEPTH, "levels of nesting", "page_too_deep")
+        require_at_most(len(attributes), MAX_ATTRIBUTES, "attributes in a tag")
+
+    def end(self, _tag: str) -> None:
+        self._depth -= 1
+
+    def close(self) -> None:
+        pass
 
 
 def _respect_opt_out(root: Element) -> None:
@@ -112,7 +119,7 @@ class _Extractor:
         gap = _GAPS.get(element.tag, "")
         self.page.separate(gap)
         if _is_hidden(element) or self._finder.is_navigation(element):
-            self.navigation_characters += count_characters(element)
+            self.navigation_characters += self._finder.amounts[element].characters
             for image in element.iter(*_IMAGES):
                 self._add_image(image, "navigation")
             return
@@ -157,6 +164,9 @@ class _Extractor:
         self.page.separate(after)
 
     def _add_image(self, image: Element, problem: str | None) -> None:
+        if not problem and image.get("alt") and _STANDS_FOR_TEXT.search(image.get("class", "")):
+            self._add_text(image.get("alt"), is_preformatted=False)
+            problem = "replaced_by_text"
         versions = list_versions(image, self._base, self._embedded)
         self.page.add_image(versions or ("",), problem, find_shown_side(image))
 

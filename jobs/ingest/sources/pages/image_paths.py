@@ -9,6 +9,7 @@ import posixpath
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from itertools import product
 from unicodedata import normalize
 from urllib.parse import unquote
 
@@ -71,11 +72,14 @@ def _iter_paths(page: str, path: str) -> Iterator[str]:
             yield posixpath.normpath(posixpath.join(start, path))
         if path.startswith(".") or "/" not in path:
             return
+    else:
+        yield posixpath.normpath(path.lstrip("/"))
     # Any folder above the page may be the root of its site.
     names = folder.split("/")
-    for depth in range(len(names) + 1):
-        for published in _PUBLISHED_FOLDERS:
-            yield posixpath.normpath(posixpath.join(*names[:depth], published, path.lstrip("/")))
+    # A site may be published below a prefix, as in `/project/img/a.png`.
+    below = [path.lstrip("/"), *(path.split("/", 2)[2:] if path[0] == "/" and path.count("/") > 2 else ())]
+    for rest, depth, published in product(below, reversed(range(len(names) + 1)), _PUBLISHED_FOLDERS):
+        yield posixpath.normpath(posixpath.join(*names[:depth], published, rest))
 
 
 def _fold(path: str) -> str:

@@ -78,7 +78,11 @@ def _iter_addresses(image: Element) -> Iterator[str]:
 
 
 def _list_by_size(element: Element) -> list[str]:
-    found = [pair for name in _SETS for pair in _CANDIDATE.findall(element.get(name, ""))]
+    found = [
+        pair
+        for name in _SETS
+        for pair in _CANDIDATE.findall(element.get(name, ""), 0, _MAX_VERSIONS * _MAX_ADDRESS)
+    ]
     found.sort(key=lambda pair: -float(pair[1] or 1))
     return [address.rstrip(",") for address, _ in found[:_MAX_VERSIONS]]
 

@@ -18,6 +18,8 @@ MAX_DEPTH = 30
 """The maximum nesting of quotes, lists and list items. The parser would drop deeper text without an error."""
 MAX_BRACKETS = 10_000
 """The maximum number of `[` and `<` in a page. Each can make the parser search far ahead."""
+MAX_MARKS = 50_000
+"""The maximum number of line breaks and other characters at which the parser has work to do."""
 
 _FRONT_MATTER = re.compile(
     r"\n*(---|\+\+\+) *\n((?:(?:#.*)?\n)*[\w\"'-]+ *[:=](?s:.*?)\n|)(?:\1|\.\.\.) *(?:\n|\Z)"
@@ -51,16 +53,21 @@ def render_markdown(text: str) -> tuple[str, dict[str, str]]:
     """
     require_at_most(len(text), MAX_TEXT_CHARACTERS, "characters of Markdown")
     require_at_most(text.count("[") + text.count("<"), MAX_BRACKETS, "opening brackets")
+    require_at_most(sum(map(text.count, "\n*_`~!{&\\")), MAX_MARKS, "lines and marks of Markdown")
     text, fields = _split_front_matter(text.replace("\r\n", "\n"))
     parser = _build_parser(has_indented_code=not _INDENTS_CONTENT.search(text))
     tokens = parser.parse(text)
     depth = max((token.level for token in tokens), default=0)
     require_at_most(depth, MAX_DEPTH, "levels of nesting", "page_too_deep")
+    # One long reference that is used many times would fill the memory.
+    values = (value for token in tokens for child in token.children or () for value in child.attrs.values())
+    require_at_most(sum(len(str(one)) for one in values), 4 * MAX_TEXT_CHARACTERS, "characters in links")
     markup = parser.renderer.render(list(map(_convert_block, tokens)), parser.options, {})
     # A mere mention of such a tag would swallow the rest of the page.
     closed = set(re.findall(r"</(\w+)", markup.lower()))
     markup = _RAW_TEXT_TAG.sub(lambda tag: tag[0] if tag[1].lower() in closed else escape(tag[0]), markup)
-    has_title = "title" not in fields or markup.lstrip().startswith("<h1")
+    first_tag = next((token.tag for token in tokens if token.type != "html_block"), "")
+    has_title = "title" not in fields or first_tag == "h1"
     return markup if has_title else f"<h1>{escape(fields['title'])}</h1>{markup}", fields
 
 

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import re
+from typing import NamedTuple
+
+from lxml import etree
 
 from nextscale.jobs.ingest.sources.pages.image_tags import Element
 
@@ -25,15 +28,25 @@ _MIN_LINKS, _MIN_LINKED = 4, 0.9
 """The number of links, and the fraction of the text in them, from which a list is a menu."""
 
 
+class Amount(NamedTuple):
+    """The contents of an element and its descendants. `linked` counts the characters in links."""
+
+    characters: int
+    linked: int
+    links: int
+    images: int
+
+
 class NavigationFinder:
     """A classifier for the elements of one page, from which scripts and styles have been removed."""
 
     def __init__(self, root: Element) -> None:
-        self._characters = count_characters(root)
-        mains = [one for one in root.xpath("//main | //*[@role='main']") if count_characters(one)]
+        self.amounts = _count_contents(root)
+        self._characters = self.amounts[root].characters
+        mains = {one for one in root.xpath("//*[self::main or @role='main']") if self.amounts[one].characters}
         above = {ancestor for one in mains for ancestor in one.iterancestors()}
-        self._content = above | set(mains)
-        self._frames = {one for one in above if set(mains).isdisjoint([one, *one.iterancestors()])}
+        self._content = above | mains
+        self._frames = {one for one in above if mains.isdisjoint([one, *one.iterancestors()])}
 
     def is_navigation(self, element: Element) -> bool:
         """Return whether an element, with everything in it, is not part of the page's own content."""
@@ -44,20 +57,28 @@ class NavigationFinder:
             return True
         if element.tag not in _CONTAINERS:
             return False
-        if _is_menu(element):
+        amount = self.amounts[element]
+        if _is_menu(element, amount):
             return True
-        if not _is_marked(element, classes):
+        if not _is_marked(element, classes, amount):
             return False
         # A missing end tag puts the whole page inside its menu.
-        return 2 * (count_characters(element) - _count_linked(element)) < self._characters
+        return 2 * (amount.characters - amount.linked) < self._characters
 
 
-def count_characters(element: Element) -> int:
-    """Count the characters of an element's text, with each run of whitespace as one."""
-    return int(element.xpath("string-length(normalize-space())"))
+def _count_contents(root: Element) -> dict[Element, Amount]:
+    """Count the contents of every element, in one pass from the leaves up."""
+    amounts: dict[Element, Amount] = {}
+    for _, element in etree.iterwalk(root, ("end",)):
+        texts = (element.text, *(child.tail for child in element))
+        own = Amount(sum(len(" ".join(text.split())) for text in texts if text), 0, 0, element.tag == "img")
+        total = Amount(*map(sum, zip(own, *(amounts[child] for child in element), strict=True)))
+        is_link = element.tag == "a" and "href" in element.attrib
+        amounts[element] = total._replace(linked=total.characters, links=1) if is_link else total
+    return amounts
 
 
-def _is_marked(element: Element, classes: set[str]) -> bool:
+def _is_marked(element: Element, classes: set[str], amount: Amount) -> bool:
     """Return whether an element's tag, role, class or id says that it is navigation."""
     if element.tag == "nav" or element.get("role") in _ROLES:
         return True
@@ -72,15 +93,9 @@ def _is_marked(element: Element, classes: set[str]) -> bool:
         return False
     if element.tag in _SIDES or id_ in _SIDES:
         return not element.xpath("ancestor::*[self::article or self::main or self::section or @role='main']")
-    return 2 * _count_linked(element) >= count_characters(element)  # DocBook's notes are called `sidebar`.
+    return 2 * amount.linked >= amount.characters  # DocBook's notes are called `sidebar`.
 
 
-def _is_menu(element: Element) -> bool:
-    if element.tag not in ("ul", "ol", "dl") or element.find(".//img") is not None:
-        return False
-    links = int(element.xpath("count(.//a[@href])"))
-    return links >= _MIN_LINKS and _count_linked(element) + links >= _MIN_LINKED * count_characters(element)
-
-
-def _count_linked(element: Element) -> int:
-    return sum(len(text.strip()) for text in element.xpath(".//a[@href]//text()", smart_strings=False))
+def _is_menu(element: Element, amount: Amount) -> bool:
+    is_list = element.tag in ("ul", "ol", "dl") and not amount.images
+    return is_list and amount.links >= _MIN_LINKS and amount.linked >= _MIN_LINKED * amount.characters

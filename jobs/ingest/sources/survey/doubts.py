@@ -57,6 +57,8 @@ def list_unused_columns(setting: Setting, shards: Sequence[Shard]) -> list[str]:
     used = [*source.where, *(source.columns.names() if isinstance(source, AnyTableSource) else ())]
     used += [value for key, value in source if key.endswith(("_column", "_key")) and isinstance(value, str)]
     used += as_names(source.splits.column) if isinstance(source.splits, Splits) else ()
+    if setting.kind == "pages":  # Front matter has keys such as `sidebar_label`, which mean nothing here.
+        return []
     found: dict[str, None] = {}
     for shard in shards[:: 1 + len(shards) // _SHARDS]:
         for cells in islice(sample_cells(source, shard), _ROWS):
