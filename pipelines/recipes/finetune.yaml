@@ -99,3 +99,6 @@ fit:                    # adapts the values above to the model, the sources and 
         classes: {}
         source_scores: {min_aesthetic: null, min_clarity: null, min_motion: null}
         max_frames: 3   # a pack has room for only two images and 1,024 further tokens
+    web:
+      curation:
+        documents: {max_images: 2, max_text_bytes: 960}

@@ -36,7 +36,8 @@ sources:
       realedit: {kind: realedit, uri: s3://data/realedit}   # download its images first: see docs/reference/edits.md
       sharegpt4o: {kind: sharegpt4o, uri: s3://data/sharegpt-4o-image}
   subject: {kind: omnicorpus, uri: s3://data/omnicorpus-cc, fetch: *fetch}   # ours: 5.3.2 names no dataset
-  video:                              # ours: without the interleaved web pages of OmniCorpus-CC
+  web: {kind: omnicorpus_cc, uri: s3://data/omnicorpus-cc, fetch: *fetch}
+  video:
     kind: mix
     parts:
       koala: {kind: koala, uri: s3://data/koala-36m}
@@ -56,6 +57,7 @@ expected:
   edit: {count: 20e6, kilobytes: 400, megapixels: 2}
   subject: {count: 1e7}
   video: {count: 5e8, kilobytes: 200, megapixels: 30}    # counts clips; the kilobytes cover only the frames that are kept
+  web: {count: 2e8, kilobytes: 300, megapixels: 1.5, text_tokens: 600}   # counts pages
   text: {count: 8e8, kilobytes: 4, megapixels: 0, text_tokens: 900}
 
 curation:
@@ -79,6 +81,10 @@ curation:
     scores: *safety                   # ours: long clips are split, not discarded; captions decide the classes, not SigLIP
     flow: {kind: raft, model: large}  # the size is ours
     motion: {mode: paper}             # the thresholds are ours; docs/reference/videos.md#stages compares this rule with our own
+  web:                                # 5.4 names no filters for web pages, so all are ours
+    scores: *safety
+    images: {min_side: 256}
+    filters: {min_characters: 200, min_words: 50, min_alphabetic: 0.8}   # Gopher's, for a web crawl
   t2i:
     filters: {min_side: 256}          # ours, like the other heuristic filters and the aesthetic model
     scores:
@@ -160,7 +166,8 @@ model:
 
 # Each `mixture` gives fractions of the tokens. They are Table 2's numbers of documents (in the comments on the
 # right, in millions), multiplied by the typical length of such a document. The table's interleaved documents are
-# our `video` family. Its editing column covers edits and subject pairs (5.3), which we mix three to one.
+# videos and web pages (5.4), which we mix equally. Its editing column covers edits and subject pairs (5.3), which
+# we mix three to one.
 # The paper trains each stage for one epoch on a selection of the data. An epoch here would cover all the data
 # that the mixture allows, so `tokens` sets the length of a stage instead.
 stages:
@@ -175,7 +182,7 @@ stages:
     packing: &packing {max_tokens: 32_768, held_out: 0.001}
   pretrain_256:
     level: "256"
-    mixture: {text: 0.171, t2i: 0.584, understanding: 0.161, video: 0.084}           # 662, 1891, 520, 147
+    mixture: {text: 0.171, t2i: 0.584, understanding: 0.161, video: 0.042, web: 0.042}   # 662, 1891, 520, 147
     select:
       text: &prose {sources: [nemotron_cc, megamath]}
     tokens: 3.4e12
@@ -187,7 +194,7 @@ stages:
     packing: *packing
   pretrain_512:
     level: "512"
-    mixture: {text: 0.161, t2i: 0.735, edit: 0.063, subject: 0.021, video: 0.021}    # 700, 345, 15 + 5, 5
+    mixture: {text: 0.161, t2i: 0.735, edit: 0.063, subject: 0.021, video: 0.0105, web: 0.0105}   # 700, 345, 15 + 5, 5
     select: {text: *prose}
     tokens: 1.8e12
     learning_rate: 1e-4
@@ -199,7 +206,7 @@ stages:
     packing: *packing
   pretrain_1024:
     level: "1024"
-    mixture: {text: 0.234, t2i: 0.512, edit: 0.152, subject: 0.051, video: 0.051}    # 47, 10, 1.5 + 0.5, 0.5
+    mixture: {text: 0.234, t2i: 0.512, edit: 0.152, subject: 0.051, video: 0.0255, web: 0.0255}   # 47, 10, 1.5 + 0.5, 0.5
     select: {text: *prose}
     tokens: 0.2e12
     learning_rate: 1e-4

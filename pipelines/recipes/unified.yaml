@@ -4,7 +4,7 @@
 #     nextscale run --recipe unified --set sources.t2i.uri=data/photos --set sources.edit.uri=data/edits \
 #         --set sources.subject.uri=data/subjects --set sources.video.uri=data/videos
 #
-# Any subset of these sources will do, and so will `sources.understanding` and `sources.text`. See
+# Any subset of these sources will do, and so will `sources.understanding`, `sources.text` and `sources.web`. See
 # docs/guide/unified.md; demo.yaml explains each section.
 #
 # The values here suit a cluster of CPUs. The section `fit` at the end adapts them to GPUs or to a single CPU
@@ -40,6 +40,8 @@ curation:
     filters: {max_looks_rank: 1, max_clarity_rank: 1}   # the defaults keep only the best of a web crawl
     classes: {}
     max_frames: 3
+  web:
+    documents: {max_images: 3, max_text_bytes: 800}   # what fits into a pack of 2,048 tokens
 
 vlm:                   # writes the missing captions, and the texts between the frames of a clip
   kind: transformers
@@ -171,6 +173,8 @@ fit:
         curation.edit.filters.min_side: 128
         curation.subject.filters.min_side: 128
         curation.video.filters.min_side: 128
+        curation.web.images.min_side: 128
+        curation.web.documents.max_text_bytes: 3600
         stages.pretrain_small.packing.max_tokens: 8192
         stages.pretrain_large.packing.max_tokens: 8192
     gpu:

@@ -66,6 +66,14 @@ for _name in ("unified", "unified, many", "unified, edits too", "unified, only e
     CHANGED_SINCE_0_5[_name] += f" {FROM_BASE} curation.t2i.captions.max_asked curation.video.max_asked"
 CHANGED_SINCE_0_5["unified, cluster"] += f" {FROM_BASE}"
 
+# `unified` cuts web pages to its packs, and `paper-7b` takes half of its interleaved data from them.
+for _name in (name for name in CASES_SINCE_0_5 if name.startswith("unified")):
+    CHANGED_SINCE_0_5[_name] += "" if "curation" in CHANGED_SINCE_0_5[_name].split() else " curation.web"
+CHANGED_SINCE_0_5["paper-7b"] = (
+    "sources.web expected.web curation.web "
+    "stages.pretrain_256.mixture stages.pretrain_512.mixture stages.pretrain_1024.mixture"
+)
+
 CORRECTED = {
     "demo": QUICKER_DEMO,
     # Passes and cropping are in the file.

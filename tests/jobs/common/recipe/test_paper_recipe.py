@@ -21,8 +21,8 @@ TABLE_2 = {
     "continued": ("1024", 5e-5, {"text": 47, "t2i": 9, "edit": 2}, 0.2e12),
     "sft": ("1024", 1e-5, {"text": 5, "t2i": 1, "edit": 0.1}, 0.02e12),
 }
-COLUMN = {"subject": "edit"}
-"""The table's editing column has both kinds of section 5.3."""
+COLUMN = {"subject": "edit", "web": "video"}
+"""The table's editing column has both kinds of section 5.3, and its interleaved column those of 5.4."""
 PICTURES = {"t2i": 1, "understanding": 1, "edit": 2, "video": 2}
 """In a usual document of a family."""
 WORDS = 150
@@ -39,8 +39,8 @@ def test_it_has_the_stages_of_the_table(recipe: Recipe) -> None:
     for name, (level, rate, documents, tokens) in TABLE_2.items():
         stage = recipe.stages[name]
         assert (stage.level, stage.learning_rate, stage.tokens) == (level, rate, tokens)
-        subjects = {"subject"} if "edit" in documents else set()
-        assert {one.family for one in stage.portions.values()} == {*documents, *subjects}
+        joined = {family for family, column in COLUMN.items() if column in documents}
+        assert {one.family for one in stage.portions.values()} == {*documents, *joined}
         assert stage.dialogue == (name == "sft")
         assert (stage.trainable == "new") == (name == "alignment")
         assert stage.scale_reweight == (0.9 if level != "256" else 0)
