@@ -21,7 +21,7 @@ class OptimizerSpec:
     matrices_only: bool
     """Whether the optimizer updates only the decoder's matrices, and leaves the other weights to AdamW."""
     state: Mapping[str, str]
-    """The key in the optimizer's state of each tensor that a checkpoint holds, by its name in the checkpoint.
+    """A map from each tensor's name in a checkpoint to its key in the optimizer's state.
 
     Each tensor has the shape of its parameter, and starts at zero.
     """
@@ -30,7 +30,7 @@ class OptimizerSpec:
     can_offload: bool = False
     """Whether DeepSpeed can keep the optimizer's state in CPU memory."""
     update_shard: str | None = None
-    """The function that updates a flat shard under DeepSpeed, whose state is AdamW's two moments.
+    """The function that updates a flat shard under DeepSpeed. It gets AdamW's two state tensors.
 
     Every optimizer except AdamW needs one to support a ZeRO stage.
     """
