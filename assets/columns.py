@@ -5,10 +5,10 @@ from __future__ import annotations
 from fnmatch import fnmatchcase
 
 from nextscale.infra.families import FAMILIES, families_with_records, import_family_module
-from nextscale.jobs.curate.in_context import glossary as in_context
+from nextscale.jobs.curate.in_context.glossary import COLUMNS as IN_CONTEXT_COLUMNS
 from nextscale.jobs.curate.pictures.glossary import IMAGE_COLUMNS
 from nextscale.jobs.curate.scores.settings import score_name
-from nextscale.jobs.curate.t2i import glossary as t2i
+from nextscale.jobs.curate.t2i.glossary import COLUMNS as T2I_COLUMNS
 
 Glossary = dict[str, str]
 """A mapping from column names to their descriptions.
@@ -245,7 +245,7 @@ _FAMILIES = {
     "pixel_error_of_tokenized_copy": "The difference between the target and the input after the tokenizer.",
 }
 
-_INDEX = t2i.COLUMNS["*"] | {
+_INDEX = T2I_COLUMNS["*"] | {
     "item": "The id of the benchmark's item.",
     "prompt": "The item's prompt; null in the rows for its images and their flipped copies.",
 }
@@ -276,7 +276,7 @@ _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("evaluation/diffusion", _RECONSTRUCTIONS | _DECODERS),
     ("evaluation/rl/rewards", _PROMPTS | _REWARDS),
     ("evaluation/*/fixed_prompts", _PROMPTS),
-    ("evaluation/*/in_context", _PROMPTS | in_context.COLUMNS["*"]),
+    ("evaluation/*/in_context", _PROMPTS | IN_CONTEXT_COLUMNS["*"]),
     ("evaluation/*/families", _FAMILIES),
     ("evaluation/*/metrics", _PROMPTS | _METRICS),
     ("evaluation/*", _PROMPTS | _BENCHMARKS),

@@ -946,10 +946,14 @@ def without_fetch(source: K) -> K:
     return source.model_copy(update={"fetch": Fetch()}) if fetch_of(source) else source
 
 
+_PluginsOnly: Any = Annotated[PluginSource | Mix[PluginSource], _KIND]
+
+
 def _build_plugin_field(family: str) -> tuple[Any, Any]:
     """Build the field of a family that has no readers of its own, and so accepts only plug-ins."""
-    kinds: Any = Annotated[PluginSource | Mix[PluginSource], _KIND]
-    return kinds | None, Field(None, exclude_if=is_none, description=f"{SOURCE_SPECS[family].description}.")
+    return _PluginsOnly | None, Field(
+        None, exclude_if=is_none, description=f"{SOURCE_SPECS[family].description}."
+    )
 
 
 @add_fields(SOURCE_SPECS, _build_plugin_field)
