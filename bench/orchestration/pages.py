@@ -1,25 +1,30 @@
 """Measure the response times and memory of the web UI (`nextscale up`) for a home with a million records.
 
-    python -m bench.orchestration.pages [--records 1000000] [HOME]
+    python -m bench.orchestration.pages [--records 1000000] [--against CHECKOUT] [HOME]
 
 One shard of synthetic scenes is really curated. The large home repeats that shard's rows in every stage. Each
 repeated row gets its own name, checksum and caption of about 150 characters. Each image also gets a
 random embedding of SigLIP's width, and 10,000 records have corrections, half of them applied. If you name a
 home, it is kept and reused.
+
+With `--against`, a checkout of an earlier release builds the home, so that both versions can read it. Both
+then serve it at once, and answer each request in turn, so that a busy machine slows them alike.
 """
 
 from __future__ import annotations
 
 import argparse
 import html
+import os
 import re
+import shutil
 import signal
 import statistics
 import subprocess
 import sys
 import urllib.request
 from collections.abc import Iterator
-from contextlib import nullcontext
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -48,11 +53,18 @@ from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.embeddings import _locate_cache
 from nextscale.pipelines.workspace.home import resume, was_begun
 
+ROOT = Path(__file__).parents[2]
 SHARD, DROP_SHARDS, REPEATS = 500, 64, 8
 WIDTH, CORRECTIONS = 768, 10_000
 SETTINGS = ["curation.t2i.topics.by=caption", "stages.continued.select={}"]
 WORDS = pa.array([f"{number * 7919:x}" for number in range(1000, 6000)])
 WALL, LIMITS = "/data/t2i/captioned", "/thresholds/t2i/filtered"
+_BUILD = """
+import sys
+from bench.orchestration import pages
+pages.build(sys.argv[1], int(sys.argv[2]))
+pages.add_embeddings_and_corrections(sys.argv[1])
+"""
 
 
 def main() -> None:
@@ -60,47 +72,96 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--records", type=int, default=1_000_000, help=f"a multiple of {SHARD}")
     parser.add_argument("home", nargs="?")
-    options, port = parser.parse_args(), next_free(3200)
-    with nullcontext(options.home) if options.home else TemporaryDirectory() as home:
+    parser.add_argument("--against", type=Path, help="a checkout of an earlier release to compare with")
+    options = parser.parse_args()
+    with ExitStack() as stack:
+        home = os.path.abspath(options.home or stack.enter_context(TemporaryDirectory()))
         if not was_begun(home):
-            build(home, options.records)
-            add_embeddings_and_corrections(home)
-        command = [
-            str(Path(sys.executable).with_name("nextscale")),
-            "up",
-            "--home",
-            home,
-            "--port",
-            str(port),
-        ]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as up:
-            try:
-                if not any("Ctrl-C" in line for line in up.stdout or ()):
-                    raise SystemExit("the server did not start")
-                figures = {"records": options.records, "seconds": ask(port, options.records)}
-                figures["memory_mib"] = memory(psutil.Process(up.pid))
-            finally:
-                up.send_signal(signal.SIGINT)
+            builder = options.against or ROOT
+            command = [sys.executable, "-c", _BUILD, home, str(options.records)]
+            subprocess.run(command, cwd=builder, env=select_code(builder), check=True)
+        earlier = []
+        if options.against:
+            copy = stack.enter_context(TemporaryDirectory(dir=Path(home).parent))
+            shutil.copytree(home, copy, copy_function=link_or_copy, dirs_exist_ok=True)
+            earlier.append(stack.enter_context(serve(copy, options.against)))
+        port, up = stack.enter_context(serve(home, ROOT))
+        loading = timed(partial(get, port, "/search/prepare?family=t2i"), "cpu")
+        seconds = ask(dict([(port, up), *earlier]), options.records)
+        figures = {"records": options.records, "seconds": seconds, "load": round(os.getloadavg()[1], 1)}
+        figures |= {"background_loading_seconds": round(loading, 1), "memory_mib": memory(up)}
     write_result("pages", figures, ["duckdb", "pyarrow", "dagster"])
 
 
-def ask(port: int, records: int) -> dict[str, dict[str, float]]:
-    """Time several requests of each kind to the web UI, and return the seconds by kind.
+def select_code(checkout: Path) -> dict[str, str]:
+    """Return the environment in which a child process imports nextscale from a checkout."""
+    return os.environ | {"PYTHONPATH": str(checkout.absolute() / "src")}
 
-    Each kind has the time of its first response, and the median and maximum of the later ones. No search
-    word, name or threshold is requested twice, so those responses cannot come from a cache.
+
+def link_or_copy(source: str, target: str) -> None:
+    """Hard-link a table, which never changes, and copy any other file."""
+    (os.link if source.endswith(".parquet") else shutil.copy2)(source, target)
+
+
+@contextmanager
+def serve(home: str, checkout: Path) -> Iterator[tuple[int, psutil.Process]]:
+    """Run a checkout's `nextscale up` on a home, and yield its port and its process."""
+    port = next_free(3200)
+    command = [str(Path(sys.executable).with_name("nextscale")), "up", f"--home={home}", f"--port={port}"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=select_code(checkout)) as up:
+        try:
+            if not any("Ctrl-C" in line for line in up.stdout or ()):
+                raise SystemExit("the server did not start")
+            get(port, "/dagster/server_info")  # Dagster's start must not slow the first pages.
+            yield port, psutil.Process(up.pid)
+        finally:
+            up.send_signal(signal.SIGINT)
+
+
+def get(port: int, path: str, with_images: bool = False) -> str:
+    """Request a page of the web UI, and optionally each of its records' images, and return the page."""
+    with urllib.request.urlopen(f"http://{LOOPBACK}:{port}{path}") as answer:
+        page = str(answer.read().decode(errors="replace"))
+    for image in re.findall(r'src="(/(?:thumbnail|original)[^"]*)"', page) if with_images else ():
+        get(port, html.unescape(image))
+    return page
+
+
+def ask(servers: dict[int, psutil.Process], records: int) -> dict[str, dict[str, float]]:
+    """Time several requests of each kind, and return the seconds by kind.
+
+    Each kind has the time of its first response, and the median and maximum of the later ones. With a second
+    port, it also has the earlier release's times, and the median ratio of our time to that release's.
+    `cpu` is the server's mean processor time for a later response, which depends little on other programs.
     """
+    found, ports = {}, list(servers)
+    processes = [up.children()[0].children()[0] for up in servers.values()]
+    for name, paths in list_requests(records).items():
+        times: dict[int, list[float]] = {port: [] for port in ports}
+        for number, path in enumerate(paths):
+            if number == 1:
+                before = [sum(one.cpu_times()[:2]) for one in processes]
+            for port in ports[:: 1 if number % 2 else -1]:
+                # The earlier release has no viewer, and shows the next record as a page.
+                own = path if port == ports[0] else path.replace("/viewer/", "/record/")
+                times[port].append(timed(partial(get, port, own, "with its" in name), "cpu"))
+        (first, *later), *others = times.values()
+        seconds = {"first": first, "median": statistics.median(later), "slowest": max(later)}
+        for key, process, start in zip(("cpu", "earlier_cpu"), processes, before, strict=False):
+            seconds[key] = (sum(process.cpu_times()[:2]) - start) / len(later)
+        for earlier_first, *earlier in others:
+            seconds |= {"earlier_first": earlier_first, "earlier_median": statistics.median(earlier)}
+            seconds["ratio"] = statistics.median(a / b for a, b in zip(later, earlier, strict=True))
+        found[name] = {which: round(taken, 3) for which, taken in seconds.items()}
+        print(name, found[name], flush=True)
+    assert all(f"{records:,} records" in get(port, WALL) for port in ports)
+    return found
 
-    def get(path: str) -> str:
-        with urllib.request.urlopen(f"http://{LOOPBACK}:{port}{path}") as answer:
-            return str(answer.read().decode(errors="replace"))
 
-    def with_pictures(path: str) -> None:
-        for picture in re.findall(r'src="(/thumbnail[^"]*)"', get(path)):
-            get(html.unescape(picture))
-
+def list_requests(records: int) -> dict[str, list[str]]:
+    """Return the paths to request, by kind. No word, name or threshold repeats, so no cache can answer."""
     some = range(1, REPEATS + 1)
-    kinds = {
+    return {
         "overview": ["/" for _ in some],
         "first page": [WALL for _ in some],
         "a late page with its pictures": [f"{WALL}?page={records // 600 * n}" for n in some],
@@ -113,20 +174,15 @@ def ask(port: int, records: int) -> dict[str, dict[str, float]]:
         "a record": [
             f"/record/t2i/balanced?drop=t2i-0000&source={n:06d}/scenes:0/64%23000000001" for n in some
         ],
+        "the viewer's next record with its image": [
+            f"/viewer/t2i/captioned?drop=t2i-0000&source=000000/scenes:0/64%23{n:09d}" for n in some
+        ],
+        "composition": ["/composition" for _ in some],
+        "training": ["/training" for _ in some],
         "corrections": ["/corrections" for _ in some],
         "search by content": [f"{WALL}?content={n}+red+circles" for n in some],
         "looks like this one": [f"{WALL}?like={quote(f'000000/scenes:0/64#{n:09d}')}" for n in some],
     }
-    found = {}
-    for name, paths in kinds.items():
-        first, *later = (
-            timed(partial(with_pictures if "pictures" in name else get, path), "cpu") for path in paths
-        )
-        seconds = {"first": first, "median": statistics.median(later), "slowest": max(later)}
-        found[name] = {which: round(taken, 3) for which, taken in seconds.items()}
-        print(name, found[name], flush=True)
-    assert f"{records:,} records" in get(WALL)
-    return found
 
 
 def memory(up: psutil.Process) -> dict[str, int]:

@@ -26,6 +26,9 @@ from nextscale.pipelines.pages.home import Made, Snapshot, Stage
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.matched_corrections import MatchedCorrections
 
+_PIECE = r"#\w+=\d+$"
+"""The end of the name of a document that is one of several pieces of a record, as in `page.md#piece=2`."""
+
 
 @dataclass(frozen=True)
 class GalleryView:
@@ -61,7 +64,10 @@ class GalleryView:
         if not (outputs := tuple(made for stage in stages for made in stage.outputs.values())):
             return pa.array([], pa.uint64())
         kept = self.catalogues.list_matches(outputs, Search(), {"status": "kept"})
-        ids = (kept if names is None else kept.filter(pc.is_in(kept["source"], names)))["sample_id"].unique()
+        if names is not None:
+            wholes = pc.replace_substring_regex(kept["source"], _PIECE, "")
+            kept = kept.filter(pc.or_(pc.is_in(kept["source"], names), pc.is_in(wholes, names)))
+        ids = kept["sample_id"].unique()
         return ids.filter(pc.invert(pc.is_in(ids, pa.array(map(parse_id, self.home.forgotten), ids.type))))
 
     def read_matches(self) -> list[Record]:
@@ -121,6 +127,8 @@ def open_view(workspace: Workspace, family: str, where: Mapping[str, object]) ->
 
 def _choose_stage(home: Snapshot, family: str, name: str) -> Stage:
     own = {key: one for key, one in home.stages.items() if one.family == family and one.has_records}
+    # Replayed images belong to a family too, but are not curated data.
+    own = {key: one for key, one in own.items() if one.asset.job.startswith("nextscale.jobs.curate.")}
     if not own:
         raise UserError(f"no {family} records are curated", home.project.home, "Run: nextscale run")
     key = f"{family}/{name.removeprefix(f'{family}/')}" if name else list(own)[-1]

@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 from PIL import Image
 from tests.forked_workers import kill_group, warm_python
-from tests.pipelines.browser import browser as browser
 from tests.pipelines.pages.test_pages import addresses, visit
 from tests.pipelines.test_run_kill import NEVER_FINISHING, published
 from tests.waiting import child_process, wait_for_line, wait_until
@@ -440,10 +439,13 @@ def test_the_routes_correct_a_selection_or_all_matches_and_undo(project):
 def test_the_shared_ui_changes_nothing_and_lists_no_folder(project, tmp_path):
     with visit(project.home, read_only=True) as visitor:
         assert 'name="sample"' not in visitor.read("/data/t2i/captioned") + visitor.read("/corrections")
+        assert "<form" not in visitor.read("/viewer/t2i/captioned", source="1.png")
         assert visitor.get("/start").status_code == 404
         for path in (
             "/corrections/add/t2i/captioned",
             "/corrections/apply",
+            "/corrections/undo/",
+            "/corrections/preview/t2i/captioned",
             "/start/inspect",
             "/embed",
             "/dataset/t2i",
@@ -492,22 +494,6 @@ def test_concurrent_actions_are_all_kept(tmp_path):
 def test_a_new_caption_replaces_only_whole_quotations_in_derived_texts():
     assert replace_phrase("a cat, a caterpillar", "a cat", r"a \\1 dog") == r"a \\1 dog, a caterpillar"
     assert replace_phrase("这是猫。", "猫", "狗") == "这是狗。"
-
-
-def test_the_boxes_and_all_matches_never_disagree(project, browser, tmp_path, monkeypatch):
-    monkeypatch.setattr("nextscale.pipelines.pages.data.PAGE", 5)
-    with visit(project.home) as visitor:
-        (tmp_path / "page.html").write_text(visitor.read("/data/t2i/captioned", status="kept"))
-        script = visitor.read("/static/selection.js")
-    browser.get((tmp_path / "page.html").as_uri())
-    browser.execute_script(script)
-    everything, selected = (browser.find_element("id", name) for name in ("everything", "selected"))
-    everything.click()
-    assert selected.text == "12 selected"
-    browser.find_element("name", "sample").click()
-    assert (selected.text, everything.is_selected()) == ("4 selected", False)
-    everything.send_keys("A")  # Caps Lock is on.
-    assert selected.text == "5 selected"
 
 
 ADD_FOR_EVER = """

@@ -20,7 +20,7 @@ from tests.waiting import child_process, wait_for_line
 from bench.data.hearts_data import write_hearts
 from nextscale.pipelines.workspace.drafting import begin
 
-FIRST = "return document.querySelector('#found .wall a')?.title"
+FIRST = "return document.querySelector('.tile > a')?.title"
 
 
 @pytest.fixture
@@ -80,8 +80,8 @@ def test_a_dataset_is_built_corrected_trained_on_and_exported(browser, published
     # The tutorial trains for minutes. These settings only shorten that.
     shorter = ["stages.finetune.steps=4", "stages.finetune.workers=1", "replay=null", "metrics=null"]
     begin(str(tmp_path / "home"), None, [*shorter, "evaluation.stages=[]"])
-    click(browser, "Run everything")
-    wait_for_command("nextscale run has")
+    click(browser, "Start the training")
+    wait_for_command("--select=training/")
 
     click(browser, "Data", "header a[href='/data']")
     find("#sort").send_keys("sharpness, highest")
@@ -89,9 +89,12 @@ def test_a_dataset_is_built_corrected_trained_on_and_exported(browser, published
     press(Keys.ARROW_RIGHT, Keys.SPACE, "r")
     sees(browser, ["1 correction not applied yet", "pending: reject"])
     click(browser, "Search by content")
+    click(browser, "Compute the embeddings")
     wait_for_command("nextscale search")
     click(browser, "Data", "header a[href='/data']")
-    find("[name=content]").send_keys("a blue square")
+    find("[name=content]").send_keys("a spaceship")
+    sees(browser, ["No image is similar enough"])
+    find("[name=content]").send_keys(Keys.CONTROL, "a", Keys.NULL, "a blue square")
     wait_for_first("square.png")
     sees(browser, ["compared by SigLIP"])
     press(Keys.ARROW_RIGHT, Keys.SPACE, "r")
@@ -106,7 +109,7 @@ def test_a_dataset_is_built_corrected_trained_on_and_exported(browser, published
     press("a", "k")
     sees(browser, ["pending: keep"])
     browser.get(f"{address}/data/t2i/captioned?source=01.png")
-    find("#found .wall a").click()
+    find(".tile > a").click()
     find("#edit textarea").send_keys(Keys.CONTROL, "a", Keys.NULL, "<i>my</i> favourite heart")
     click(browser, "Save the text")
     sees(browser, ["pending: new text"])
@@ -118,9 +121,11 @@ def test_a_dataset_is_built_corrected_trained_on_and_exported(browser, published
     click(browser, "Apply and train")
     wait_for_command("nextscale run has")
 
+    click(browser, "Training", "header a")
     click(browser, "Compare", "header a")
     sees(browser, ["Added: 1", "Removed: 2", "With another text or image: 1", "<i>my</i> favourite heart"])
     click(browser, "Data", "header a[href='/data']")
+    click(browser, "Export…")
     click(browser, "Export the dataset")
     sees(browser, ["Exported to"])
     (table,) = (tmp_path / "home/exports").rglob("metadata.jsonl")
