@@ -81,7 +81,7 @@ def test_a_dataset_is_built_corrected_trained_on_and_exported(browser, published
     shorter = ["stages.finetune.steps=4", "stages.finetune.workers=1", "replay=null", "metrics=null"]
     begin(str(tmp_path / "home"), None, [*shorter, "evaluation.stages=[]"])
     click(browser, "Start the training")
-    wait_for_command("--select=training/")
+    wait_for_command("nextscale run has")
 
     click(browser, "Data", "header a[href='/data']")
     find("#sort").send_keys("sharpness, highest")
