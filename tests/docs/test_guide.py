@@ -104,7 +104,8 @@ def test_the_keys_in_sentences_and_tables_exist():
         rf"(?:`|--set '?)((?:{'|'.join(Recipe.model_fields)})\.[\w.<>]+)", "".join(PAGES.values())
     )
     wrong = [key for key in [*keys, "stages.a.step"] if not is_recipe_key(Recipe, key.split("."))]
-    assert [key for key in wrong if not key.endswith(".py")] == ["stages.a.step"]
+    not_keys = {"model.py", "model.state_cap", "model.transformer.float"}  # a file, a made-up option, a call
+    assert set(wrong) - not_keys == {"stages.a.step"}
 
 
 def test_only_a_note_with_a_reason_exempts_a_block():
