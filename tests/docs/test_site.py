@@ -61,7 +61,8 @@ def test_the_pages_that_messages_and_recipes_name_exist():
         for mention in dead_references(text):
             if not (path.startswith(FROZEN) and mention.removeprefix("docs/").partition("#")[0] in redirects):
                 dead.append((path, mention))
-    assert sorted(dead) == []
+    made_up = {("tests/jobs/ingest/sources/test_page_folders.py", "docs/notes.md")}  # a file in a dataset
+    assert set(dead) - made_up == set()
     control = "docs/index.md#start, docs/index.md#gone, docs/gone.md"
     assert list(dead_references(control)) == ["docs/index.md#gone", "docs/gone.md"]
 
