@@ -6,6 +6,9 @@ each, such as `overview`, `data`, `thresholds`, `training`, `benchmarks` and `dr
 `templates/`. `start.py` begins a project from a folder, `corrections.py` corrects records, and `launch.py`
 puts trainings into `launch_queue.py`. The scripts in `static/` need no build step.
 
+The gallery is `data.py`, with its filters in `data_filters.py` and its script in `static/gallery/main.js`.
+`viewer.py` shows one record over it.
+
 The package uses these terms:
 
 - A *snapshot* is the state of all of a home's outputs at one moment.
@@ -13,6 +16,7 @@ The package uses these terms:
 - A *catalogue* is an output's Parquet table of records, with the status and measures of each.
 - A *wall* is a gallery of records, and a *card* is one tile on it.
 - A *facet* is a catalogue column with few values, by which a wall can be filtered.
+- A *view* is the records of a stage that match the filters. Corrections and exports act on a view.
 - A *sweep* is a set of trainings that one launch asks for, and a *request* is an entry in the queue.
 - A *recount* is a trial run that counts duplicates and quotas under other thresholds.
 """
