@@ -38,16 +38,17 @@ def choose_shown_stages(home: Snapshot) -> dict[str, Stage]:
 
 
 @routes.get("/records/{key:path}")
-def show_records(site: Here, key: str) -> Response:
-    """Render a row of a stage's kept records."""
+def show_records(site: Here, key: str, rows: Annotated[int, Query(ge=1, le=4)] = 1) -> Response:
+    """Render some rows of a stage's kept records."""
     home = site.home.look()
     outputs = tuple(islice((one for one in home.stage(key).outputs.values() if one.manifest.counts.kept), 1))
     if not (outputs and home.stage(key).has_records):
         return Response(status_code=204)
     found = site.catalogues.search(outputs, Search(), {"status": "kept"}, 0, _CANDIDATES).records
     records = [one for one in found if one.sample_id not in home.forgotten]
-    shown = cards(home, site.catalogues, records[:: len(records) // _RECORDS or 1][:_RECORDS])
-    return site.page("overview_records", cards=shown)
+    number = rows * _RECORDS
+    shown = cards(home, site.catalogues, records[:: len(records) // number or 1][:number])
+    return site.page("overview_records", cards=shown, per_row=_RECORDS)
 
 
 @routes.get("/find")

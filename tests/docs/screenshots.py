@@ -21,6 +21,7 @@ _LOADED = """
 
 
 def resize(browser, height):
+    browser.execute_cdp_cmd("Emulation.setScrollbarsHidden", {"hidden": True})
     size = {"width": WIDTH, "height": height, "deviceScaleFactor": 1, "mobile": False}
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
 

@@ -50,7 +50,7 @@ def test_pages_of_a_home_with_photos(browser, tmp_path):
 
         show("/", 985)
         wait_on_page(
-            browser, lambda: not browser.find_elements("css selector", ".record-row:empty"), "records"
+            browser, lambda: not browser.find_elements("css selector", ".record-rows:empty"), "records"
         )
         save("overview", "Generated after")
         show("/data/t2i/captioned?source=tulip", 700)
