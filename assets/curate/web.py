@@ -23,7 +23,7 @@ from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.scores.settings import bounds_of
-from nextscale.jobs.curate.text.rules import RULES
+from nextscale.jobs.curate.web.rules import RULES
 from nextscale.jobs.curate.web.settings import PageFilterSettings, PageWriteSettings, WebCuration
 from nextscale.jobs.ingest.sources.settings import without_fetch
 

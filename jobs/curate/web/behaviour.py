@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from nextscale.infra.outputs.document import format_id
-from nextscale.jobs.curate.behaviour import Behaviour, Documents
+from nextscale.jobs.curate.behaviour import Behaviour, Documents, Row
 from nextscale.jobs.curate.web.settings import WebCuration
 from nextscale.jobs.ingest.sources.settings import Source
 
@@ -25,6 +25,11 @@ class WebBehaviour(Behaviour):
         from nextscale.jobs.curate.web.documents import build_documents
 
         return build_documents(batch, source)
+
+    def read_contents(self, batch: ShardRows, source: Source) -> Iterator[tuple[Row, str, Sequence[bytes]]]:
+        """Give scores each image once, the largest first, because a page's first image is often a logo."""
+        for row, text, files in super().read_contents(batch, source):
+            yield row, text, sorted(dict.fromkeys(files), key=len, reverse=True)
 
     def plan_restoring(self, wanted: WantedRecords) -> Sequence[Unit[Any]]:
         """Restore the wanted pieces and pages. A page gives its pieces with images, or else all of them."""

@@ -14,8 +14,8 @@ import pyarrow as pa
 from nextscale.jobs.curate.catalogue import reject, set_column
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.text.filter import _near_duplicates
-from nextscale.jobs.curate.text.rules import RULES
 from nextscale.jobs.curate.web.images import Row, judge_images, list_kept, number_groups
+from nextscale.jobs.curate.web.rules import RULES
 from nextscale.jobs.curate.web.settings import PageFilterSettings
 
 NO_IMAGE = "no_image"

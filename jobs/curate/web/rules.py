@@ -1,4 +1,4 @@
-"""The filter rules for the images of a web page. The rules for its text are those of the family `text`."""
+"""The filter rules for the text and the images of a web page."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import pyarrow.compute as pc
 
 from nextscale.jobs.curate.pictures.rules import RULES as SHARED_RULES
 from nextscale.jobs.curate.rules import Rule
+from nextscale.jobs.curate.text.rules import RULES as RULES
 
 
 def measure_shown_side(images: pa.Table) -> pa.ChunkedArray:
