@@ -49,9 +49,20 @@ def main() -> None:
     write_edits(folder / "edits", hearts[:8])
     write_subjects(folder / "subjects", hearts[:3])
     write_videos(folder / "videos")
+    write_pages(folder / "pages", hearts[:9])
     write_dialogues(folder / "dialogues", hearts[:8])
     write_rows(folder / "texts", ({"text": write_text(0, index).text} for index in range(30)))
     (folder / "recipe.yaml").write_text(RECIPE, encoding="utf-8")
+
+
+def write_pages(folder: Path, images: list[Image.Image]) -> None:
+    """Write four Markdown pages below a logo. The first is long, and the last has lost its image."""
+    for number, image in enumerate(images):
+        save_image(image.resize((128, 128)), folder / f"images/{number}.png")
+    for page, numbers in enumerate([(1, 2, 3, 4, 5), (6,), (7, 8), (9,)]):
+        steps = (f"Step {n}: cut out a heart of paper, and paint it like this one." for n in numbers)
+        body = "".join(f"{text}\n\n![](images/{n}.png)\n\n" for text, n in zip(steps, numbers, strict=True))
+        (folder / f"card-{page}.md").write_text(f"![](images/0.png)\n\n{body}", encoding="utf-8")
 
 
 def write_edits(folder: Path, images: list[Image.Image]) -> None:

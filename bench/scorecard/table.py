@@ -49,6 +49,10 @@ LINES = (
         max_false_rate=0.001,
         is_relabelled=True,
     ),
+    Line("a web page's illustration is kept", "an illustration is kept"),
+    Line("a web page's icon is dropped", "an icon or logo is dropped"),
+    Line("a logo that is planted in several pages is dropped", "a planted logo is dropped"),
+    Line("a copy of a page is found", "a copy of a page is found"),
 )
 
 
