@@ -22,7 +22,8 @@ export async function loadViewer() {
     showPosition(findLink(source));
     if (!viewer.open) viewer.showModal();
   }
-  viewer.focus({ preventScroll: true });
+  // With the focus on a long document, the up and down arrows scroll it.
+  (viewer.querySelector(".segments") ?? viewer).focus({ preventScroll: true });
   startClip();
 }
 
