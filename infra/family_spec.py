@@ -94,9 +94,11 @@ class FamilySpec:
     generated_by: str | None = None
     """The recipe key that makes the family generate documents from curated `t2i` images, if it can."""
     default_weight: float | None = 0.1
-    """The family's weight in a `fit.mixture` that omits it, as that of the recipe `unified` may.
+    """The family's mixture weight in a recipe that trains on whichever sources are set, such as `unified`.
 
-    With a weight, the family also joins a `fit.sources` that omits it. With None, recipes must name it.
+    For example, setting `sources.web` adds `web: 0.1` to the mixture, although the recipe's `fit.mixture`
+    does not list `web`. Such a family also joins the recipe `finetune`. If this is None, the family is
+    trained on only by recipes that list it.
     """
     joins_finetuning: bool = True
     """Whether `fit.sources`, which the recipe `finetune` uses, can add the family to a training."""
@@ -130,17 +132,28 @@ class FamilySpec:
     # Stages that need special treatment
 
     written_stage: str | None = None
-    """The asset that writes texts about curated `t2i` images. Its corrections follow those images."""
+    """The asset that makes documents by adding texts to curated `t2i` images, such as `thinking/written`.
+
+    A correction of such a document is matched by its image, so it still applies when the texts change.
+    """
     pair_stage: str | None = None
     """The asset that writes the documents, if each pairs two records: its `reference` and its `target`."""
     piece_stage: str | None = None
     """The asset that writes the documents, if each is a piece of a record, with `parents` and `pictures`."""
     names_only_stage: str | None = None
-    """The asset that writes the documents, if only its inputs' catalogues have the records' content."""
+    """The family's last asset, if its catalogue names the records but lacks their texts and measures.
+
+    For example, `edit/mixed` only combines real and synthetic edits. The web UI reads their instructions
+    from the catalogues of that asset's inputs.
+    """
     restores_with: str | None = None
     """The dotted key of a recipe section that restoring needs. It becomes `CorrectSettings.section`."""
     stage_units: Mapping[str, str] = field(default_factory=dict)
-    """The plural noun for the records of each asset from which on they are not the source's `unit`."""
+    """The noun under which records are counted, for each asset that changes what a record is.
+
+    For example, the source of `subject` is counted in images. With `{"subject/candidates": "pairs"}`, that
+    asset and the assets after it are counted in pairs.
+    """
 
     # Labels and exports
 

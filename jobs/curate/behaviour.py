@@ -67,7 +67,12 @@ class Behaviour(ABC):
             yield rows[document.metadata["source"]], text, files
 
     def plan_restoring(self, wanted: WantedRecords) -> Sequence[Unit[Any]]:
-        """Return the work units that restore a drop's wanted records. Each unit's payload is a batch."""
+        """Return the work units that restore the rejected records of a drop that a user has chosen to keep.
+
+        `wanted` provides the catalogue rows of these records. Each unit's payload is a batch for
+        `build_documents`. Override this method to fill in columns that a later stage would have set: for
+        example, `t2i` gives a caption to an image that was rejected before it was captioned.
+        """
         return wanted.plan_units(wanted.take_rows())
 
     def list_rows(self, batch: ShardRows) -> Sequence[Row]:
