@@ -6,6 +6,7 @@ The page loads these parts after itself, so that it never waits for a catalogue.
 from __future__ import annotations
 
 from itertools import islice
+from random import Random
 from typing import Annotated
 
 from fastapi import APIRouter, Query, Response
@@ -24,7 +25,7 @@ _RECORDS = 8
 """The number of records in a family's row."""
 
 _CANDIDATES = 2000
-"""The number of a stage's first records among which the row is spread. They lie in few shards."""
+"""The number of a stage's first records from which the rows are sampled. They lie in few shards."""
 
 _SAMPLES = 6
 
@@ -46,8 +47,9 @@ def show_records(site: Here, key: str, rows: Annotated[int, Query(ge=1, le=4)] =
         return Response(status_code=204)
     found = site.catalogues.search(outputs, Search(), {"status": "kept"}, 0, _CANDIDATES).records
     records = [one for one in found if one.sample_id not in home.forgotten]
-    number = rows * _RECORDS
-    shown = cards(home, site.catalogues, records[:: len(records) // number or 1][:number])
+    # The seed differs between stages, because several families can be made from the same images.
+    chosen = Random(key).sample(records, min(len(records), rows * _RECORDS))
+    shown = cards(home, site.catalogues, chosen)
     return site.page("overview_records", cards=shown, per_row=_RECORDS)
 
 

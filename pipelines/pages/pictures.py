@@ -95,7 +95,7 @@ def cards(home: Snapshot, catalogues: Catalogues, records: Sequence[Record], sid
     found = []
     for record in records:
         shown = content[record.row["source"]]
-        texts = list(dict.fromkeys(shown.row[name] for name in TEXTS if shown.row.get(name)))
+        texts = list(dict.fromkeys(shown.row[name].strip() for name in TEXTS if shown.row.get(name)))
         gone = record.sample_id in home.forgotten
         # An excerpt, such as a dialogue's first question, is often the same for all records.
         if not gone and spec.texts.in_catalogue == "excerpt" and spec.name not in TEXT_ONLY:

@@ -140,10 +140,9 @@ def test_a_rejected_picture_is_found_and_kept_by_moving_a_slider(
     assert browser.switch_to.active_element.get_attribute("name") == "reason", "the keyboard keeps its place"
     browser.find_element("css selector", ".tile > a").click()
     click(browser, "Which models read this?", "a")
-    sees(
-        browser,
-        [f"{MARKUP}.png rejected", "Rejected as “blurred”", "<script>document.title", "filtered blurred"],
-    )
+    sees(browser, [f"{MARKUP}.png rejected", "Rejected as “blurred”", "filtered blurred"])
+    caption = browser.find_element("css selector", "#edit textarea").get_property("value")
+    assert "<script>document.title" in caption
     assert browser.execute_script("return [...document.images].every(image => image.naturalWidth)")
     record = browser.current_url
     click(browser, "Adjust this threshold", "a")
