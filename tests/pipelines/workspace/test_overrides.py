@@ -158,7 +158,7 @@ def find_examples():
         *helps,
         *(page for page in pages if page.name not in ("recipe.md", "commands.md", "api.md")),
     ]:
-        text = path.read_text().replace("\\\n", " ")
+        text = path.read_text().replace("\\\n", " ").replace(",\n    ", ", ")
         pattern = (
             r"- `nextscale (run|plan|up|demo) (.*?)`"
             if path in helps
