@@ -96,24 +96,24 @@ class User:
     def ask(self, expression):
         return self.browser.execute_script(f"return {expression}")
 
-    def wait(self, expression="!document.body.matches('.working')"):
+    def settle(self, expression="!document.body.matches('.working')"):
         wait_until(lambda: self.ask(expression), expression, details=lambda: text_of(self.browser))
 
     def open(self, path):
         self.browser.get(self.address + path)
-        self.wait()
+        self.settle()
 
     def press(self, *keys):
         ActionChains(self.browser).send_keys(*keys).perform()
-        self.wait()
+        self.settle()
 
     def click(self, selector):
         self.browser.find_element("css selector", selector).click()
-        self.wait()
+        self.settle()
 
     def go_back(self):
         self.browser.back()
-        self.wait()
+        self.settle()
 
     def read(self, selector):
         return self.ask(f"document.querySelector({selector!r})?.textContent.trim()")
@@ -154,7 +154,7 @@ def test_the_viewer_works_by_keyboard_alone(user, project):
     assert (user.record, user.read("#toast")) == (DOGS[1], f"Undone: keep {DOGS[1]}.")
     user.press("y", "y", "y", Keys.RIGHT)
     user.browser.refresh()
-    user.wait()
+    user.settle()
     assert (user.read("textarea"), list_actions(project)) == (f"a dog and a cat or rock{MARKUP}", done)
     assert user.read("#injected") is None
     user.press(*[Keys.RIGHT] * 4)
@@ -164,7 +164,7 @@ def test_the_viewer_works_by_keyboard_alone(user, project):
 
     user.open("/data/video/selected")
     user.press(Keys.RIGHT, Keys.ENTER)
-    user.wait("document.querySelector('video').currentTime > 0")
+    user.settle("document.querySelector('video').currentTime > 0")
     assert user.ask("document.querySelector('video').duration") == pytest.approx(3, abs=0.15)
     assert user.ask("document.querySelectorAll('.frames .chosen').length") == 2
     user.ask("document.querySelector('video').src = URL.createObjectURL(new Blob(['no video']))")
