@@ -30,7 +30,7 @@ STORED = {
     "assets/execution/reporter.py": "picture: ",
     "jobs/curate/edit/measured.py": "A picture cannot be read: ",
     "jobs/curate/understanding/spec.py": "pictures turns ",
-    "jobs/curate/web/spec.py": "opening characters ",
+    "jobs/curate/web/spec.py": " opening characters ",
     "jobs/curate/subject/candidates.py": "a picture stands in ",
     "jobs/ingest/sources/published/uniworld.py": "picture ",
     "jobs/common/vlm/invalid_answers.py": "Is there readable text in the picture?",
