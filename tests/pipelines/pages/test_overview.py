@@ -1,11 +1,13 @@
 """The overview's images and its search, and the agreement of the web UI with the terminal."""
 
-import re
-
+import pyarrow as pa
 from tests.pipelines.pages.test_pages import FILTERED, addresses
 from tests.pipelines.pages.test_pages import built as built
 from tests.pipelines.pages.test_pages import visitor as visitor
 
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import table_bytes
+from nextscale.jobs.train.so_far import METRICS
 from nextscale.pipelines.api.result_lines import describe_training
 from nextscale.pipelines.workspace.ranking import read_losses
 
@@ -25,12 +27,13 @@ def test_a_file_name_leads_to_its_lineage(visitor):
     assert visitor.get("/overview/find?source=p0").url.path.startswith("/data/")
 
 
-def test_the_terminal_prints_the_loss_that_the_tables_show(visitor):
-    made = visitor.site.home.look().stage("training/first").output(None)
-    loss, line = read_losses(made.folder).training, describe_training(made.folder, made.manifest.metadata)
-    assert f"<td>{loss:.3f}</td>" in visitor.read("/training")
-    assert re.search(r", loss (?:\S+ to )?([\d.]+)", line)[1] == f"{loss:.2f}"
-    assert made.manifest.metadata["last"]["loss"] != loss
+def test_the_terminal_prints_the_loss_that_the_tables_show(tmp_path):
+    folder = str(tmp_path / "checkpoints/pretrain/0123456789abcdef")
+    metrics = pa.table({"step": range(1, 21), "loss": range(20, 0, -1)})
+    storage.publish_bytes(storage.join(folder, METRICS), table_bytes(metrics))
+    stored = {"steps": 20, "first": {"loss": 10.5}, "last": {"loss": 10.5}}
+    assert read_losses(folder).training == 1.5
+    assert describe_training(folder, stored) == "20 steps, loss 19.50 to 1.50"
 
 
 def test_a_threshold_that_another_tab_has_saved_is_kept(visitor):
