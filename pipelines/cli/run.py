@@ -137,7 +137,7 @@ def run(
 
     Examples:
 
-    - `nextscale run ./data`: train on the photos, edits, subjects, videos and texts in this folder
+    - `nextscale run ./data`: train on the photos, edits, subjects, videos, pages and texts in this folder
     - `nextscale run ./drawings --recipe folder`: the same, with a recipe of your choice
     - `nextscale run --recipe unified --set sources.edit.uri=./edits --set sources.video.uri=./videos`
     - `nextscale run --fit 128`: train on the same images at 128 pixels, instead of the automatic size

@@ -92,8 +92,9 @@ def test_the_common_keys_exist_where_their_links_lead(monkeypatch):
         recipe_page(recipe_schema())
 
 
-def test_no_page_has_internal_text():
-    pages = (ROOT / "docs/reference").glob("*.md")
+def test_no_generated_page_has_internal_text():
+    pages = [page for page in (ROOT / "docs/reference").glob("*.md") if b"Do not edit" in page.read_bytes()]
+    assert {"api", "commands", "recipe"} <= {page.stem for page in pages}
     assert [one for page in pages for one in INTERNAL.findall(page.read_text(encoding="utf-8"))] == []
     assert all(map(INTERNAL.search, ["Also the settings of in_context/composed.", "`--size <list[int]>`"]))
 

@@ -14,8 +14,8 @@ from nextscale.infra.job import JobSpec, only_input
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.classes import read_classes
 from nextscale.jobs.curate.corrections.log import Correction
-from nextscale.jobs.curate.corrections.restore import select_rows
 from nextscale.jobs.curate.corrections.settings import CorrectSettings
+from nextscale.jobs.curate.corrections.wanted import select_rows
 from nextscale.jobs.curate.originals import Row
 from nextscale.jobs.curate.t2i.topics import classify_by_text
 
