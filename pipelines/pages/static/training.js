@@ -52,6 +52,9 @@ document.querySelector("#compare").addEventListener("submit", (event) => {
 
 launch?.addEventListener("sent", () => {
   launch.elements.namedItem("name").value = ""; // A name can be used only once.
+  // A preview that overlaps the launch would report the new training's own name as taken.
+  htmx.trigger("#plan", "htmx:abort");
+  clearError();
   document.querySelector("#plan").textContent = "Added to the queue.";
   document.querySelector("#activity").scrollIntoView({ block: "nearest" });
 });
