@@ -36,7 +36,7 @@ from nextscale.jobs.pack.records import (
 from nextscale.jobs.pack.sorting import order_of, order_of_keys
 from nextscale.jobs.pack.steps import Context, receipt, unit_name
 
-_STEP = "place" if len(FAMILIES) == 8 else f"place{len(FAMILIES)}"
+_STEP = f"place{len(FAMILIES)}"
 """The name prefix of the work units that assign documents to packs, and of their files.
 
 The size of `SUMMARY` depends on the number of families, so the name includes that number. A packing that an

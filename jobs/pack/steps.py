@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from string import digits
 from typing import Any, TypeVar
 
 import numpy as np
@@ -64,11 +65,12 @@ class Steps:
         A single unit runs in this process, which saves the time to start a worker.
         """
         units = [Unit(unit_name(step, number), task) for number, task in enumerate(tasks)]
+        # A number at the end of a step's name distinguishes layouts of its files, and means nothing to users.
+        noun = f"units of {step.rstrip(digits)}"
         if len(units) != 1:
-            noun = f"units of {step}"
             return run_units(self._output, units, work, self._report, self._resources, noun=noun)
         (unit,) = units
-        self._report.progress(0, 1, f"units of {step}")
+        self._report.progress(0, 1, noun)
         return [self._output.receipts().get(unit.name) or self._output.finish_unit(work(unit))]
 
 

@@ -73,7 +73,9 @@ def apply_edits(home: str, edits: Sequence[Edit]) -> tuple[Workspace, list[str]]
         draft = apply_fit(draft)
         workspace = finish_draft(draft)
     except UserError as error:
-        named = (one.setting.key for one in edits if one.setting.key in str(error))
+        named = (
+            one.setting.key for one in edits if one.setting.key in f"{error.where} {error.what} {error.fix}"
+        )
         key = max(named, key=len, default="")
         raise UserError(error.what.removeprefix(f"{key}: "), key, error.fix) from error
     return workspace, describe_settings(draft, workspace.recipe)

@@ -8,6 +8,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from nextscale.infra.families import FAMILIES
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.formats.schemas import TOKENS_SCHEMA, with_metadata
 from nextscale.jobs.common.runtime.units import Unit
@@ -46,7 +47,7 @@ def moved(
     places["pack"] = np.random.default_rng(repeats).integers(0, buckets, len(places))
     places["place"] = np.arange(len(places))
     output = Output(str(folder))
-    publish_chunks(output, "place-00000", [places.tobytes(), *[b""] * 5])
+    publish_chunks(output, f"place{len(FAMILIES)}-00000", [places.tobytes(), *[b""] * 5])
     publish_chunks(output, FIRST_PACKS, [np.array([0, buckets], "<i8").tobytes()])
     context = Context(
         output,

@@ -56,7 +56,7 @@ def package(tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def _with_icons(package, tmp_path, monkeypatch):
-    monkeypatch.setattr(shipped_models, "_FOLDER", package)
+    monkeypatch.setattr(shipped_models, "WEIGHTS_FOLDER", package)
     monkeypatch.setenv("NEXTSCALE_HOME", str(tmp_path / "home"))
     monkeypatch.chdir(tmp_path)
 

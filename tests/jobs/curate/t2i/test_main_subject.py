@@ -14,12 +14,12 @@ from PIL import Image, ImageDraw, ImageFilter
 from tests.published import DINOV2
 
 import nextscale
-from nextscale.assets.columns import _MAIN_SUBJECT
 from nextscale.assets.execution.before_training import _describe_cropping
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.curate.t2i.glossary import _MAIN_SUBJECT
 from nextscale.jobs.curate.t2i.main_subject.attention import SubjectFinder, find_square
 from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.main_subject.typical import MIN_PROMINENCE, measure_typicality, split_quota
