@@ -75,8 +75,9 @@ def assets(recipe: Recipe) -> list[JobAsset]:
 
 
 def _check_images_found(output: Published) -> Verdict:
-    lost = Counter({reason: output.manifest.metadata["lost_images"].get(reason, 0) for reason in _FIXES})
-    total = lost.total() + sum(map(len, output.kept()["pictures"].to_pylist()))
+    unusable = Counter[str](output.manifest.metadata["lost_images"])
+    lost = Counter({reason: unusable[reason] for reason in _FIXES})
+    total = unusable.total() + sum(map(len, output.kept()["pictures"].to_pylist()))
     counted, reason = f"{lost.total():,} of {total:,} images are missing", lost.most_common(1)[0][0]
     if lost.total() <= _MAX_LOST * total:
         return Verdict(True, counted, {**lost})

@@ -62,3 +62,12 @@ def test_pages_from_their_folder_to_an_export(tmp_path):
             page = client.get(path, params=query).raise_for_status().text
             assert "&lt;script&gt;alert(1)" in page
             assert SCRIPT not in page
+
+
+@pytest.mark.integration
+def test_the_warning_about_missing_images_counts_damaged_images_in_its_total(tmp_path):
+    page = f"{make_text(1)} ![](fine.png) ![](damaged.png) ![](gone.png)"
+    site = write_files(tmp_path / "site", {"a.md": page, "fine.png": 1, "damaged.png": make_image(2)[:80]})
+    arguments = ["run", str(site), "--family=web", "--fit=128", "--select=web/scored"]
+    result = CliRunner().invoke(app, [*arguments, f"--home={tmp_path}/home"], catch_exceptions=False)
+    assert "1 of 3 images are missing" in result.output
