@@ -187,7 +187,7 @@ def _choose(id_: int, identity: Identity, candidates: Collection[KeyedRecord], p
 
 
 def _identify_piece(row: Mapping[str, Any]) -> KeyedRecord:
-    """Give a piece the keys of its own images. They differ from those of a whole record with these images."""
+    """Give a piece the keys of its own images. A whole record with the same images has other keys."""
     keys = (make_key(0, [key, "piece"]) for key in compute_keys(row))
     return KeyedRecord(row["sample_id"], row["source"], tuple(keys))
 

@@ -36,7 +36,7 @@ class WantedRecords:
         return kept_rows(read_catalogue(self.folder))
 
     def take_rows(self) -> list[Row]:
-        """Remove this drop's records from `ids`, and return the rows of those that are not blocked."""
+        """Remove this drop's records from `ids`, and return their rows, except for blocked records."""
         rows = {row["sample_id"]: row for row in reversed(select_rows(self.measured, self.ids))}
         self.ids.difference_update(rows)
         return [

@@ -29,7 +29,7 @@ PIECE = pa.struct(
         ("pictures", pa.list_(PICTURE)),
     ]
 )
-"""The columns in which the row of a piece differs from that of its page."""
+"""The columns in which a piece's row differs from its page's row."""
 
 
 def plan_pieces(text: bytes, images: Sequence[Row], limits: PageLimits) -> Iterator[Row]:

@@ -27,7 +27,7 @@ from nextscale.jobs.curate.web.show import show_images
 
 IMAGES = "data/images.parquet"
 _IMAGES_SCHEMA = pa.schema([*BASE_FIELDS, ("shard", pa.string()), ("slot", pa.int32()), *PICTURE])
-"""The schema of `IMAGES`. `sample_id` and `source` are those of the image's page."""
+"""The schema of `IMAGES`. `sample_id` and `source` identify the image's page."""
 
 
 def run(spec: JobSpec[PageFilterSettings], report: Reporter) -> Manifest:

@@ -92,7 +92,7 @@ def names_of(source: Source, place: str) -> list[str]:
 
 
 def video_of(record: str) -> str:
-    """Return the name or location of the whole record, given that of a clip or of another piece."""
+    """Return the name or location of the whole record that a clip or another piece belongs to."""
     return re.sub(rf"{PIECE}\Z", "", record)
 
 
