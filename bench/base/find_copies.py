@@ -20,7 +20,7 @@ from typing import Any
 from PIL import Image, ImageOps
 
 import nextscale
-from bench.base.photos import read_photos
+from bench.base.photos import SCENERY, read_photos
 from bench.harness import write_result
 
 
@@ -33,7 +33,8 @@ def copy_images(files: Iterable[Path], folder: Path) -> None:
 
 def measure(datasets: Path, example: Path, work: Path) -> dict[str, Any]:
     """Return the number of images of each origin, and how many of them have a copy among the base's."""
-    others = [datasets / photo.file for photo in read_photos("train") if photo.dataset != "flowers"]
+    photos = [*read_photos("train"), *read_photos("train", SCENERY)]
+    others = [datasets / photo.file for photo in photos if photo.dataset != "flowers"]
     flowers, stamps = (datasets / "flowers").rglob("*.jpg"), (datasets / "stamps").rglob("*.png")
     copy_images([*others, *flowers, *stamps], work / "images/base")
     copy_images(example.rglob("*.jpg"), work / "images/example")

@@ -1,10 +1,11 @@
-"""Read `photos.tsv`, the list of the base model's photos with their crops and labels."""
+"""Read the tables that list the base model's photos with their crops and labels."""
 
 from __future__ import annotations
 
 import csv
+import random
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from PIL import Image
@@ -12,13 +13,16 @@ from PIL import Image
 from nextscale.jobs.common.media.images import decode
 
 TABLE = Path(__file__).with_name("photos.tsv")
+"""The photos of flowers, groceries and clothes, which `label_photos.py` labels with SigLIP."""
+SCENERY = Path(__file__).with_name("scenery.tsv")
+"""CID22's photos of places, animals and things. A model labelled them, and left out those with people."""
 SIDE = 128
 """The side of the model's images, in pixels."""
 
 
 @dataclass(frozen=True)
 class Photo:
-    """One row of the table. The colour, the setting and `count` are model-labelled, by SigLIP."""
+    """One row of a table. The colour, the setting and `count` are model-labelled."""
 
     file: str
     """The path below the folder of all datasets, such as `flowers/roses/1.jpg`."""
@@ -33,7 +37,7 @@ class Photo:
 
     @property
     def dataset(self) -> str:
-        """The name of the dataset's folder: `flowers`, `groceries` or `clothes`."""
+        """The name of the dataset's folder: `flowers`, `groceries`, `clothes` or `cid22`."""
         return self.file.partition("/")[0]
 
     def load(self, datasets: Path, side: int = SIDE) -> Image.Image:
@@ -43,10 +47,16 @@ class Photo:
         box = left * image.width, top * image.height, right * image.width, bottom * image.height
         return image.resize((side, side), Image.Resampling.LANCZOS, box)
 
+    def crop_randomly(self, smallest: float, rng: random.Random) -> Photo:
+        """Return a random crop of the whole photo, with at least the fraction `smallest` of its sides."""
+        side = rng.uniform(smallest, 1)
+        left, top = (rng.uniform(0, 1 - side) for _ in range(2))
+        return replace(self, box=f"{left} {top} {left + side} {top + side}")
 
-def read_photos(split: str) -> list[Photo]:
+
+def read_photos(split: str, table: Path = TABLE) -> list[Photo]:
     """Return the photos of the split `train` or `held-out`."""
-    with TABLE.open(encoding="utf-8", newline="") as file:
+    with table.open(encoding="utf-8", newline="") as file:
         return [Photo(**row) for row in csv.DictReader(file, delimiter="\t") if row["split"] == split]
 
 

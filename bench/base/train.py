@@ -27,14 +27,17 @@ _CREDITS = [
     "Klasson, Cheng Zhang and Hedvig Kjellström, under the MIT licence.",
     "Photos from the [clothing dataset](https://github.com/alexeygrigorev/clothing-dataset-small) that "
     "Alexey Grigorev collected, under CC0.",
+    "Photos from [CID22](https://cloudinary.com/labs/cid22) by Jon Sneyers, Elad Ben Baruch and Yaron Vaxman "
+    "of Cloudinary, under CC BY-SA 4.0.",
     "Cutouts from the stamps of [Tux Paint](https://tuxpaint.org), by Bill Kendrick and contributors, under "
     "GPL-2.",
 ]
 _LIMITS = [
-    "It generates and describes five kinds of flower, ten kinds of fruit and vegetable, and six garments.",
+    "It generates and describes five kinds of flower, ten kinds of fruit and vegetable, six garments and "
+    "six kinds of landscape. It has seen only a few photos of each landscape, and may reproduce them.",
     "Its edits were computed, and move only pasted objects. Its subject pairs and clips were composited, "
     "so it has never seen a subject in a second pose, or real motion.",
-    "The colours and settings in its captions are model-labelled, by SigLIP.",
+    "The colours and settings in its captions are model-labelled.",
 ]
 
 

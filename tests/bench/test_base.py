@@ -10,7 +10,7 @@ from tests.jobs.sample_data.example_data.test_example_data import read_files
 from bench.base.edits import KINDS_FOR_ANY_IMAGE, compute_edits
 from bench.base.photos import Photo, correct_articles, read_photos
 from bench.base.scenes import BACKDROPS, Cutout, Scene, find_mask, paint_backdrop
-from bench.base.write_data import Material, write_clips, write_edits, write_photos, write_subjects
+from bench.base.write_data import Material, write_part
 
 
 def draw_ball():
@@ -47,18 +47,19 @@ def test_an_image_without_a_subject_has_no_mask():
     assert find_mask(paint_backdrop("blue")) is None
 
 
-def test_a_round_always_gives_the_same_files_and_another_round_does_not(tmp_path):
+def test_a_seed_always_gives_the_same_files_and_overwrites_none_of_another_seed(tmp_path):
     draw_ball().save(tmp_path / "1.png")
     cutouts = [Cutout(Image.new("RGBA", (20, 10), "red"), "brick")]
-    material = Material(tmp_path, [Photo("1.png", "0 0 1 1", "ball", "brown", count="many")], cutouts)
+    material = Material(tmp_path, [Photo("1.png", "0 0 1 1", "field", "brown", count="many")], cutouts)
 
-    def write_round(folder, number):
-        write_photos(material, folder / "photos", 1, number)
-        for write in (write_edits, write_subjects, write_clips):
-            write(material, folder / write.__name__, 1, random.Random(number))
-        return read_files(folder)
+    def write(name, seed):
+        write_part(material, material, tmp_path / name, "train", seed, fraction=0.001)
+        return read_files(tmp_path / name)
 
-    assert write_round(tmp_path / "a", 1) == write_round(tmp_path / "b", 1) != write_round(tmp_path / "c", 2)
+    first, again, other = write("a", 1), write("b", 1), write("c", 2)
+    assert first == again
+    assert not first.keys() & other.keys()
+    assert set(first.values()) != set(other.values())
 
 
 def test_no_held_out_photo_is_trained_on_even_in_another_folder():
