@@ -142,7 +142,8 @@ def run(
                 f"warning: the data fills fewer packs ({packs}) than there are workers ({busy}), so every "
                 f"step repeats documents. Add data, or lower workers and packs_per_step of stages.{name}"
             )
-        if stage.steps * stage.packs_per_step >= LONG_PACKS:
+        # Ray Train starts its own processes, whose memory would add to that of the idle workers.
+        if stage.workers > 1 or stage.steps * stage.packs_per_step >= LONG_PACKS:
             release_idle_workers()
         advice = partial(for_stage, name, stage)
         run_loop(

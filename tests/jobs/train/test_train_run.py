@@ -5,9 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
+from tests.jobs.common.runtime.test_units import stage
 from tests.jobs.train.conftest import job, write_packs
-from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_exit, wait_for_process
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
@@ -137,12 +139,15 @@ def test_without_packs_there_is_one_line(make_spec: Any, tmp_path: Path) -> None
 
 @pytest.mark.integration
 @pytest.mark.usefixtures("ray_session")
-def test_two_workers_train_what_one_does(make_spec: Any) -> None:
+def test_two_workers_train_what_one_does_and_end_idle_actors(make_spec: Any, tmp_path: Path) -> None:
     """Ranks hold different numbers of tokens, so this also holds the global normalisation."""
     one, report = make_spec("one", steps=3), Listener()
     two = make_spec("two", steps=3, workers=2)
+    (idle_actor,) = stage(tmp_path, "curation", 1)
     run(one, SilentReporter())
+    assert psutil.pid_exists(idle_actor)
     manifest = run(two, report)
+    wait_for_exit([idle_actor], "the idle actor")
     assert report.steps == [1, 2, 3]
     assert manifest.metadata["steps"] == 3
     rows = [read_table(f"{s.output}/data/metrics.parquet").to_pylist() for s in (one, two)]
