@@ -44,17 +44,18 @@ model:
 
 stages:
   pretrain:
-    mixture: {t2i: 0.53, understanding: 0.04, edit: 0.3, subject: 0.07, video: 0.06}
-    steps: 2500
-    packs_per_step: 1
+    mixture: {t2i: 0.42, understanding: 0.02, edit: 0.34, subject: 0.16, video: 0.06}
+    steps: 2400
+    packs_per_step: 2
     workers: 1
+    threads: 2
     optimizer: muon
-    learning_rate: 6e-3
+    learning_rate: 5e-3
     decay: 0.7
     final_learning_rate: 0.02
     caption_dropout: {t2i: 0.1}
     scale_reweight: 0.5
-    checkpoint_every: 250
+    checkpoint_every: 400
     packing: {max_tokens: 3264, fill: 1.0, held_out: 0.02, min_held_out: 8, repeat_scarce: true, min_balance: 0}
 
 evaluation:
@@ -64,7 +65,8 @@ evaluation:
   sampling:
     guidance: 1.2
     final_guidance: 2
-    edit_guidance: 1   # training drops only captions, so nothing with an input image can be guided
+    edit_guidance: 1.4
+    image_guidance: null   # an edit never trains without its instruction, so guidance drops both or neither
     temperature: 0.6
     final_temperature: 0.35
     text_temperature: 0.1
