@@ -1,5 +1,6 @@
 """Build and measure the base model and the small decoder. See docs/results/unified-base.md.
 
-The model is trained in *rounds*. A round computes new data from the same photos (`write_data.py`), and
-continues the previous round's model on that data (`train.py`). `evaluate.py` measures any round's model.
+`write_data.py` computes the training data. The model is trained in *rounds*, each of which continues the
+previous round's model (`train.py`). `trials.py` compares sizes and mixtures, and `evaluate.py` measures any
+round's model.
 """

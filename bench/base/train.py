@@ -1,7 +1,7 @@
 """Train one round of the base model with the recipe `unified-base`, and export it with its credits.
 
-    python -m bench.base.train DATASETS ./round-1 ./home-1 ./model-1
-    python -m bench.base.train DATASETS ./round-2 ./home-2 ./model-2 --set model.pretrained=./model-1
+    python -m bench.base.train DATASETS ./data ./home-1 ./model-1
+    python -m bench.base.train DATASETS ./data ./home-2 ./model-2 --set model.pretrained=./model-1
 
 An interrupted run resumes.
 """

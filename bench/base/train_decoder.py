@@ -1,6 +1,6 @@
 """Train the small decoder to reconstruct images from the quantised latents of Stable Diffusion's encoder.
 
-    python -m bench.base.train_decoder ./round-1 ./home-1 ./small-decoder
+    python -m bench.base.train_decoder ./data ./home-1 ./small-decoder
 
 The images are a round's data, whose latents are already in the cache of the round's home. The losses compare
 pixels and ResNet-18's features. After the first steps, discriminators on those features add texture, as in
@@ -53,7 +53,7 @@ def encode_images(data: Path, home: Path) -> list[Pair]:
     cache_latents(tokenizer, str(home / "cache"), runner)
     runner.prepare_tokenizer(tokenizer)
     pairs = []
-    for file in sorted([*data.glob("photos/*/*.png"), *data.glob("subjects/*/*.png")]):
+    for file in sorted([*data.glob("photos/train/*/*.png"), *data.glob("subjects/train/*/*.png")]):
         latents_1Phw = tokenizer.features(image_1CHW := to_tensor([Image.open(file)]))
         grids = [(side, side) for side in (1, 2, 3, 4, 6, 8, latents_1Phw.shape[-1])]
         pairs.append((tokenizer.quantizer(latents_1Phw, grids).features[0], image_1CHW[0]))

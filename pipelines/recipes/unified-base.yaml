@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=recipe.schema.json
 # One round of training the base model for all four tasks, on the data that bench/base/write_data.py computes.
 #
-#     python -m bench.base.train DATASETS ./round-1 ./home-1 ./model-1
+#     python -m bench.base.train DATASETS ./data ./home-1 ./model-1
 #
 # That script adds the data's paths and credits, and exports the model. See docs/results/unified-base.md.
 
@@ -35,7 +35,7 @@ curation:              # the images have been chosen and cropped, so few filters
     max_frames: 2
 
 tokens:
-  views: {count: 9, flip: false}   # every other round mirrors the photos
+  views: {count: 9, flip: false}   # the data has mirrored photos already
   self_correction: {probability: 0.5, share: 0.5, top_k: 8}
 
 model:
