@@ -3,7 +3,15 @@
 from __future__ import annotations
 
 import ctypes
+import gc
 import platform
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import psutil
+
+_MAX_UNCOLLECTED_BYTES = 2**28
+"""The growth of a process above which a garbage collection, which takes up to a second, is worth its time."""
 
 
 def release_freed_memory() -> None:
@@ -14,3 +22,19 @@ def release_freed_memory() -> None:
     """
     if platform.libc_ver()[0] == "glibc":
         ctypes.CDLL(None).malloc_trim(0)
+
+
+@contextmanager
+def release_memory_afterwards() -> Iterator[None]:
+    """Return the memory that the block has used, including that of large networks in reference cycles.
+
+    Python schedules its collections by the number of objects, so it can keep such a network for many jobs.
+    """
+    process = psutil.Process()
+    release_freed_memory()  # Memory that was freed earlier would hide the growth.
+    before = process.memory_info().rss
+    yield
+    release_freed_memory()
+    if process.memory_info().rss - before > _MAX_UNCOLLECTED_BYTES:
+        gc.collect()
+        release_freed_memory()
