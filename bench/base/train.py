@@ -17,6 +17,7 @@ import yaml
 
 import nextscale
 from bench.base.photos import correct_articles, read_photos
+from bench.base.write_data import LANDSCAPES
 from bench.data.flowers_data import read_credits
 from bench.quality.flowers_train import write_credit
 from nextscale.jobs.sample_data.example_data.write import FAMILIES
@@ -53,6 +54,7 @@ def open_project(datasets: Path, data: Path, home: Path, settings: Sequence[str]
     prompts = {
         correct_articles(f"a {photo.colour or 'pile of'} {photo.kind}") for photo in read_photos("train")
     }
+    prompts |= {f"the {kind}" for kind in LANDSCAPES}
     card = {"license": "apache-2.0", "credits": write_credits(datasets), "limits": _LIMITS}
     overrides: dict[str, Any] = {"card": card | {"list_words": True, "prompts": sorted(prompts)}}
     overrides |= {f"sources.{family}.uri": str(data / folder) for folder, family in FAMILIES.items()}

@@ -71,10 +71,9 @@ def suggest_shipped_models(prompt: str, unknown: Sequence[str]) -> list[str]:
     Args:
         unknown: the words of the prompt that the current model was not trained on.
     """
-    lacking = {
-        name: unknown_words(prompt, _known_words(name)) for name in shipped_models() if find_shipped(name)
-    }
-    fewest = min(map(len, lacking.values()))
+    candidates = (name for name in shipped_models() if find_shipped(name) and _may_generate(name, unknown))
+    lacking = {name: unknown_words(prompt, _known_words(name)) for name in candidates}
+    fewest = min(map(len, lacking.values()), default=len(unknown))
     # Every model knows words such as "a" and "of", which say nothing about a prompt's subject.
     if 2 * fewest > len(unknown) or 2 * fewest >= len(words_in([prompt])):
         return []
@@ -125,6 +124,15 @@ def _reconstruct(tokenizer: ImageTokenizer, image_1CHW: Tensor, schedule: ScaleS
     device = image_1CHW.device
     codes_1N = within_memory(partial(tokenizer.encode, image_1CHW, schedule), "encode an image", device)
     return within_memory(partial(tokenizer.decode, codes_1N, schedule), "decode an image", device)
+
+
+def _may_generate(shipped: str, words: Sequence[str]) -> bool:
+    """Return whether a shipped model's card lists a prompt with one of the words, or lists no prompts.
+
+    A model also knows the names of the things that it has only edited, but it cannot generate those things.
+    """
+    prompts = read_exported(str(shipped_models()[shipped])).prompts
+    return not prompts or not set(words).isdisjoint(words_in(prompts))
 
 
 @cache

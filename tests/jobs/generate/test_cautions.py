@@ -50,6 +50,8 @@ def said(call, *arguments, **options):
         ),
         ("flowers", "two red circles", "Try the shipped model scenes or builtin, which knows these words"),
         ("flowers", "a portrait of Napoleon", "See its model card for what it knows"),
+        # `unified-base` has edited an abalone, but cannot generate one.
+        ("scenes", "a red abalone", "It knows coloured shapes, in English"),
         ("scenes", "ein Haus", "It knows coloured shapes, in English"),
     ],
 )
