@@ -26,7 +26,7 @@ def release_freed_memory() -> None:
 
 @contextmanager
 def release_memory_afterwards() -> Iterator[None]:
-    """Return the memory that the block has used, including that of large networks in reference cycles.
+    """Release unused memory after a `with` block, including large networks in reference cycles.
 
     Python schedules its collections by the number of objects, so it can keep such a network for many jobs.
     """
