@@ -37,6 +37,7 @@ from nextscale.model.tokenizer.small_decoder import SmallDecoder
 
 SIZES: dict[str, Any] = {"latent_channels": 4, "widths": [128, 64, 32], "blocks": [4, 3, 2]}
 STEPS = 3500
+_IMAGES = ("photos/train/*/*.png", "subjects/train/*/*.png", "edits/train/target/*.png")
 _BATCH, _CROP_CELLS, _CELL = 4, 12, 8
 _RATE, _WARMUP_STEPS, _SAVE_EVERY = 1.5e-3, 30, 250
 _ADVERSARIAL_START, _ADVERSARIAL_WEIGHT = 1000, 0.1
@@ -48,12 +49,12 @@ Pair = tuple[Tensor, Tensor]
 
 @torch.no_grad()
 def encode_images(data: Path, home: Path) -> list[Pair]:
-    """Encode and quantise a round's photos and the images of its subjects."""
+    """Encode and quantise a round's photos, the images of its subjects and the targets of its edits."""
     tokenizer, runner = nextscale.load("flowers-v2").tokenizer, Runner("cpu", Inference(fast_kernels=True))
     cache_latents(tokenizer, str(home / "cache"), runner)
     runner.prepare_tokenizer(tokenizer)
     pairs = []
-    for file in sorted([*data.glob("photos/train/*/*.png"), *data.glob("subjects/train/*/*.png")]):
+    for file in sorted(file for pattern in _IMAGES for file in data.glob(pattern)):
         latents_1Phw = tokenizer.features(image_1CHW := to_tensor([Image.open(file)]))
         grids = [(side, side) for side in (1, 2, 3, 4, 6, 8, latents_1Phw.shape[-1])]
         pairs.append((tokenizer.quantizer(latents_1Phw, grids).features[0], image_1CHW[0]))
@@ -140,10 +141,12 @@ def export_decoder(decoder: SmallDecoder, out: Path) -> None:
     save_file({name: one.half() for name, one in decoder.state_dict().items()}, out / "model.safetensors")
 
 
-def main(data: Path, home: Path, out: Path, steps: int) -> None:
+def main(data: Path, home: Path, out: Path, steps: int, start_from: Path | None) -> None:
     """Train the decoder on one thread, and export it at every checkpoint."""
     torch.set_num_threads(1)
     pairs, trainer = encode_images(data, home), Trainer()
+    if start_from:
+        trainer.decoder.load_state_dict(load_file(start_from / "model.safetensors"))
     checkpoint, done = out.with_name(f"{out.name}.checkpoint"), 0
     if checkpoint.exists():
         done, states = torch.load(checkpoint, weights_only=True)
@@ -166,4 +169,5 @@ if __name__ == "__main__":
     parser.add_argument("home", type=Path, help="the round's home, whose cached latents are used")
     parser.add_argument("out", type=Path, help="the folder for the decoder")
     parser.add_argument("--steps", type=int, default=STEPS, help="the number of optimizer steps")
+    parser.add_argument("--start-from", type=Path, help="the folder of a decoder to train further")
     main(**vars(parser.parse_args()))
