@@ -1,9 +1,9 @@
 """Measure what the GRPO of the recipe `unified` gains on flowers, by a judge that it does not optimise.
 
-    python -m bench.ablations.grpo_photos flower-data/train ./work
-    python -m bench.ablations.grpo_photos flower-data/train ./work --model ./export --name own --set steps=200
+    python -m bench.ablations.grpo_photos DATASETS ./work
+    python -m bench.ablations.grpo_photos DATASETS ./work --model ./export --name own --set steps=200
 
-The photos are the output of `bench.data.flowers_data`. GRPO trains the model on ten prompts, on one thread.
+The photos are the flowers of `bench/base/photos.tsv`. GRPO trains the model on ten prompts, on one thread.
 The models before and after it then generate these prompts and eight others, with the same fresh seeds, the
 first model's sampling settings and the published decoder. SigLIP judges the images:
 
@@ -22,7 +22,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import shutil
 import time
 from functools import cache, partial
 from pathlib import Path
@@ -35,7 +34,8 @@ from PIL import Image
 from torch import Tensor
 
 import nextscale
-from bench.data.flowers_data import COLOURS, SIGLIP, read_rows, write_caption
+from bench.base.photos import read_photos
+from bench.data.flowers_data import COLOURS, SIGLIP, write_caption
 from bench.harness import RESULTS, describe_run, kept, write_result
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.outputs.manifest import read_manifest
@@ -69,15 +69,15 @@ def write_prompt(flower: Flower) -> str:
     return write_caption("a {colour} {kind}", {"colour": flower[0], "kind": flower[1]})
 
 
-def copy_photos(photos: Path, folder: Path) -> None:
-    """Copy photos of single flowers for each trained prompt, with that caption, into a folder per kind."""
-    rows = [row for row in read_rows(photos) if not row["text"].startswith("many")]
+def write_photos(datasets: Path, folder: Path) -> None:
+    """Write photos of single flowers for each trained prompt, with that caption, into a folder per kind."""
+    photos = [photo for photo in read_photos("train") if photo.count == "one"]
     for flower in TRAINED:
-        for row in [row for row in rows if (row["colour"], row["kind"]) == flower][:PHOTOS_PER_PROMPT]:
-            path = folder / row["file_name"]
+        for photo in [one for one in photos if (one.colour, one.kind) == flower][:PHOTOS_PER_PROMPT]:
+            path = folder / photo.kind / f"{Path(photo.file).stem}.png"
             if not path.with_suffix(".txt").exists():
                 path.parent.mkdir(parents=True, exist_ok=True)
-                shutil.copyfile(photos / row["file_name"], path)
+                photo.load(datasets).save(path)
                 path.with_suffix(".txt").write_text(write_prompt(flower))
 
 
@@ -160,10 +160,10 @@ def compare(
 def main() -> None:
     """Train and judge one run, and add it to `grpo-photos-cpu.json`."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("photos", type=Path, help="the folder train/ of bench.data.flowers_data")
+    parser.add_argument("datasets", type=Path, help="the datasets' folder; see docs/results/unified-base.md")
     parser.add_argument("work", type=Path, help="the folder for the home and the images")
     parser.add_argument(
-        "--model", default="flowers-v2", help="a shipped or exported model that has had no GRPO"
+        "--model", default="unified-base", help="a shipped or exported model that has had no GRPO"
     )
     parser.add_argument("--decoder", default="small-decoder", help="the decoder of the rollouts")
     parser.add_argument("--name", help="the run's name in the results; by default the model's")
@@ -171,7 +171,7 @@ def main() -> None:
     options = parser.parse_args()
     torch.set_num_threads(1)
     work, base = options.work.resolve(), nextscale.load(options.model).trained
-    copy_photos(options.photos, work / "photos")
+    write_photos(options.datasets, work / "photos")
     folder, run = train(options.model, base.level, options.decoder, work, options.set)
     judge, count = PublishedEncoder(SIGLIP), len(TRAINED)
     before_PSD, after_PSD = (embed_samples(base, one, judge, work) for one in (base.transformer, folder))
