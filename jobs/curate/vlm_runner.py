@@ -89,6 +89,7 @@ def run_vlm_units(
     arguments: tuple[Any, ...],
     models: Sequence[VlmSettings],
     noun: str,
+    asked: int | None = None,
 ) -> StageResult:
     """Run a stage's unfinished units, on as many workers as the VLM's memory allows.
 
@@ -96,12 +97,13 @@ def run_vlm_units(
         arguments: the arguments of the worker's constructor that follow the output.
         models: the VLMs that each worker loads or connects to.
         noun: the name of the records in progress reports.
+        asked: the number of records that are sent to the VLM, if the units also have others.
 
     Raises:
         UserError: a model is not available.
     """
-    output = Output(spec.output)
-    resources = limit_workers_to_memory(spec.resources, *models) if units else spec.resources
+    output, records = Output(spec.output), asked or sum(unit.size for unit in units)
+    resources = limit_workers_to_memory(spec.resources, *models, records=records) if units else spec.resources
     receipts = run_units(output, units, worker, report, resources, arguments=(output, *arguments), noun=noun)
     files = [file for receipt in receipts for file in receipt.files]
     usages, counters = [], Counter[str]()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from nextscale.infra.job import Resources
 from nextscale.jobs.common.vlm.settings import TransformersModel, VlmSettings
 
@@ -12,11 +14,17 @@ _WORKING_MEMORY = 3 << 29
 """The memory that a worker needs in addition to the weights, in bytes."""
 
 
-def limit_workers_to_memory(resources: Resources, *models: VlmSettings | None) -> Resources:
+def limit_workers_to_memory(
+    resources: Resources, *models: VlmSettings | None, records: int | None = None
+) -> Resources:
     """Return the resources with as many CPU workers as the cores and memory allow for a local VLM.
 
     The resources are unchanged if no model is local, the number of workers is already set, or GPUs are used.
     This function also downloads the model once, so that the workers do not all download it.
+
+    Args:
+        records: the number of records that are sent to the VLM, if it is known. No more copies of the model
+            are loaded than there are batches of records, because each copy takes gigabytes.
 
     Raises:
         UserError: the model is missing or unsupported.
@@ -35,4 +43,6 @@ def limit_workers_to_memory(resources: Resources, *models: VlmSettings | None) -
     if resources.workers or resources.gpus or (resources.gpus is None and cluster.get("GPU")):
         return resources
     workers = max(1, int(min(capacity("CPU") / local.threads, cluster.get("memory", 0) / each)))
+    if records:
+        workers = min(workers, math.ceil(records / local.batch_size))
     return resources.model_copy(update={"workers": workers})

@@ -73,7 +73,9 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     units = plan_units(rows, read_shards(folder))
     chosen = frozenset(row["sample_id"] for row in described) if left_out else None
     arguments = (spec.settings, spec.cache, spec.inference, chosen)
-    result = run_vlm_units(spec, report, units, Interleaver, arguments, [spec.settings.vlm], "clips")
+    result = run_vlm_units(
+        spec, report, units, Interleaver, arguments, [spec.settings.vlm], "clips", len(described)
+    )
     outcomes, files = result.rows, result.files
     assert outcomes["source"].equals(clips["source"]), "some clips have no outcome"
     for field in OUTCOMES:

@@ -15,6 +15,7 @@ from tests.published import SMOLLM, SMOLVLM
 
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
+from nextscale.infra.job import Resources
 from nextscale.jobs.common.vlm import answers
 from nextscale.jobs.common.vlm.cache import store_answer
 from nextscale.jobs.common.vlm.decoding import Style, Vocabulary, Writer
@@ -23,6 +24,7 @@ from nextscale.jobs.common.vlm.question import Question, Reply
 from nextscale.jobs.common.vlm.request import prepare
 from nextscale.jobs.common.vlm.settings import TransformersModel
 from nextscale.jobs.common.vlm.transformers_model import Model
+from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
 from nextscale.model.hub import local_folder
 
 TINY = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}
@@ -208,3 +210,13 @@ def test_a_cpu_runs_the_model_in_the_recipes_precision(tiny, precision, dtype):
     (reply,) = vlm.ask([score(0)])
     assert reply.answer is not None
     assert vlm._model._model.dtype == dtype
+
+
+@pytest.mark.usefixtures("ray_session")
+def test_one_batch_of_records_loads_one_copy_of_the_model(tiny):
+    def count_workers(records, **resources):
+        return limit_workers_to_memory(Resources(**resources), tiny, records=records).workers
+
+    assert count_workers(tiny.batch_size) == 1
+    assert count_workers(tiny.batch_size + 1) == min(2, count_workers(None))
+    assert count_workers(1, workers=3) == 3
