@@ -63,12 +63,12 @@ evaluation:
   prompts: [a white daisy among green leaves, a red rose, a pile of oranges, a blue t-shirt]
   samples_per_prompt: 1
   sampling:
-    guidance: 1.2
-    final_guidance: 2
-    edit_guidance: 1.4
+    guidance: 2
+    final_guidance: 4
+    edit_guidance: 2.5
     image_guidance: null   # an edit never trains without its instruction, so guidance drops both or neither
-    temperature: 0.6
-    final_temperature: 0.35
+    temperature: 0.9
+    final_temperature: 0.5
     text_temperature: 0.1
 
 family_evaluation: {examples: 8}

@@ -236,8 +236,12 @@ fit:
         stages.pretrain_large.learning_rate: 1e-3
         stages.pretrain_large.embedding_learning_rate: 1e-2
         stages.pretrain_large.caption_dropout: {t2i: 0.1}
-        evaluation.sampling.edit_guidance: 1.4
-        evaluation.sampling.image_guidance: null   # as in unified-base.yaml
+        evaluation.sampling.guidance: 2   # the sampling settings of unified-base.yaml
+        evaluation.sampling.final_guidance: 4
+        evaluation.sampling.edit_guidance: 2.5
+        evaluation.sampling.image_guidance: null
+        evaluation.sampling.temperature: 0.9
+        evaluation.sampling.final_temperature: 0.5
       # Real subject pairs and clips are too hard for the base, and many of them teach it to ignore its input.
       mixture: {t2i: 0.6, edit: 0.25, subject: 0.05, video: 0.05}
     short_run:         # more steps would only memorise a small dataset, and forget what the base knows
