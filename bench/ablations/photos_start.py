@@ -43,7 +43,7 @@ KINDS = {
     "milk carton": "Packages/Milk",
     "pears": "Fruit/Pear",
     "pineapples": "Fruit/Pineapple",
-    "mushrooms": "Vegetables/Brown-Cap-Mushroom",
+    "onions": "Vegetables/Onion",
 }
 """The dataset's folder for each kind."""
 PHOTOS_PER_KIND, SAMPLES_PER_KIND, SHOWN = 50, 8, 10
