@@ -9,6 +9,7 @@ import pytest
 from huggingface_hub import hf_hub_download
 from huggingface_hub.errors import LocalEntryNotFoundError
 
+from nextscale.model import hub
 from nextscale.model.hub import UnavailableError, local_folder
 
 SIGLIP = "google/siglip-base-patch16-224"
@@ -27,6 +28,15 @@ def require_model(name):
     if why := _why_missing(name):
         (pytest.fail if os.environ.get("CI") else pytest.skip)(why)
     return name
+
+
+def replace_local_folder(monkeypatch, stub):
+    """Replace `hub.local_folder`. A module that imports it meanwhile calls the real function afterwards."""
+
+    def forward(*arguments, **options):
+        return (stub if hub.local_folder is forward else hub.local_folder)(*arguments, **options)
+
+    monkeypatch.setattr(hub, "local_folder", forward)
 
 
 def _download(name):

@@ -16,6 +16,7 @@ from tempfile import TemporaryDirectory
 import pytest
 import torch
 from PIL import Image
+from tests.published import replace_local_folder
 
 from nextscale import __version__
 from nextscale.assets.home.history.recipes import archive, recipe_bytes
@@ -170,7 +171,7 @@ def machine(command):
         patch.setattr(torch.cuda, "device_count", lambda: int(command.gpu))
         patch.setattr(cluster_survey, "survey_job_server", lambda *_: cluster)
         patch.setattr(os, "sched_getaffinity", lambda _: {0, 1}, raising=False)
-        patch.setattr(hub, "local_folder", local_folder)
+        replace_local_folder(patch, local_folder)
         patch.setattr(Workspace, "remember_outputs", lambda self: None)
         yield
 

@@ -3,6 +3,7 @@
 import pytest
 import torch
 from PIL import Image
+from tests.published import replace_local_folder
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
@@ -22,7 +23,7 @@ SAMPLES = "evaluation/pretrain_256/fixed_prompts"
 def _machine(monkeypatch):
     """No GPU, a hub that has every model, and homes without outputs to remember, which takes Dagster."""
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
-    monkeypatch.setattr(hub, "local_folder", lambda name, weights: None)
+    replace_local_folder(monkeypatch, lambda name, weights: None)
     monkeypatch.setattr(Workspace, "remember_outputs", lambda self: None)
 
 
@@ -197,7 +198,7 @@ def test_samples_come_before_all_that_they_do_not_need(home, images, monkeypatch
         raise hub.UnreachableError("offline", "Connect")
 
     if is_offline:
-        monkeypatch.setattr(hub, "local_folder", unreachable)
+        replace_local_folder(monkeypatch, unreachable)
     workspace = draft_with_fit(home, "folder", [images((400, 300))])
     assert (workspace.recipe.curation.subject.encoder is None) == is_offline
     parts = [part.split(",") for part in split_samples_first(job_assets(workspace.recipe), SAMPLES)]

@@ -4,12 +4,12 @@ import shlex
 
 import pytest
 import torch
+from tests.published import replace_local_folder
 
 import nextscale
 from nextscale.assets.graph import job_assets
 from nextscale.jobs.plan.preflight.gpu_use import describe_gpu_use
 from nextscale.jobs.train.loader import PackOrder
-from nextscale.model import hub
 from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace
 
@@ -19,7 +19,7 @@ RECIPES = ("unified", "photos", "folder", "finetune")
 @pytest.fixture
 def fit(tmp_path, monkeypatch):
     """`fit(recipe, gpus, setting, ...)` reads a recipe on a machine on which torch finds that many GPUs."""
-    monkeypatch.setattr(hub, "local_folder", lambda name, weights: None)
+    replace_local_folder(monkeypatch, lambda name, weights: None)
     monkeypatch.setattr(Workspace, "remember_outputs", lambda self: None)
 
     def read(recipe, gpus, *settings, **options):

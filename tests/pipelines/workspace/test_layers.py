@@ -8,6 +8,7 @@ import warnings
 import pytest
 import torch
 from PIL import Image
+from tests.published import replace_local_folder
 from tests.releases.fingerprints import of_asset, of_sources
 from tests.shipped_recipes import list_required_settings
 
@@ -20,7 +21,6 @@ from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.plugins.trust import is_trusted
 from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.common.recipe.merge import flatten, get_value
-from nextscale.model import hub
 from nextscale.pipelines.api.announcements import describe_unused_sources
 from nextscale.pipelines.project import project_from_environment
 from nextscale.pipelines.workspace import drafting
@@ -38,7 +38,7 @@ FITTED = [("photos",), ("folder",), ("finetune", FLOWERS), ("finetune", "sources
 def _machine(monkeypatch, tmp_path):
     """A folder of images, no GPU, a hub with every model, and homes that need no Dagster."""
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
-    monkeypatch.setattr(hub, "local_folder", lambda name, weights=True: None)
+    replace_local_folder(monkeypatch, lambda name, weights=True: None)
     monkeypatch.setattr(Workspace, "remember_outputs", lambda self: None)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.chdir(tmp_path)

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 import torch
+from tests.published import replace_local_folder
 from tests.unified_inputs import write_unified_inputs
 
 import nextscale
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
 from nextscale.jobs.common.recipe import read_recipe
-from nextscale.model import hub
 from nextscale.pipelines.workspace.drafting import SHIPPED, shipped_recipes
 from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace
@@ -28,7 +28,7 @@ LAST_STAGES = {"photos": "pretrain", "finetune": "finetune", "folder": "pretrain
 def read(tmp_path, monkeypatch):
     """`read(recipe, *overrides)` reads a recipe as `run` does, on a machine without a GPU."""
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
-    monkeypatch.setattr(hub, "local_folder", lambda name, weights: None)
+    replace_local_folder(monkeypatch, lambda name, weights: None)
     monkeypatch.setattr(Workspace, "remember_outputs", lambda self: None)
     return lambda recipe, *overrides: draft_with_fit(str(tmp_path / "home"), recipe, overrides)
 
