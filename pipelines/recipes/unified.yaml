@@ -243,7 +243,7 @@ fit:
         evaluation.sampling.temperature: 0.9
         evaluation.sampling.final_temperature: 0.5
       # Real subject pairs and clips are too hard for the base, and many of them teach it to ignore its input.
-      mixture: {t2i: 0.6, edit: 0.25, subject: 0.05, video: 0.05}
+      mixture: {t2i: 0.63, edit: 0.25, subject: 0.05, video: 0.02}
     short_run:         # more steps would only memorise a small dataset, and forget what the base knows
       when: {device: cpu, cluster: false, pixels: [128], has_images: true}
       assumes: *base

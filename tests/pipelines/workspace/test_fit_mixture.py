@@ -87,7 +87,7 @@ def test_the_base_has_its_own_mixture_until_it_is_switched_off(draft):
     first = draft(["edit", "subject"])
     first.keep_recipe()
     assert read_mixture(first) == {"edit": 0.25, "subject": 0.05}
-    assert read_mixture(draft(["video"], recipe=None)) == {"edit": 0.25, "subject": 0.05, "video": 0.05}
+    assert read_mixture(draft(["video"], recipe=None)) == {"edit": 0.25, "subject": 0.05, "video": 0.02}
     assert read_mixture(draft([], "model.pretrained=null", recipe=None)) == {"edit": 0.25, "subject": 0.15}
 
 
