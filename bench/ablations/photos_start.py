@@ -1,4 +1,4 @@
-"""Compare the recipe `photos` from scratch and from `unified-base`, on subjects that the base has not seen.
+"""Compare the recipe `photos` from scratch and from `unified-base`, on things that the base cannot generate.
 
     python -m bench.ablations.photos_start DATASETS ./work
 
