@@ -6,8 +6,17 @@ import subprocess
 import pytest
 from tests.forked_workers import kill_group, warm_python
 from tests.pipelines.test_run_kill import NEVER_FINISHING, finished_checkpoints, published
-from tests.unified_inputs import as_options, name_sources, shrink_captioned_steps, write_unified_inputs
+from tests.published import SD_VAE
+from tests.unified_inputs import (
+    STAGES,
+    as_options,
+    name_sources,
+    shrink_captioned_steps,
+    write_unified_inputs,
+)
 from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, child_process, wait_until
+
+from nextscale.infra.outputs.manifest import read_manifest
 
 pytestmark = [pytest.mark.chaos, pytest.mark.usefixtures("forked_python")]
 
@@ -24,9 +33,18 @@ KILLED = {
 """The assets in which the run is killed, in their order, and their folders."""
 
 
-def test_a_kill_in_each_phase_changes_no_byte(tmp_path):
+FROM_SCRATCH = ("levels", "model.", "tokenizer.autoencoder", "tokenizer.sizes", "tokens.views")
+"""The beginnings of the overrides that replace the base model and its tokenizer with tiny networks."""
+
+
+@pytest.mark.parametrize("from_base", [False, True], ids=["from_scratch", "from_base"])
+def test_a_kill_in_each_phase_changes_no_byte(tmp_path, request, from_base):
     overrides = write_unified_inputs(tmp_path) | shrink_captioned_steps(tmp_path) | name_sources(tmp_path)
     overrides |= {"stages.pretrain_small.workers": 1, "stages.pretrain_large.steps": 40}
+    if from_base:
+        request.getfixturevalue("published")(SD_VAE)
+        overrides = {key: value for key, value in overrides.items() if not key.startswith(FROM_SCRATCH)}
+        overrides |= {f"stages.{stage}.packing.max_tokens": 1536 for stage in STAGES}
 
     def start(home, held=""):
         command = [warm_python(), "-c", NEVER_FINISHING, held, "run", "--recipe=unified", f"--home={home}"]
@@ -58,4 +76,6 @@ def test_a_kill_in_each_phase_changes_no_byte(tmp_path):
         assert not any(folder.rglob("manifest.parquet"))
         steps[asset] = max(finished_checkpoints(folder), default=0)
     assert 0 < steps["training/pretrain_large"] < 40, "the kill must interrupt Muon under DeepSpeed"
+    (first_stage,) = (home / KILLED["training/pretrain_small"]).iterdir()
+    assert read_manifest(str(first_stage)).metadata["pretrained"] == ("unified-base" if from_base else None)
     assert finish(home) == finish(tmp_path / "undisturbed")
