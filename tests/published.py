@@ -31,7 +31,7 @@ def require_model(name):
 
 
 def replace_local_folder(monkeypatch, stub):
-    """Replace `hub.local_folder`. A module that imports it meanwhile calls the real function afterwards."""
+    """Stub `hub.local_folder`. Modules that the test imports get the real function back when it ends."""
 
     def forward(*arguments, **options):
         return (stub if hub.local_folder is forward else hub.local_folder)(*arguments, **options)

@@ -97,12 +97,12 @@ def run_vlm_units(
         arguments: the arguments of the worker's constructor that follow the output.
         models: the VLMs that each worker loads or connects to.
         noun: the name of the records in progress reports.
-        asked: the number of records that are sent to the VLM, if the units also have others.
+        asked: the number of records that are sent to the VLM. The default is all records of the units.
 
     Raises:
         UserError: a model is not available.
     """
-    output, records = Output(spec.output), asked or sum(unit.size for unit in units)
+    output, records = Output(spec.output), sum(unit.size for unit in units) if asked is None else asked
     resources = limit_workers_to_memory(spec.resources, *models, records=records) if units else spec.resources
     receipts = run_units(output, units, worker, report, resources, arguments=(output, *arguments), noun=noun)
     files = [file for receipt in receipts for file in receipt.files]

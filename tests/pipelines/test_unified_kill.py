@@ -34,7 +34,7 @@ KILLED = {
 
 
 FROM_SCRATCH = ("levels", "model.", "tokenizer.autoencoder", "tokenizer.sizes", "tokens.views")
-"""The beginnings of the overrides that replace the base model and its tokenizer with tiny networks."""
+"""The key prefixes of the overrides that replace the base model and its tokenizer with tiny networks."""
 
 
 @pytest.mark.parametrize("from_base", [False, True], ids=["from_scratch", "from_base"])

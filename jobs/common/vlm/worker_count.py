@@ -43,6 +43,6 @@ def limit_workers_to_memory(
     if resources.workers or resources.gpus or (resources.gpus is None and cluster.get("GPU")):
         return resources
     workers = max(1, int(min(capacity("CPU") / local.threads, cluster.get("memory", 0) / each)))
-    if records:
+    if records:  # With 0 records, no worker loads the model.
         workers = min(workers, math.ceil(records / local.batch_size))
     return resources.model_copy(update={"workers": workers})
