@@ -13,7 +13,8 @@ first model's sampling settings and the published decoder. SigLIP judges the ima
 
 The goals are that the 95% interval of the change in `kind` lies above 0 for the trained prompts, that no
 interval lies below 0 for the other prompts, and that both sets keep 0.8 of their variety. An interrupted run
-resumes, and the results file keeps the runs with other names.
+resumes, and the results file keeps the runs with other names. The work folder keeps the samples, so use a new
+one if the sampling settings change. It also gets a contact sheet with the name of the run.
 
 Shapes: P prompts, S seeds, D width of an embedding, L labels.
 """
@@ -24,6 +25,7 @@ import argparse
 import json
 import time
 from functools import cache, partial
+from io import BytesIO
 from pathlib import Path
 from typing import Any
 
@@ -39,6 +41,7 @@ from bench.data.flowers_data import COLOURS, SIGLIP, write_caption
 from bench.harness import RESULTS, describe_run, kept, write_result
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
 from nextscale.jobs.common.models.load import model_hash
 from nextscale.jobs.generate.generator import Generator, sample_seeds
@@ -62,6 +65,7 @@ OTHERS: list[Flower] = [
     ("yellow", "sunflower"),
 ]
 STEPS, SEEDS, PHOTOS_PER_PROMPT = 120, 8, 32
+SHOWN_PROMPTS, SHOWN_SEEDS = 6, 4
 
 
 def write_prompt(flower: Flower) -> str:
@@ -130,6 +134,18 @@ def embed_samples(base: Any, transformer: str, judge: PublishedEncoder, work: Pa
     )
 
 
+def draw_sheet(before: Path, after: Path) -> Image.Image:
+    """Lay out a row for each of the first trained prompts, from two folders that `embed_samples` wrote."""
+    images, labels = [], []
+    for prompt in map(write_prompt, TRAINED[:SHOWN_PROMPTS]):
+        for name, folder in (("before", before), ("after", after)):
+            samples = np.hsplit(np.asarray(Image.open(folder / f"{prompt}.png")), SEEDS)[:SHOWN_SEEDS]
+            images += [Image.fromarray(one) for one in samples]
+            labels += [f"{name}: {prompt}"] * SHOWN_SEEDS
+    sheet = contact_sheet(images, labels, columns=2 * SHOWN_SEEDS, label_lines=2)
+    return Image.open(BytesIO(sheet)).convert("RGB")
+
+
 def compare(
     before_PSD: Tensor, after_PSD: Tensor, flowers: list[Flower], judge: PublishedEncoder
 ) -> dict[str, Any]:
@@ -169,22 +185,25 @@ def main() -> None:
     parser.add_argument("--name", help="the run's name in the results; by default the model's")
     parser.add_argument("--set", nargs="+", default=[], help="changes to the section `reinforcement`")
     options = parser.parse_args()
+    name = options.name or Path(options.model).name
     torch.set_num_threads(1)
     work, base = options.work.resolve(), nextscale.load(options.model).trained
     write_photos(options.datasets, work / "photos")
     folder, run = train(options.model, base.level, options.decoder, work, options.set)
     judge, count = PublishedEncoder(SIGLIP), len(TRAINED)
     before_PSD, after_PSD = (embed_samples(base, one, judge, work) for one in (base.transformer, folder))
+    sheet = draw_sheet(work / model_hash(base.transformer), work / model_hash(folder))
+    sheet.save(work / f"{name}.jpg", quality=88)
     run["trained"] = trained = compare(before_PSD[:count], after_PSD[:count], TRAINED, judge)
     run["others"] = others = compare(before_PSD[count:], after_PSD[count:], OTHERS, judge)
     run["goals"] = {
         "clearly_better": trained["kind"]["low"] > 0,
-        "others_no_worse": all(others[name]["high"] >= 0 for name in ("kind", "colour", "similarity")),
+        "others_no_worse": all(others[key]["high"] >= 0 for key in ("kind", "colour", "similarity")),
         "variety_kept": all(one["variety"]["ratio"] >= 0.8 for one in (trained, others)),
     }
     path = RESULTS / "grpo-photos-cpu.json"
     runs = json.loads(path.read_bytes())["figures"].get("runs", {}) if path.exists() else {}
-    runs[options.name or Path(options.model).name] = run | describe_run()
+    runs[name] = run | describe_run()
     write_result("grpo-photos", {"runs": runs}, ["torch", "transformers"])
 
 
