@@ -5,6 +5,7 @@ trains a LoRA on that export as a pinned hub model, and fits `folder` to the ima
 Since 0.3.0, it also runs `photos` with a tiny autoencoder, in a home that has forgotten one image.
 Since 0.4.0, it also trains with passes on a table, labels that model, and leaves a sweep in the home's queue.
 Since 0.5.0, it also runs `unified` on four families, with splits and corrections.
+Since 0.6.0, it also trains on web pages, and continues that model after corrections, a purge and new files.
 The project is stored as `<version>.tar.xz` beside this file. Never make an archive again with newer code.
 """
 
@@ -15,6 +16,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+from collections.abc import Callable
 from fnmatch import fnmatch
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -26,6 +28,7 @@ import torch
 from autoencoders import save_autoencoder
 from fastapi.testclient import TestClient
 from old_homes import (
+    CORRECTED_TEXT,
     CORRECTIONS,
     FITTED,
     FORGOTTEN_PHOTO,
@@ -36,13 +39,15 @@ from old_homes import (
     QUEUED,
     TUNED,
     UNIFIED_COMMAND,
+    WEB,
 )
 from PIL import Image, ImageDraw
 from stand_in_hub import stand_in_hub
+from tests.jobs.web_pages import make_text, write_files
 from tests.unified_inputs import as_options, name_sources, shrink_captioned_steps, write_unified_inputs
 from transformers import Qwen2Config, Qwen2ForCausalLM
 
-from nextscale import __version__
+from nextscale import Project, __version__
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.launch_queue import LaunchQueue
 from nextscale.pipelines.workspace.home import resume
@@ -119,9 +124,38 @@ def queue_sweep(home: str) -> None:
             TestClient(create_app(site)).post("/training/launch", data=QUEUED).raise_for_status()
 
 
-def fix_modification_times() -> None:
-    for path in PROJECT.rglob("*"):
-        os.utime(path, (MODIFIED, MODIFIED))
+def fix_modification_times(folder: Path = PROJECT) -> None:
+    for path in folder.rglob("*"):
+        if path.stat().st_mtime != MODIFIED:  # Setting it again would change the file's ctime.
+            os.utime(path, (MODIFIED, MODIFIED))
+
+
+def write_pages_and_photos(numbers: range) -> None:
+    """Write a photo, and a page with two texts and two images, for each number."""
+    for n in numbers:
+        page = f"{make_text(n, 12)}\n\n![]({n}a.png)\n\n{make_text(100 + n, 12)}\n\n![]({n}b.png)\n"
+        write_files(PROJECT / "web/pages", {f"{n}.md": page, f"{n}a.png": n, f"{n}b.png": 100 + n})
+        write_files(PROJECT / "web/photos", {f"roses/{n}.png": 200 + n})
+    fix_modification_times(PROJECT / "web")
+
+
+def make_web_home(call: Callable[..., None]) -> None:
+    """Train on pages and photos, change the data in every way, and continue the model."""
+    home = WEB[0]
+    write_pages_and_photos(range(10))
+    call("run", *WEB, "--name=before")
+    project = Project(home=PROJECT / "web-home")
+    project.correct([{"record": "0.md#piece=1", "action": "reject"}], "web")
+    project.correct([{"record": "1.md#piece=1", "segment": 1, "text": CORRECTED_TEXT}], "web")
+    project.correct([{"record": "roses/0.png", "text": "a corrected rose"}])
+    call("forget", "web/pages/2a.png", "--purge", "--yes", home)
+    write_pages_and_photos(range(10, 12))
+    call("continue", "--steps=2", home)
+    call("run", home)
+    call("generate", "roses photo", "-o", "web.png", home)
+    project = Project(home=PROJECT / "web-home")
+    project.correct([{"record": "roses/1.png", "action": "reject"}], apply=False)
+    project.undo()  # The home keeps this action, so that it can be redone.
 
 
 def main(version: str = __version__, nextscale: str = COMMAND) -> None:
@@ -172,6 +206,8 @@ def main(version: str = __version__, nextscale: str = COMMAND) -> None:
         call("run", *unified)
         call("generate", "roses photo", "-o", "unified.png", "--home=unified-home")
         call("export", "-o", "unified-exported", "--home=unified-home")
+    if unified and not version.startswith("0.5."):
+        make_web_home(call)
     store(version)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from nextscale.pipelines.cli.main import app
 
-RELEASES = ("0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+RELEASES = ("0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 RECIPE = ("--recipe", "recipe.yaml")
 PROMPT = "a red circle"
 
@@ -64,6 +64,20 @@ UNIFIED_COMMAND = "unified/arguments.json"
 """The file of a project that has the arguments with which its release ran `unified`."""
 CORRECTIONS = {"train/roses/0.png": ("reject", ""), "train/tulips/1.png": ("", "a corrected tulip")}
 """The action and the new text of each corrected photo in `unified-home`."""
+
+WEB = (
+    "--home=web-home",
+    *PHOTOS[1:],
+    "--set=sources.t2i.uri=./web/photos",
+    "--set=sources.web.uri=./web/pages",
+    "--set=curation.t2i.main_subject=null",
+    "--set=stages.pretrain.mixture={t2i: 1, web: 1}",
+    "--set=stages.pretrain.packing.repeat_scarce=true",
+    "--set=stages.pretrain.packing.min_balance=0",
+    "--set=stages.pretrain.packing.oversize=alone",
+)
+CORRECTED_TEXT = "A corrected paragraph."
+"""The new second text of `1.md` in `web-home`, which has also rejected `0.md` and purged `2.md`."""
 
 
 @cache

@@ -59,13 +59,13 @@ def test_shipped_recipes_keep_the_fingerprints_of_a_release(release, name):
     assert changed(read_recipe(str(folder / f"{name}.yaml"), ["format=2"]), RECORDED[release][name]) == []
 
 
-@pytest.mark.parametrize("name", RECORDED["0.5.0"])
-def test_the_recipes_that_a_home_has_stored_keep_their_fingerprints(tmp_path, name):
+@pytest.mark.parametrize(("release", "name"), [one for one in KEPT if one[0] >= "0.5.0"])
+def test_the_recipes_that_a_home_has_stored_keep_their_fingerprints(tmp_path, release, name):
     """Since 0.5.0, a home stores the text of a shipped recipe, so the shipped file is free to change."""
-    with tarfile.open(HERE / "shipped-0.5.0.tar.xz") as archive:
+    with tarfile.open(HERE / f"shipped-{release}.tar.xz") as archive:
         (tmp_path / "then.yaml").write_bytes(archive.extractfile(f"{name}.yaml").read())
     path, required = str(tmp_path / "then.yaml"), list_required_settings(name)
-    assert changed(read_recipe(path, required), RECORDED["0.5.0"][name]) == []
+    assert changed(read_recipe(path, required), RECORDED[release][name]) == []
 
 
 @pytest.mark.parametrize("name", _WATERMARKED)

@@ -11,11 +11,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import dagster as dg
+import pyarrow.parquet as pq
 import pytest
 from fastapi.testclient import TestClient
 from PIL import Image
+from tests.jobs.web_pages import make_text
 from tests.pipelines.pages.test_pages import addresses, visit
 from tests.releases.old_homes import (
+    CORRECTED_TEXT,
     CORRECTIONS,
     FITTED,
     FORGOTTEN_PHOTO,
@@ -27,6 +30,7 @@ from tests.releases.old_homes import (
     RELEASES,
     TUNED,
     UNIFIED_COMMAND,
+    WEB,
     OldProject,
 )
 
@@ -52,7 +56,7 @@ LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]
 NOBODY = 65534
 MADE_IN = "/var/tmp/project"
 
-KEPT_IMAGES = {"0.1.0": 23, "0.1.1": 23, "0.2.0": 23, "0.3.0": 15, "0.4.0": 15, "0.5.0": 15}
+KEPT_IMAGES = {"0.1.0": 23, "0.1.1": 23, "0.2.0": 23, "0.3.0": 15, "0.4.0": 15, "0.5.0": 15, "0.6.0": 15}
 """Of the 24 images in each home, one is too small, and from 0.3.0 on the eight squares are `solid`."""
 
 UNRECORDED = ("0.1.0", "0.1.1")
@@ -92,7 +96,8 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     stored, outputs, kept = old.files(), old.status(), KEPT_IMAGES[old.release]
     outdated = {key for key, one in outputs.items() if one["state"] == "outdated"}
     corrected = {"t2i/scored", "t2i/filtered", "t2i/topics", "edit/mixed", "text/filtered"}
-    assert outdated == {"0.1.0": set(outputs), "0.5.0": {"t2i/scored"}}.get(old.release, corrected)
+    by_release = {"0.1.0": set(outputs), "0.5.0": {"t2i/scored"}, "0.6.0": set()}
+    assert outdated == by_release.get(old.release, corrected)
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])
@@ -148,6 +153,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
         ("0.3.0", "15 {4} (32, 32) True <class 'str'>"),
         ("0.4.0", "trained with passes True 16 photos.parquet (32, 32) {'fresh'}"),
         ("0.5.0", "6 user 2 1 (32, 32)"),
+        ("0.6.0", "10; 10; a corrected tulip; reject roses/1.png; (32, 32)"),
     ],
 )
 def test_a_program_prints_what_it_printed_with_its_release(open_project, capfd, release, printed):
@@ -237,11 +243,13 @@ def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project
     ]
 
 
-def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_project):
-    old, home = open_project("0.5.0"), "--home=unified-home"
+@pytest.mark.parametrize("release", RELEASES[5:])
+def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_project, release):
+    old, home = open_project(release), "--home=unified-home"
     states = {one["asset"]: one["state"] for one in old.json("status", home)["assets"]}
     corrected = ("t2i/scored", "edit/scored", "subject/scored", "video/scored", "video/tracked")
-    assert states == dict.fromkeys(states, "fresh") | dict.fromkeys(corrected, "outdated")
+    outdated = corrected if release == "0.5.0" else ()
+    assert states == dict.fromkeys(states, "fresh") | dict.fromkeys(outdated, "outdated")
     assert "validation (2 files) is held out, test (2 files) is left out" in old("status", home)
     for command in (json.loads(Path(UNIFIED_COMMAND).read_text()), [home]):
         assert [one["asset"] for one in old.json("run", *command)["assets"] if not one["reused"]] == []
@@ -256,7 +264,7 @@ def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_
     keys = ("curation.video.max_asked", "vlm.kind", "stages.pretrain_large.decay")
     assert [project.recipe(key)[0]["layer"] for key in keys] == ["fit", "user", "file"]
 
-    # The release stored only sample ids, which a caption changes.
+    # Release 0.5.0 stored only sample ids, which a caption changes.
     for name in CORRECTIONS:
         Path("unified/photos", name).with_suffix(".txt").write_text("a caption that was added later")
     assert not [line for line in project.run("t2i/corrected").warnings if "correction" in line]
@@ -266,6 +274,27 @@ def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_
         "rejected_by_user",
         CORRECTIONS[reworded][1],
     )
+
+
+@pytest.mark.parametrize("release", RELEASES[6:])
+def test_a_home_of_pages_keeps_its_corrections_its_takedown_and_its_continued_model(open_project, release):
+    old, home = open_project(release), WEB[0]
+    assert {one["state"] for one in old.json("status", home)["assets"]} == {"fresh"}
+    assert [one["asset"] for one in old.json("run", home)["assets"] if not one["reused"]] == []
+    models = old.json("models", home)["models"]
+    assert sorted((one["step"], one["current"]) for one in models) == [(4, False), (6, True)]
+    assert "first at step 6; its base model read it once" in old("trace", "3.md", home)
+    old("generate", "roses photo", home, "-o", "now.png")
+    assert pixels("now.png") == pixels("web.png")
+
+    # The purged image returns in a new page, so today's code must apply what the release has stored.
+    Path("web/pages/new.md").write_text(f"{make_text(50)}\n\n![](2a.png)")
+    old("run", "--select=web/corrected", home)
+    assert "rejected forgotten" in old("trace", "new.md", home)
+    old("export-dataset", "--family=web", "--format=parquet", "-o", "out", home)
+    texts = {row["source"]: row["texts"] for row in pq.read_table("out/data").to_pylist()}
+    assert texts.keys() == {f"{number}.md#piece=1" for number in (1, *range(3, 12))}
+    assert CORRECTED_TEXT in texts["1.md#piece=1"]
 
 
 def browse_models(home):

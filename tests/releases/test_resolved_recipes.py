@@ -1,5 +1,6 @@
 """Commands resolve to the recipes that releases recorded for them, in new homes and in their own homes."""
 
+import shutil
 from dataclasses import replace
 
 import pytest
@@ -175,6 +176,15 @@ def test_a_new_home_differs_from_one_of_0_5_only_on_purpose(recorded, tmp_path, 
     assert {next((one for one in expected if is_within(key, one)), key) for key in changed_keys} == set(
         expected
     )
+
+
+@pytest.mark.parametrize("name", CASES | CASES_SINCE_0_5)
+def test_a_command_gives_the_recipe_of_0_6_the_first_time_and_again(recorded, tmp_path, name):
+    case, (*_, last) = read_record("0.6.0", tmp_path)[name], (CASES | CASES_SINCE_0_5)[name]
+    for state in ("before", "after"):
+        home = restore(case[state], tmp_path / case["home"])
+        assert differing_keys(execute(last, home), case["recipe"]) == []
+        shutil.rmtree(home)
 
 
 @pytest.mark.parametrize(
