@@ -3,6 +3,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+import sentencepiece
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -35,6 +36,21 @@ def test_words_of_captions_take_about_one_token_each() -> None:
 def test_the_shipped_file_is_what_the_script_makes(tmp_path: Path) -> None:
     main(tmp_path / "made.json")
     assert (tmp_path / "made.json").read_bytes() == BUILTIN_FILE.read_bytes()
+
+
+def test_a_tokenizer_with_only_a_sentencepiece_model_loads(tmp_path):
+    """Converting the file needs versions of sentencepiece and protobuf that work together."""
+    texts, file = list(captions(count=50, seed=0)), tmp_path / "tokenizer.model"
+    with file.open("wb") as writer:
+        options = {"model_type": "bpe", "vocab_size": 400, "byte_fallback": True, "minloglevel": 2}
+        sentencepiece.SentencePieceTrainer.train(
+            sentence_iterator=iter(texts), model_writer=writer, **options
+        )
+    (tmp_path / "tokenizer_config.json").write_text('{"tokenizer_class": "LlamaTokenizer"}')
+    tokenizer, reference = load_text_tokenizer(str(tmp_path)), sentencepiece.SentencePieceProcessor(str(file))
+    for text in (*texts[:5], "青い海"):
+        assert tokenizer.encode(text) == reference.encode(text)
+        assert tokenizer.decode(tokenizer.encode(text)) == text
 
 
 def test_a_local_folder_of_transformers(tmp_path: Path) -> None:
