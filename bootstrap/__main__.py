@@ -73,7 +73,7 @@ def set_up(environment: Environment, options: argparse.Namespace) -> None:
     environment.mark_incomplete()
     installer.install(build)
     environment.record_build(build)
-    report("Compiling their bytecode. The first time, this takes a few minutes.")
+    report("Compiling their bytecode. The first time, this can take a few minutes.")
     installer.compile_bytecode()
     environment.mark_complete()
 

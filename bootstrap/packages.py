@@ -14,6 +14,7 @@ LOCK = Path("requirements.lock")
 _TORCH_PACKAGES = ("torch", "torchvision", "triton")
 _CUDA_PACKAGE = re.compile(r"cuda[-_](bindings|toolkit)|nvidia[-_](cu|nccl|nv)")
 _SOURCE_FOLDERS = ("assets", "infra", "jobs", "model", "pipelines", "src")
+_STARTUP_PACKAGES = ("aiohttp", "grpc", "opentelemetry", "pydantic", "ray", "torch")
 _PROBE_SECONDS = 8
 """How long PyTorch's index may stay silent before it counts as unreachable."""
 
@@ -70,9 +71,14 @@ class Installer:
         )
 
     def compile_bytecode(self) -> None:
-        """Compile every module that has no current bytecode. Without it, Ray may start too slowly."""
-        folders = [str(folder) for folder in self._environment.folder.glob("lib/*/site-packages")]
-        # Every worker of a run would compile the checkout again if PYTHONDONTWRITEBYTECODE is set.
+        """Compile the checkout and the packages without whose bytecode Ray may start too slowly.
+
+        Python compiles any other module on its first import, and most are never imported. If
+        PYTHONDONTWRITEBYTECODE is set, every process would repeat that work, so all packages are compiled.
+        """
+        names = ("",) if os.environ.get("PYTHONDONTWRITEBYTECODE") else _STARTUP_PACKAGES
+        sites = self._environment.folder.glob("lib/*/site-packages")
+        folders = [str(site / name) for site in sites for name in names if (site / name).is_dir()]
         folders += [folder for folder in _SOURCE_FOLDERS if os.path.isdir(folder)]
         command = [self._environment.python, "-W", "ignore", "-m", "compileall", "-qq", "-j", "0", *folders]
         done = subprocess.run(command, stderr=subprocess.PIPE, errors="replace")

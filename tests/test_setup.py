@@ -421,6 +421,16 @@ def test_what_an_interrupted_run_leaves_is_repaired(checkout, damage):
 
 
 @pytest.mark.integration
+def test_all_packages_are_compiled_only_if_python_would_not_cache_their_bytecode(checkout):
+    checkout.after("TORCH=cpu")
+    (checkout.site / "rarely_used.py").touch()
+    for value in ("", "1"):
+        checkout.variables["PYTHONDONTWRITEBYTECODE"] = value
+        checkout.after("--always-make")
+        assert any(checkout.site.glob("__pycache__/rarely_used.*.pyc")) == bool(value)
+
+
+@pytest.mark.integration
 def test_a_change_of_build_that_is_killed_after_any_step_finishes_and_keeps_other_packages(checkout):
     checkout.after()
     name, data = wheel("own-plugin", "1")
