@@ -85,7 +85,9 @@ class _Dumper(yaml.SafeDumper):
     pass
 
 
-_Dumper.add_implicit_resolver("tag:yaml.org,2002:float", LITERAL, list("-0123456789"))
+_FastDumper: Any = type("_FastDumper", (getattr(yaml, "CSafeDumper", yaml.SafeDumper),), {})
+for _dumper in (_Dumper, _FastDumper):
+    _dumper.add_implicit_resolver("tag:yaml.org,2002:float", LITERAL, list("-0123456789"))
 
 _LibYaml: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _FastLoader: Any = type("_FastLoader", (_AsTyped, _LibYaml), {})
@@ -131,9 +133,18 @@ def convert_unquoted(values: Any) -> Any:
     return json.loads(values.lower()) if isinstance(values, Unquoted) else values
 
 
+def copy_values(values: Any) -> Any:
+    """Copy nested dictionaries and lists, and share their scalars. This is much faster than `deepcopy`."""
+    if isinstance(values, dict):
+        return {key: copy_values(value) for key, value in values.items()}
+    return [copy_values(value) for value in values] if isinstance(values, list) else values
+
+
 def dump(values: Any, allow_unicode: bool) -> str:
     """Serialise values as YAML in their key order, quoting strings that look like numbers or booleans."""
-    return yaml.dump(values, Dumper=_Dumper, sort_keys=False, allow_unicode=allow_unicode)
+    # libyaml is faster, but escapes emoji and refuses lone surrogates, so it gets only printable ASCII.
+    dumper = _Dumper if "\\" in ascii(values) or not isinstance(values, dict) else _FastDumper
+    return yaml.dump(values, Dumper=dumper, sort_keys=False, allow_unicode=allow_unicode)
 
 
 def load_stored(stored: bytes) -> Any:

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import cache
 from typing import Any, Literal, Self, TypeVar
 
 from pydantic import BaseModel, ConfigDict, create_model, model_validator
+
+SCALAR_TYPES = frozenset({bool, int, float, str, type(None)})
+"""The types of most settings. Code that walks a recipe skips them, as `isinstance` is slow for models."""
 
 
 class Section(BaseModel):
@@ -17,13 +21,19 @@ class Section(BaseModel):
     @model_validator(mode="after")
     def _limits_admit_something(self) -> Self:
         """Reject a section in which a `min_...` field is above its `max_...` field, as nothing could pass."""
-        limits = {name: value for name, value in self if name.startswith(("min_", "max_"))}
-        for name, least in limits.items():
-            other = name.replace("min_", "max_", 1)
-            most = limits.get(other)
+        for name, other in _pair_limits(type(self)):
+            least, most = getattr(self, name), getattr(self, other)
             if isinstance(least, int | float) and isinstance(most, int | float) and least > most:
                 raise ValueError(f"{name} is above {other}: {least:g} and {most:g}")
         return self
+
+
+@cache
+def _pair_limits(section: type[Section]) -> list[tuple[str, str]]:
+    """Return the name of each `min_...` field that has a `max_...` field, together with that field's name."""
+    fields = section.model_fields
+    pairs = [(name, name.replace("min_", "max_", 1)) for name in fields if name.startswith("min_")]
+    return [(name, other) for name, other in pairs if other in fields]
 
 
 S = TypeVar("S", bound=Section)

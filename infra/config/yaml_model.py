@@ -10,7 +10,6 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Container, Iterator, Mapping
-from copy import deepcopy
 from fnmatch import fnmatch
 from functools import lru_cache
 from itertools import takewhile
@@ -21,6 +20,7 @@ from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
 from nextscale.infra.config import safe_yaml
+from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.text import decode_text
 
@@ -50,9 +50,9 @@ def load_yaml_model(
             error's location is `path:line`, and it suggests a correction for an unknown key.
     """
     node, written = _parse(_read(path), path)
-    data = deepcopy(written)
+    data = copy_values(written)
     typed = dict(_split(override) for override in overrides or [])
-    context = {"path": path, "written": deepcopy(written), "overridden": typed.keys(), **(context or {})}
+    context = {"path": path, "written": copy_values(written), "overridden": typed.keys(), **(context or {})}
     for key, text in typed.items():
         _set(data, key, _parse_override_value(text))
     return _validate(model, path, node, data, typed, context)

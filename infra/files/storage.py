@@ -68,6 +68,8 @@ _REQUESTS = 10
 
 _HIDDEN = "hidden, or left by an operating system or an archiver"
 
+_LOCAL_FILES = fsspec.filesystem("file")
+
 S3_ATTEMPTS = 8
 """The maximum number of attempts per S3 request. botocore waits between attempts, with jitter."""
 
@@ -438,7 +440,7 @@ def _guard(uri: str, act: Callable[[Any, str], T]) -> T:
     try:
         if is_remote(uri):
             return act(*object_stores.connect(uri, S3_ATTEMPTS))
-        return act(fsspec.filesystem("file"), absolute(uri))
+        return act(_LOCAL_FILES, absolute(uri))
     except UserError:
         raise
     except Exception as error:

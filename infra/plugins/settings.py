@@ -9,7 +9,7 @@ from typing import Any, Self, TypeVar, cast
 from pydantic import BaseModel, Field, JsonValue, ValidationInfo, field_validator, model_validator
 
 from nextscale.infra.config.safe_yaml import convert_unquoted
-from nextscale.infra.config.section import Section, is_none
+from nextscale.infra.config.section import SCALAR_TYPES, Section, is_none
 from nextscale.infra.plugins.source import Source, find_source, is_file, split_target
 
 T = TypeVar("T")
@@ -138,7 +138,8 @@ def plugins_in(settings: Any, key: str = "") -> Iterator[tuple[str, Plugin]]:
         yield key, settings
         return
     for name, child in _children(settings).items():
-        yield from plugins_in(child, f"{key}.{name}" if key else str(name))
+        if type(child) not in SCALAR_TYPES:
+            yield from plugins_in(child, f"{key}.{name}" if key else str(name))
 
 
 def map_plugins(settings: T, change: Callable[[Plugin], Plugin]) -> T:
@@ -149,7 +150,8 @@ def map_plugins(settings: T, change: Callable[[Plugin], Plugin]) -> T:
     if isinstance(settings, Plugin):
         return cast(T, change(settings))
     children = _children(settings)
-    new = {name: one for name, old in children.items() if (one := map_plugins(old, change)) is not old}
+    nested = {name: child for name, child in children.items() if type(child) not in SCALAR_TYPES}
+    new = {name: one for name, old in nested.items() if (one := map_plugins(old, change)) is not old}
     if not new:
         return settings
     if isinstance(settings, BaseModel):

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
 
+from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.config.yaml_model import _set
 from nextscale.infra.files import storage
 from nextscale.infra.plugins.settings import plugins_in
@@ -55,7 +55,7 @@ def find_anchors(written: Values, recipe: Recipe) -> list[Anchor]:
 
 def apply_anchors(values: Values, anchors: Sequence[Anchor]) -> tuple[Values, list[str]]:
     """Return a copy of the merged values with the anchors applied, and the targets of anchored plug-ins."""
-    values, targets = deepcopy(values), []
+    values, targets = copy_values(values), []
     for anchor in (one for one in anchors if get_value(values, one.key) == one.written):
         for key, value in anchor.values.items():
             _set(values, key, value)

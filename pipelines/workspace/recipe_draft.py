@@ -7,7 +7,6 @@ the fit whose assumptions the user has changed, and validates the result.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
@@ -17,6 +16,7 @@ from pydantic import BaseModel
 from nextscale.assets.home.history.fit import Fit
 from nextscale.assets.home.history.layers import HomeLayers, Layers
 from nextscale.infra.config import yaml_model
+from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.models.finetune_defaults import FILE as FINETUNE_FILE
@@ -227,7 +227,7 @@ class Draft:
         earlier = {one.key: one.origin for one in settings if one not in self.given}
         places = {key: f"an earlier {SET}" if origin == SET else origin for key, origin in earlier.items()}
         node, typed = yaml_model._parse(file.text, file.path)[0], {one.key: one.text for one in settings}
-        return yaml_model._validate(model, file.path, node, deepcopy(values), typed, context, places)
+        return yaml_model._validate(model, file.path, node, copy_values(values), typed, context, places)
 
 
 def _join(layers: Sequence[Layer]) -> list[Setting]:

@@ -13,6 +13,8 @@ from typing import Any
 
 from pydantic import BaseModel
 
+from nextscale.infra.config.section import SCALAR_TYPES
+
 FINGERPRINTED: dict[str, str] = json.loads(Path(__file__).with_name("fingerprinted.json").read_text())
 """The fields that are always fingerprinted, as space-separated names by the name of their class.
 
@@ -25,6 +27,8 @@ def without_new_defaults(settings: Any, dumped: Any) -> Any:
 
     `dumped` is the complete dump. Fields are removed at any depth.
     """
+    if type(settings) in SCALAR_TYPES:
+        return dumped
     if isinstance(settings, BaseModel):
         unset = {name for name in _new_fields(type(settings)) if _has_default(settings, name)}
         return {
@@ -50,5 +54,7 @@ def _new_fields(section: type[BaseModel]) -> list[str]:
 
 def _has_default(section: BaseModel, name: str) -> bool:
     field = type(section).model_fields[name]
-    default = field.get_default(call_default_factory=True, validated_data=dict(section))
+    default = field.default  # `get_default` would copy it.
+    if field.default_factory:
+        default = field.get_default(call_default_factory=True, validated_data=dict(section))
     return bool(getattr(section, name) == default)

@@ -8,12 +8,13 @@ plug-ins by their source code or version.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from pydantic import BaseModel
 
-from nextscale.infra.config.section import Weights
+from nextscale.infra.config.section import SCALAR_TYPES, Weights
 from nextscale.infra.files.checksums import checksum
 from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.plugins.settings import map_plugins
@@ -31,7 +32,7 @@ _LOCAL = "local-dir:"
 
 
 def map_places(settings: T, source: Callable[[str], str], weights: Callable[[str], str]) -> T:
-    """Return a copy of the settings with every source URI and every name of weights mapped by a function.
+    """Return the settings with every source URI and every name of weights mapped by a function.
 
     Args:
         settings: a section of a recipe, or a job's settings. Nested sections are mapped too.
@@ -42,20 +43,30 @@ def map_places(settings: T, source: Callable[[str], str], weights: Callable[[str
         return cast(T, {name: map_places(value, source, weights) for name, value in settings.items()})
     if not isinstance(settings, BaseModel):
         return settings
+    values = vars(settings)
     found = {
-        name: map_places(getattr(settings, name), source, weights) for name in type(settings).model_fields
+        name: map_places(values[name], source, weights)
+        for name in type(settings).model_fields
+        if type(values[name]) not in SCALAR_TYPES
     }
-    for name, field in type(settings).model_fields.items():
-        marks = [mark for mark in field.metadata if isinstance(mark, Weights)]
-        if marks and found[name] not in (None, *marks[0].keywords):
-            prefix = _LOCAL if found[name].startswith(_LOCAL) else ""
-            found[name] = prefix + weights(found[name].removeprefix(prefix))
+    for name, mark in _find_weights_fields(type(settings)).items():
+        if values[name] not in (None, *mark.keywords):
+            prefix = _LOCAL if values[name].startswith(_LOCAL) else ""
+            found[name] = prefix + weights(values[name].removeprefix(prefix))
     if isinstance(settings, Listed):
         found["uri"] = source(settings.uri)
     # Only changed fields are updated, so that `model_fields_set` still shows which keys the recipe omitted.
-    return settings.model_copy(
-        update={name: new for name, new in found.items() if new != getattr(settings, name)}
-    )
+    changed = {name: new for name, new in found.items() if new is not values[name] and new != values[name]}
+    return settings.model_copy(update=changed) if changed else settings
+
+
+@cache
+def _find_weights_fields(section: type[BaseModel]) -> dict[str, Weights]:
+    """Return the first `Weights` annotation of each field that has one."""
+    fields = section.model_fields.items()
+    return {
+        name: mark for name, field in fields for mark in field.metadata[::-1] if isinstance(mark, Weights)
+    }
 
 
 def as_compared(settings: BaseModel, exclude: dict[str, Any] | None = None) -> dict[str, Any]:

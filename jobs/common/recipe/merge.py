@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from copy import deepcopy
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Literal, Self
 
 from pydantic import BaseModel
 
+from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.config.yaml_model import _parse_override_value, _set, _split
 from nextscale.jobs.common.recipe.defaults import find_default
 
@@ -91,13 +91,14 @@ def merge(written: Values, layers: Iterable[Layer], keeps_defaults: bool) -> Mer
         keeps_defaults: whether setting one entry of a default mapping, such as `mixture.edit`, keeps the
             other entries. Recipes before format 3 lose them.
     """
-    values, in_file = deepcopy(written), Origin(Layer("file", ()))
+    values, in_file = copy_values(written), Origin(Layer("file", ()))
     origins = {key: in_file for key, _ in flatten(written)}
 
     def replace(key: str, value: Any, origin: Origin) -> None:
-        _set(values, key, deepcopy(value))
-        for old in [old for old in origins if overlaps(old, key)]:
-            del origins[old]
+        _set(values, key, copy_values(value))
+        prefix = f"{key}."
+        for old in [key, *_list_sections(key), *[old for old in origins if old.startswith(prefix)]]:
+            origins.pop(old, None)
         origins.update((inner, origin) for inner, _ in flatten(value, key))
 
     for layer in layers:
@@ -123,18 +124,23 @@ def merge(written: Values, layers: Iterable[Layer], keeps_defaults: bool) -> Mer
 
 def drop_replaced(settings: Sequence[Setting]) -> list[Setting]:
     """Return the settings without any that a later one replaces entirely."""
-    return [
-        one
-        for number, one in enumerate(settings)
-        if not any(is_within(one.key, later.key) for later in settings[number + 1 :])
-    ]
+    kept, later = [], set[str]()
+    for setting in reversed(settings):
+        if later.isdisjoint([setting.key, *_list_sections(setting.key)]):
+            kept.append(setting)
+        later.add(setting.key)
+    return kept[::-1]
 
 
 def flatten(value: Any, key: str = "") -> Iterator[tuple[str, Any]]:
     """Yield the dotted key and the value of everything in nested mappings. An empty mapping is a value."""
     if isinstance(value, dict) and value:
         for name, inner in value.items():
-            yield from flatten(inner, f"{key}.{name}" if key else str(name))
+            inner_key = f"{key}.{name}" if key else str(name)
+            if isinstance(inner, dict):
+                yield from flatten(inner, inner_key)
+            else:
+                yield inner_key, inner
     else:
         yield key, value
 
