@@ -34,7 +34,7 @@ ui: setup  ## show data, thresholds, trainings and the asset graph in a browser,
 	$(BIN)/nextscale up --home "$(HOME_DIR)"
 
 PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --dist loadfile --no-loadscope-reorder \
-  $(if $(PART),--part=$(PART))
+  $(addprefix --part=,$(PART)) $(if $(DURATIONS),--junitxml='$(DURATIONS)' --durations=20)
 
 test: setup  ## run the quick tests, which need no browser and no network; PART=name: only that part, see CONTRIBUTING.md
 	$(PYTEST) --numprocesses 2 -m quick --timeout 900

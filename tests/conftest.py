@@ -28,7 +28,7 @@ from tests.forked_workers import VARIABLE, forked_workers
 from tests.remembered_charts import draft_charts, remember_charts
 from tests.stand_in_hub import Hub, stand_in_hub
 
-pytest_plugins = ["tests.tiers"]
+pytest_plugins = ["tests.root_logs", "tests.tiers"]
 
 TESTS = Path(__file__).parent
 MEMORY, ENOUGH = "/dev/shm", 10 << 30

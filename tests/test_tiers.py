@@ -114,3 +114,10 @@ def test_every_prefix_of_a_part_has_tests():
 def test_the_weekly_workflow_runs_every_part_of_chaos():
     workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
     assert workflow["jobs"]["chaos"]["strategy"]["matrix"]["part"] == list(PARTS)
+
+
+def test_the_workflow_runs_every_part_of_the_integration_tests_once():
+    workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
+    jobs = workflow["jobs"]["ci"]["strategy"]["matrix"]["include"]
+    parts = [part for job in jobs if job["step"] == "integration" for part in job["parts"].split()]
+    assert sorted(parts) == sorted(PARTS)

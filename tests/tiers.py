@@ -66,13 +66,19 @@ def find_tier(item):
 
 
 def pytest_addoption(parser):
-    parser.addoption("--part", choices=["core", *PARTS], help="run only the tests of this part")
+    parser.addoption(
+        "--part", choices=["core", *PARTS], action="append", default=[], help="run only these parts"
+    )
 
 
 def pytest_ignore_collect(collection_path, config):
     """Skip the files of other parts, because importing them can take longer than running a small part."""
-    part = config.option.part
-    if part in PARTS and collection_path.match("test_*.py") and find_part(collection_path) != part:
+    if not collection_path.match("test_*.py"):
+        return None
+    parts = PARTS.keys() & config.option.part
+    if parts and find_part(collection_path) not in parts:
+        return True
+    if "core" in config.option.part and b"mark.core" not in collection_path.read_bytes():
         return True
     return None
 
@@ -84,7 +90,7 @@ def pytest_collection_modifyitems(config, items):
         item.add_marker(find_tier(item))
     if config.option.markexpr in EXPLICIT_TIERS:  # `-m` alone would run a test with two markers in both tiers
         items[:] = [item for item in items if find_tier(item) == config.option.markexpr]
-    if config.option.part == "core":
+    if "core" in config.option.part:
         items[:] = [item for item in items if item.get_closest_marker("core")]
     # The slowest tests start first, so that all test processes finish at about the same time.
     order = {file: list(PARTS).index(find_part(file)) for file in {item.path for item in items}}

@@ -2,6 +2,8 @@ name: CI
 
 on:
   push:
+    branches: [main] # other branches run as pull requests
+  pull_request:
   schedule:
     - cron: "17 3 * * 1" # Mondays
   workflow_dispatch:
@@ -15,13 +17,25 @@ concurrency:
 
 env:
   UV_NO_CACHE: "1" # a cache would double the size of the environment
-  # A push uses the small build of torch. Other runs use the CUDA build, which the tests of GPU code need.
-  TORCH: ${{ github.event_name == 'push' && 'cpu' || 'pypi' }}
+  # Pushes and pull requests use the small build of torch. Other runs use the CUDA build, which the tests of GPU code need.
+  TORCH: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 'cpu' || 'pypi' }}
 
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        include: # The job `pythons` takes the place of the step `newest`.
+          - { step: lint }
+          - { step: quick }
+          - { step: integration, parts: fine-tuning guide tutorials web-ui api scheduling }
+          - { step: integration, parts: commands }
+          - { step: integration, parts: workflows assets }
+          - { step: integration, parts: workers training reinforcement benchmarks }
+          - { step: integration, parts: curation tokens model rest }
+          - { step: core }
     # Debian has Chromium as a package. Ubuntu has it only as a snap, which cannot read the tests' folders.
     container: &debian
       image: debian:bookworm
@@ -36,10 +50,23 @@ jobs:
         run: |
           find /unused -mindepth 2 -delete
           apt-get update -qq
-          apt-get install -y -qq --no-install-recommends ca-certificates g++ git make procps python3-dev python3-pip
+          apt-get install -y -qq --no-install-recommends ca-certificates g++ git make procps python3-dev python3-pip zstd
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v5
-      - run: .ci/run
+      # `make setup` replaces a restored environment whose Python is gone. The CUDA build is too large to cache.
+      - uses: actions/cache@v4
+        if: env.TORCH == 'cpu'
+        with:
+          path: .venv
+          key: venv-bookworm-${{ hashFiles('requirements.lock', 'pyproject.toml', 'bootstrap/*.py') }}
+      - run: .ci/run ${{ matrix.step }}
+        env:
+          PART: ${{ matrix.parts }}
+      - uses: actions/upload-artifact@v4
+        if: ${{ !cancelled() && matrix.step != 'lint' }}
+        with:
+          name: durations-${{ matrix.step }}-${{ strategy.job-index }}
+          path: build/durations
 
   pythons:
     runs-on: ubuntu-24.04
@@ -71,7 +98,7 @@ jobs:
       - run: make test PYTHON="$(command -v python)"
 
   chaos:
-    if: github.event_name != 'push'
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     container: *debian
