@@ -126,6 +126,7 @@ JOBS_FLOORS = (
 """What is in `jobs/`, lowest first. Below them all are the settings of every folder: the recipe's parts."""
 
 JOBS_COMPAT_FLOORS = {
+    "earlier_cards": "common.fingerprints",
     "earlier_listings": "ingest.sources",
     "old_endings": "common.vlm",
     "legacy_trainings": "train",

@@ -20,6 +20,7 @@ from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.plugins.settings import map_plugins
 from nextscale.jobs.common.fingerprints.new_settings import without_new_defaults
 from nextscale.jobs.common.fingerprints.shipped_models import find_shipped, is_shipped_model
+from nextscale.jobs.compat.earlier_cards import ignore_card_edits
 from nextscale.jobs.ingest.sources.settings import Listed
 
 T = TypeVar("T")
@@ -107,4 +108,4 @@ def content_of(name: str) -> str:
     # Tools that download weights keep timestamps and locks in hidden folders next to them.
     shown = [path for path in below if not any(part.startswith(".") for part in path.parts)]
     files = [path for path in shown if (place / path).is_file()]
-    return digest([(path.as_posix(), checksum(place / path)) for path in files])[:16]
+    return digest([(path.as_posix(), ignore_card_edits(checksum(place / path))) for path in files])[:16]

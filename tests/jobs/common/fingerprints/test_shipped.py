@@ -70,6 +70,14 @@ def test_a_model_and_its_parts_load_by_name(package):
         find_exported("icons/joint")
 
 
+@pytest.mark.parametrize(
+    ("name", "released"),
+    [("builtin", "6a91cdc455b5ec74"), ("scenes", "067c8d7370d64be0"), ("small-decoder", "866f37f656fa84df")],
+)
+def test_a_model_that_is_named_by_its_path_keeps_its_released_checksum(name, released):
+    assert content_of(str(BUILTIN.parent / name)) == released, "see jobs/compat/earlier_cards.py"
+
+
 def test_a_tokenizer_without_a_separate_decoder_is_stored_once(package):
     assert not (package / "icons/decoder").exists()
     assert torch.equal(load_tokenizer("icons/decoder").codebook(), load_tokenizer("icons/joint").codebook())
