@@ -48,7 +48,7 @@ def test_pages_of_a_home_with_photos(browser, tmp_path):
             field.clear()
             field.send_keys(text)
 
-        show("/", 985)
+        show("/", 656)  # The edits and subject pairs further down show Tux Paint's stamps (GPL-2).
         wait_on_page(
             browser, lambda: not browser.find_elements("css selector", ".record-rows:empty"), "records"
         )
