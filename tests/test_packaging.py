@@ -50,7 +50,7 @@ def sdist(tmp_path):
         target = tmp_path / file.distribution_path
         target.parent.mkdir(parents=True, exist_ok=True)
         target.touch() if target.suffix == ".safetensors" else shutil.copy(file.path, target)
-    for name in ("pyproject.toml", "README.md", "LICENSE", ".gitignore"):  # every sdist has these
+    for name in ("pyproject.toml", "README.md", ".gitignore", *PROJECT["license-files"]):  # in every sdist
         shutil.copy(ROOT / name, tmp_path)
     return tmp_path
 
@@ -66,6 +66,9 @@ def test_the_wheel_has_every_module_and_data_file(sdist):
     wheel = build(sdist, "standard")
     assert "nextscale/model/weights/builtin/transformer/model.safetensors" in wheel.namelist()
     assert missing(wheel) == []
+    for name in ("LICENSE", "THIRD_PARTY_NOTICES.md"):
+        shipped = wheel.read(f"nextscale-{PROJECT['version']}.dist-info/licenses/{name}")
+        assert shipped == (ROOT / name).read_bytes()
 
 
 @pytest.mark.integration
