@@ -1,7 +1,8 @@
 """The published datasets that the example data comes from: their addresses, authors and licences.
 
-The shipped model `unified-base` has seen none of these files, and has not learnt to generate these kinds of
-produce. What a run learns from them is therefore new, and its held-out records are really unseen.
+The shipped model `unified-base` was trained on none of these files, and has not learnt to generate these
+kinds of produce. What a run learns from them is therefore new. The model's sampling settings were partly
+tuned on them.
 """
 
 from __future__ import annotations
