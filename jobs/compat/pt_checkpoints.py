@@ -31,6 +31,7 @@ from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.common.models.load import model_folder
 from nextscale.jobs.train.checkpoint_files import PT_MARKER
 from nextscale.jobs.train.world import SharedError, World
+from nextscale.model.meta_init import init_on_meta
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -210,7 +211,7 @@ def _from_shards(uris: Sequence[str], zero_stage: int, config: TransformerConfig
     """Locate a transformer's trained weights and optimizer state, by name, in all ranks' ZeRO shards."""
     shards = [_flat_groups(uri, zero_stage) for uri in uris]
     locate = _locate_in_zero_3 if zero_stage == 3 else _locate_in_zero_1_or_2
-    with torch.device("meta"):
+    with init_on_meta():
         model = NextScaleTransformer(config)
     # The checkpoint was trained with either `trainable: all` or `trainable: new`.
     for trained in (dict(model.named_parameters()), model.new_parameters()):

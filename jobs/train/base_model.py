@@ -29,6 +29,7 @@ from nextscale.jobs.common.models.resolve import Export, find_export, resolve
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.models.stored import StoredTensors
 from nextscale.model.hub import PIN, local_folder
+from nextscale.model.meta_init import init_on_meta
 from nextscale.model.text import TextTokenizer, same_ids
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.tokenizer.quantizer import SharedQuantizer
@@ -230,7 +231,7 @@ def _read_codebook(tokenizer: str) -> Tensor | None:
     """Return the codebook [V, C] of a stored tokenizer, or None if its weights have not been downloaded."""
     if not (tensors := _open_weights(tokenizer)):
         return None
-    with torch.device("meta"):
+    with init_on_meta():
         quantizer = SharedQuantizer(_read_config(tokenizer, TokenizerConfig.load))
     names = {name: f"quantizer.{name}" for name in quantizer.state_dict()}
     if not all(name in tensors for name in names.values()):

@@ -18,6 +18,7 @@ from safetensors.torch import load_file, save_file
 from torch import Tensor
 
 from nextscale.model.git_lfs import explain_lfs_pointers
+from nextscale.model.meta_init import init_on_meta
 from nextscale.model.tokenizer.config import TokenizerConfig
 from nextscale.model.tokenizer.tokenizer import ImageTokenizer
 from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
@@ -160,7 +161,7 @@ def _make_weights(
         Our weights, the names of the weights that each checkpoint tensor went into, and a list of problems.
     """
     try:
-        with torch.device("meta"):
+        with init_on_meta():
             wanted = ImageTokenizer(config).state_dict()
     except (ValueError, RuntimeError, AssertionError) as error:
         raise ValueError(f"the checkpoint's sizes do not fit a tokenizer: {error}") from error

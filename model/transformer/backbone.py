@@ -16,6 +16,7 @@ from torch import Tensor, nn
 from torch.nn.functional import gelu
 
 from nextscale.model.hub import local_folder
+from nextscale.model.meta_init import init_on_meta
 from nextscale.model.transformer.architectures import decoder_fields
 from nextscale.model.transformer.checkpoint import (
     StoredTensor,
@@ -98,7 +99,7 @@ def check_backbone(folder: Path, config: TransformerConfig, name: str) -> None:
     Raises:
         ValueError: as in `load_backbone`.
     """
-    with torch.device("meta"):
+    with init_on_meta():
         model = NextScaleTransformer(config)
     _text_tensors(folder, model, name)
 

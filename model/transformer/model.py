@@ -222,7 +222,7 @@ class NextScaleTransformer(nn.Module):
         """
         if self.config.prefix_rank:
             raise ValueError("the model has an adapter already")
-        with torch.device("meta"):
+        with init_on_meta():
             model = type(self)(replace(self.config, prefix_scales=scales, prefix_rank=rank))
         new = {name: torch.empty(p.shape) for name, p in adapter_parameters(model).items()}
         model.load_state_dict(self.state_dict() | new, assign=True)
@@ -339,7 +339,7 @@ class NextScaleTransformer(nn.Module):
             raise ValueError(f"changing {', '.join(changed)} needs other weights") from error
 
     def _rebuild(self, config: TransformerConfig, weights: dict[str, Tensor]) -> Self:
-        with torch.device("meta"):
+        with init_on_meta():
             model = type(self)(config)
         model.load_state_dict(weights, assign=True)
         model.tie_weights()

@@ -35,6 +35,7 @@ from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.exported import LORA_CONFIG, LORA_WEIGHTS, SETTINGS
 from nextscale.jobs.common.models.stored import StoredTensors, to_fp16
 from nextscale.model.hub import UnavailableError, commit_of, is_hub_name, local_folder, split_name
+from nextscale.model.meta_init import init_on_meta
 from nextscale.model.transformer.backbone import load_backbone
 from nextscale.model.transformer.checkpoint import save_model
 from nextscale.model.transformer.config import TransformerConfig
@@ -158,7 +159,7 @@ def _merge(folder: Path, lora: _Config, base: Path, place: Path) -> None:
     config = TransformerConfig.load(folder / _TRANSFORMER)
     start = _weights_of(base, config)
     weights: dict[str, Tensor] = {}
-    with torch.device("meta"):
+    with init_on_meta():
         parameters = dict(NextScaleTransformer(config).named_parameters())
     for name, parameter in parameters.items():
         weight = tensors.pop(name) if name in tensors else start.get(name)
