@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -149,15 +150,21 @@ def save_text_tokenizer(name: str, folder: Path) -> None:
     _read_published(name).save_pretrained(folder)
 
 
+@cache
+def _read_builtin() -> tuple[Tokenizer, dict[str, int]]:
+    """Read the built-in tokenizer and its vocabulary. All callers share them, and must not change them."""
+    tokenizer = Tokenizer.from_file(str(BUILTIN_FILE))
+    # Special tokens that occur in a caption are ordinary text.
+    tokenizer.encode_special_tokens = True
+    return tokenizer, tokenizer.get_vocab()
+
+
 class _BuiltinTokenizer:
     """A small byte-level BPE for English captions; lossless for any text without lone surrogates."""
 
     def __init__(self, has_markers: bool = True) -> None:
-        self._tokenizer = Tokenizer.from_file(str(BUILTIN_FILE))
-        # Special tokens that occur in a caption are ordinary text.
-        self._tokenizer.encode_special_tokens = True
+        self._tokenizer, known = _read_builtin()
         self.size: int = self._tokenizer.get_vocab_size(with_added_tokens=has_markers)
-        known = self._tokenizer.get_vocab()
         self.end_id: int = known[END_TOKEN]
         user, answer = (known[USER_TOKEN],), (known[ASSISTANT_TOKEN],)
         self.markers: Markers | None = Markers(user, answer, (self.end_id,), user) if has_markers else None

@@ -16,7 +16,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from difflib import SequenceMatcher
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Annotated, Any, Protocol
 
 import httpx2
@@ -226,7 +226,8 @@ def try_judge(judge: Judge, name: str, prompts: Sequence[Prompt]) -> tuple[list[
     return known, [f"reward {name}: {line}" for line in lines]
 
 
-def _examples() -> list[Prompt]:
+@cache
+def _examples() -> tuple[Prompt, ...]:
     """Return built-in test prompts with matching images: synthetic scenes, followed by signs with a word."""
     samples = [make_sample(_TRIED_SEED, number, 256) for number in range(TRIED)]
     found = [Prompt(one.caption, Truth.model_validate_json(one.truth), example=one.png) for one in samples]
@@ -234,7 +235,7 @@ def _examples() -> list[Prompt]:
         sign = Image.new("RGB", (256, 256), "white")
         ImageDraw.Draw(sign).text((128, 128), word, "black", font(64), "mm")
         found.append(Prompt(f'a sign that says "{word}"', example=png_bytes(sign, {})))
-    return found
+    return tuple(found)
 
 
 class ClauseJudge(Judge):
