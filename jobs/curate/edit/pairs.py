@@ -9,6 +9,7 @@ Shapes: H, W pixels of the copies; 3 is RGB.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any
 
 import cv2
 import imagehash
@@ -69,8 +70,8 @@ def measure_pair(before: Image.Image, after: Image.Image) -> PairScores:
     if after.size != before.size:
         after = after.resize(before.size, Image.Resampling.LANCZOS)
     before_HW3, after_HW3 = np.asarray(before, np.float32), np.asarray(after, np.float32)
-    own_HW = np.abs(before_HW3 - after_HW3).max(axis=2)
-    around_HW = np.abs(cv2.blur(before_HW3, (3, 3)) - cv2.blur(after_HW3, (3, 3))).max(axis=2)
+    own_HW = _largest_difference(before_HW3, after_HW3)
+    around_HW = _largest_difference(cv2.blur(before_HW3, (3, 3)), cv2.blur(after_HW3, (3, 3)))
     changed_HW = np.minimum(own_HW, around_HW) > VISIBLE  # Single specks of noise do not count.
     left, right = _extent(changed_HW.any(axis=0))
     top, bottom = _extent(changed_HW.any(axis=1))
@@ -85,6 +86,13 @@ def measure_pair(before: Image.Image, after: Image.Image) -> PairScores:
         psnr = min(MAX_DECIBELS, 10 * np.log10(255**2 / error)) if error else MAX_DECIBELS
     distance = int(imagehash.phash(before) - imagehash.phash(after))
     return PairScores(float(changed_HW.mean()), left, top, right, bottom, ssim, psnr, distance)
+
+
+def _largest_difference(one_HW3: npt.NDArray[Any], other_HW3: npt.NDArray[Any]) -> npt.NDArray[np.float32]:
+    """Return each pixel's largest absolute difference in any channel."""
+    # This is many times faster than `max` along the short last axis.
+    red_HW, green_HW, blue_HW = np.moveaxis(np.abs(one_HW3 - other_HW3), 2, 0)
+    return np.asarray(np.maximum(np.maximum(red_HW, green_HW), blue_HW), np.float32)
 
 
 def _extent(changed_N: Mask) -> tuple[float, float]:

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
+import numpy.typing as npt
 from PIL import Image
 
 from nextscale.jobs.curate.edit.operations.names import Name
@@ -92,8 +93,9 @@ def plain_ground(
     size: tuple[int, int], things: Sequence[Thing], rng: random.Random, without: str = ""
 ) -> Ground:
     """Choose a single-colour background, other than `without`, on which all objects are clearly visible."""
+    samples = [_sample_opaque_pixels(thing.layer) for thing in things]
     shares = {
-        c: min(_visible_fraction(thing.layer, rgb) for thing in things)
+        c: min(_visible_fraction(opaque_N3, rgb) for opaque_N3 in samples)
         for c, rgb in COLORS.items()
         if c != without
     }
@@ -137,7 +139,10 @@ def closer(image: Image.Image, centre: Box, shown: float) -> Image.Image:
 
 def is_clear(layer: Image.Image, ground: Ground) -> bool:
     """Return whether an object stands out from a background. This is assumed to be true on a photo."""
-    return ground.parent is not None or _visible_fraction(layer, COLORS[ground.words]) >= _VISIBLE_SHARE
+    return (
+        ground.parent is not None
+        or _visible_fraction(_sample_opaque_pixels(layer), COLORS[ground.words]) >= _VISIBLE_SHARE
+    )
 
 
 def _clamp_start(centre: float, part: int, whole: int) -> int:
@@ -145,11 +150,15 @@ def _clamp_start(centre: float, part: int, whole: int) -> int:
     return min(max(round(centre - part / 2), 0), whole - part)
 
 
-def _visible_fraction(layer: Image.Image, ground: tuple[int, int, int]) -> float:
-    """Return the fraction of an object's opaque pixels that differ clearly from a background colour."""
+def _sample_opaque_pixels(layer: Image.Image) -> npt.NDArray[np.float64]:
+    """Return the colours [N, 3] of the opaque pixels in a thumbnail of an object."""
     small = layer.copy()
     small.thumbnail((64, 64))
     pixels = np.asarray(small, np.float64)
-    opaque = pixels[pixels[..., 3] > 127][:, :3]
-    distance = np.sqrt(((opaque - np.array(ground)) ** 2).sum(axis=1))
-    return float((distance >= _VISIBLE_DISTANCE).mean()) if len(opaque) else math.nan
+    return pixels[pixels[..., 3] > 127][:, :3]
+
+
+def _visible_fraction(opaque_N3: npt.NDArray[np.float64], ground: tuple[int, int, int]) -> float:
+    """Return the fraction of an object's opaque pixels that differ clearly from a background colour."""
+    distance = np.sqrt(((opaque_N3 - np.array(ground)) ** 2).sum(axis=1))
+    return float((distance >= _VISIBLE_DISTANCE).mean()) if len(opaque_N3) else math.nan
