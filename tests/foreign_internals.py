@@ -19,7 +19,16 @@ _DOCUMENTED = {
 }
 """Public names with an underscore: those of named tuples and IPython, and `os._exit`."""
 _ERRORS = {"error", "failure", "died", "cause"}
-_LEAVES = (ast.expr_context, ast.Constant, ast.operator)
+_OTHER_MATCHED = (
+    ast.keyword,
+    ast.Compare,
+    ast.Subscript,
+    ast.FunctionDef,
+    ast.AsyncFunctionDef,
+    ast.ClassDef,
+    ast.Import,
+    ast.ImportFrom,
+)
 
 
 def find_uses(sources: Mapping[str, str]) -> set[tuple[str, str]]:
@@ -29,8 +38,7 @@ def find_uses(sources: Mapping[str, str]) -> set[tuple[str, str]]:
     searches in an error's message, and private methods of a foreign class's subclass that we never call.
     """
     trees = {
-        path: [one for one in ast.walk(ast.parse(text)) if not isinstance(one, _LEAVES)]
-        for path, text in sources.items()
+        path: [one for one in ast.walk(ast.parse(text)) if _may_matter(one)] for path, text in sources.items()
     }
     nodes = [node for tree in trees.values() for node in tree]
     defined = {name for node in nodes for name in _find_definitions(node)}
@@ -39,11 +47,22 @@ def find_uses(sources: Mapping[str, str]) -> set[tuple[str, str]]:
     return {(path, name) for path, tree in trees.items() for name in _find_in_file(tree, defined, used)}
 
 
+def _may_matter(node: ast.AST) -> bool:
+    """Return whether any pattern below could match a node. Trying them on every node takes seconds."""
+    if isinstance(node, ast.Name):
+        return _is_private(node.id)
+    if isinstance(node, ast.Attribute):
+        return _is_private(node.attr) or not isinstance(node.ctx, ast.Load)
+    if isinstance(node, ast.Call):
+        return any(isinstance(one, ast.Constant) for one in node.args)
+    return isinstance(node, _OTHER_MATCHED)
+
+
 def _find_in_file(nodes: list[ast.AST], defined: set[str], used: set[str]) -> Iterator[str]:
     imports = [pair for node in nodes for pair in _find_foreign_imports(node)]
     foreign = {local for local, _ in imports}
     yield from (name for _, name in imports if any(map(_is_private, name.split("."))))
-    for node in (one for one in nodes if not isinstance(one, ast.Name)):
+    for node in nodes:
         if name := _find_private_name(node, foreign, defined) or _find_patch(node, foreign):
             yield name
         match node:

@@ -6,9 +6,11 @@ import ast
 import re
 import subprocess
 import sys
+from collections.abc import Iterator
 from fnmatch import fnmatch
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
+from os.path import isdir, isfile
 from pathlib import Path
 
 import pytest
@@ -148,7 +150,17 @@ MAIN_PATH = (
 
 @cache
 def _imports(source: str) -> list[ast.AST]:
-    return [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Import | ast.ImportFrom)]
+    return [
+        node for node in _walk_statements(ast.parse(source)) if isinstance(node, ast.Import | ast.ImportFrom)
+    ]
+
+
+def _walk_statements(tree: ast.AST) -> Iterator[ast.AST]:
+    """Yield the nodes of a tree except its expressions, which are most of it and contain no imports."""
+    for node in ast.iter_child_nodes(tree):
+        if not isinstance(node, ast.expr):
+            yield node
+            yield from _walk_statements(node)
 
 
 def imported(path: Path, late: bool = True) -> set[str]:
@@ -169,7 +181,7 @@ def _at_import(tree: ast.AST) -> list[ast.AST]:
     found: list[ast.AST] = []
     for node in ast.iter_child_nodes(tree):
         guarded = isinstance(node, ast.If) and "TYPE_CHECKING" in ast.unparse(node.test)
-        if not guarded and not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda):
+        if not guarded and not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.expr):
             found += [node, *_at_import(node)]
     return found
 
@@ -231,9 +243,10 @@ def _modules_imported(path: Path, root: Path) -> set[str]:
         if isinstance(node, ast.Import):
             found |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom):
-            for name in (f"{node.module}.{alias.name}" for alias in node.names):
-                place = root.joinpath(*name.split(".")[1:])
-                found.add(name if place.is_dir() or place.with_suffix(".py").is_file() else str(node.module))
+            folder = "/".join([str(root), *str(node.module).split(".")[1:]])
+            for alias in node.names:
+                is_module = isdir(f"{folder}/{alias.name}") or isfile(f"{folder}/{alias.name}.py")
+                found.add(f"{node.module}.{alias.name}" if is_module else str(node.module))
     return found
 
 
