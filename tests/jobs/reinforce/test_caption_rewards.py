@@ -86,6 +86,11 @@ def encoders(tmp_path_factory: pytest.TempPathFactory) -> dict[str, dict[str, st
     return {one.name: {"kind": "transformers", "model": str(one)} for one in folder.iterdir()}
 
 
+@pytest.fixture(scope="module")
+def dino(encoders: dict[str, dict[str, str]]) -> PublishedEncoder:
+    return PublishedEncoder(encoders["dinov2"]["model"])
+
+
 def test_the_seed_chooses_distinct_captions_however_they_are_split_into_drops(tmp_path: Path) -> None:
     captions = {number: f"caption {number % 12}" for number in range(24)} | {30: "an <image> mark"}
     whole = [publish_drop(tmp_path / "whole", captions)]
@@ -134,14 +139,14 @@ def test_an_encoder_replaces_the_default_model_of_clip(encoders: dict[str, dict[
 
 @pytest.mark.parametrize(("photos", "averaged"), [(1, 1), (2, 1), (5, 2), (12, 3)])
 def test_likeness_averages_the_nearest_images_of_the_caption(
-    encoders: dict[str, dict[str, str]], tmp_path: Path, photos: int, averaged: int
+    encoders: dict[str, dict[str, str]], dino: PublishedEncoder, tmp_path: Path, photos: int, averaged: int
 ) -> None:
     reward = LikenessReward(encoder=encoders["dinov2"], references=8)
     folders = [publish_drop(tmp_path, dict.fromkeys(range(photos), "roses") | {50: "tulips"})]
     prompt = next(one for one in prompts_of(folders, reward=reward) if one.text == "roses")
     ids = [int(one.real.sample_id, 16) for one in prompt.references]
     assert len(set(ids) & set(range(photos))) == len(ids) == min(photos, 8)
-    dino, images = PublishedEncoder(encoders["dinov2"]["model"]), [noise(ids[0]), noise(50)]
+    images = [noise(ids[0]), noise(50)]
     cosines = (dino.images(images) @ dino.images(map(noise, ids)).T).tolist()
     expected = [np.mean(sorted(row)[-averaged:]) for row in cosines]
     assert values(reward, prompt, images) == pytest.approx(expected, abs=1e-5)
@@ -153,7 +158,9 @@ def ids_of(references) -> set[int]:
     return {int(one.real.sample_id, 16) for one in references}
 
 
-def test_likeness_by_class_contrasts_the_prompts_folder_with_the_others(encoders, tmp_path: Path) -> None:
+def test_likeness_by_class_contrasts_the_prompts_folder_with_the_others(
+    encoders, dino, tmp_path: Path
+) -> None:
     captions = {1: "red", 2: "red", 3: "pink", 4: "red", 5: "tall", 6: "gone", 7: "loose"}
     classes = {1: "roses", 2: "roses", 3: "roses", 4: "tulips", 5: "tulips", 6: "roses"}
     drops = [publish_drop(tmp_path / str(n), dict(list(captions.items())[n::2]), classes) for n in range(2)]
@@ -163,7 +170,7 @@ def test_likeness_by_class_contrasts_the_prompts_folder_with_the_others(encoders
     assert list(map(ids_of, prompts["red"].classes)) == [{1, 2, 3}, {4, 5}]
     assert list(map(ids_of, prompts["tall"].classes)) == [{4, 5}, {1, 2, 3}]
     images = list(map(noise, range(1, 6)))
-    features = PublishedEncoder(encoders["dinov2"]["model"]).features(images, 42)
+    features = dino.features(images, 42)
     cosines = torch.cosine_similarity(features[:, None], features, dim=2)
     expected = pytest.approx((cosines[:, :3].amax(1) - 0.5 * cosines[:, 3:].amax(1)).tolist(), abs=1e-5)
     assert values(reward, prompts["pink"], images) == expected
@@ -173,14 +180,15 @@ def test_likeness_by_class_contrasts_the_prompts_folder_with_the_others(encoders
         LikenessReward(encoder=encoders["dinov2"], contrast=0.5)
 
 
-def test_variety_pays_an_image_for_differing_from_its_group(encoders, tmp_path: Path) -> None:
+def test_variety_pays_an_image_for_differing_from_its_group(encoders, dino, tmp_path: Path) -> None:
     plain, varied = (LikenessReward(encoder=encoders["dinov2"], variety=one) for one in (0, 0.5))
     (prompt,) = prompts_of([publish_drop(tmp_path, {1: "roses"})], reward=plain)
     images = [noise(2), noise(2), Image.new("RGB", (64, 64), "red")]
     scores = score(open_judge("own", varied, SourceText()), prompt, images)
-    assert list_training_rewards(plain, scores) == values(plain, prompt, images)
-    distance = 1 - float(torch.dot(*PublishedEncoder(encoders["dinov2"]["model"]).images(images[1:])))
-    bonus = np.subtract(list_training_rewards(varied, scores), values(plain, prompt, images))
+    likeness = values(plain, prompt, images)
+    assert list_training_rewards(plain, scores) == likeness
+    distance = 1 - float(torch.dot(*dino.images(images[1:])))
+    bonus = np.subtract(list_training_rewards(varied, scores), likeness)
     assert bonus == pytest.approx([distance / 4, distance / 4, distance / 2], rel=1e-2)
 
 

@@ -42,5 +42,5 @@ def test_a_cpu_decodes_the_rollouts_in_the_precision_of_inference(precision, dty
         return decode(tokenizer, *arguments)
 
     monkeypatch.setattr(ImageTokenizer, "decode", record)
-    reinforce(steps=1, precision=precision)
+    reinforce(steps=1, prompts_per_step=1, pictures_per_prompt=2, precision=precision)
     assert decoders == {dtype}

@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -59,9 +60,11 @@ def _no_forced_collections(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(scope="session")
 def tokenizer_folder(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """A finished tokenizer with random weights."""
-    folder = tmp_path_factory.mktemp("tokenizer")
-    ImageTokenizer(TokenizerConfig.preset("tiny")).save_pretrained(folder / "model")
+    """A finished tokenizer with the codebook of `tiny`. Its CNNs are shallow, so that it loads quickly."""
+    folder, tiny = tmp_path_factory.mktemp("tokenizer"), TokenizerConfig.preset("tiny")
+    tokenizer = ImageTokenizer(replace(tiny, stem=16, multipliers=(1,)))
+    tokenizer.quantizer = ImageTokenizer(tiny).quantizer
+    tokenizer.save_pretrained(folder / "model")
     output = Output(str(folder))
     files = [
         output.publish(f"model/{path.name}", path.read_bytes())

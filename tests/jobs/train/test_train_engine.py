@@ -34,6 +34,12 @@ def _group() -> None:
         dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
 
 
+@pytest.fixture(autouse=True)
+def _weights_are_not_formatted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """ZeRO 3 formats every weight for a message that it never logs, which takes half of its start."""
+    monkeypatch.setattr(torch.nn.Parameter, "__repr__", object.__repr__)
+
+
 def start(
     zero_stage: int | None,
     world: World,
@@ -42,7 +48,7 @@ def start(
     new_rate: float = 1.0,
     offload: bool = False,
 ) -> tuple[Engine, PackedBatch]:
-    model = make_model().train()
+    model = make_model(layers=1).train()
     engine = start_engine(model, world, zero_stage, 0.1, batches, dtype, new_rate, offload)
     return engine, pack([[text(5), image()]], model.config)
 
@@ -82,7 +88,9 @@ def test_new_weights_have_their_own_rate_and_embeddings_do_not_decay(zero_stage:
             engine, batch = start(zero_stage, world, new_rate=new_rate)
             learn(engine, batch)
             after = copied(engine)
-            moved[new_rate] = {name: after[name] - p.detach() for name, p in make_model().named_parameters()}
+            moved[new_rate] = {
+                name: after[name] - p.detach() for name, p in make_model(layers=1).named_parameters()
+            }
     for name, factor in (("visual.connect.bias", 3), ("model.layers.0.self_attn.q_proj.bias", 1)):
         torch.testing.assert_close(moved[3.0][name], factor * moved[1.0][name], rtol=1e-3, atol=1e-6)
         assert moved[1.0][name].any()
@@ -209,7 +217,7 @@ def test_muon_under_deepspeed_updates_once_per_step_and_resumes(zero_stage: int,
 def test_what_learnt_in_bf16_is_handed_on_in_fp32(zero_stage: int, trainable: str, tmp_path: Path) -> None:
     """The next engine starts from the weights that the last one updated, not from those it computed with."""
     with alone(lambda *_: None) as world, original_linear():
-        model = make_model().train()
+        model = make_model(layers=1).train()
         before = {name: p.detach().clone() for name, p in model.named_parameters()}
         if trainable == "new":
             model.requires_grad_(False)
@@ -232,7 +240,7 @@ def test_what_learnt_in_bf16_is_handed_on_in_fp32(zero_stage: int, trainable: st
 @pytest.mark.parametrize("zero_stage", SHARDED)
 def test_a_lora_in_bf16_is_merged_into_the_fp32_weights(zero_stage: int, tmp_path: Path) -> None:
     with alone(lambda *_: None) as world, original_linear():
-        model = make_model().train().requires_grad_(False)
+        model = make_model(layers=1).train().requires_grad_(False)
         expected = {name: p.detach().clone() for name, p in model.named_parameters()}
         model.add_lora(2, 4.0, ["feed_forward"], seed=0)
         engine = start_engine(model, world, zero_stage, 0.1, 1, torch.bfloat16)

@@ -1,5 +1,7 @@
 """Threads that divide a pack train as one thread does, and a training on a CPU resumes to the same bytes."""
 
+from functools import partial
+
 import pytest
 import torch
 from tests.jobs.support import KillAt, KilledError
@@ -20,7 +22,7 @@ def train(make_spec, monkeypatch):
     monkeypatch.setattr(loader, "MIN_PART_FLOPS", 1)
 
     def call(name, changes=FAST, report=None, **stage):
-        spec = make_spec(name, **{"threads": 2, "optimizer": "muon", "packs_per_step": 1} | stage)
+        spec = make_spec(name, **{"threads": 2, "optimizer": "muon", "packs_per_step": 1, "steps": 4} | stage)
         run(spec.model_copy(update=changes), report or SilentReporter())
         return torch.cat([one.flatten() for one in load_transformer(spec.output).state_dict().values()])
 
@@ -29,7 +31,7 @@ def train(make_spec, monkeypatch):
 
 @pytest.mark.parametrize("optimizer", ["muon", "adamw"])
 def test_dividing_the_packs_changes_only_the_rounding(train, optimizer):
-    start = train("start", learning_rate=0)
+    start = train("start", learning_rate=0, steps=1, warmup_steps=0)
     divided, whole = train("divided", optimizer=optimizer), train("whole", {}, optimizer=optimizer)
     assert 0 < (divided - whole).norm() < 0.01 * (whole - start).norm()
 
@@ -37,7 +39,7 @@ def test_dividing_the_packs_changes_only_the_rounding(train, optimizer):
 @pytest.mark.parametrize("precision", ["fp32", "bf16"])
 def test_a_killed_training_resumes_to_the_same_weights(train, precision):
     with pytest.raises(KilledError):
-        train("killed", report=KillAt(4), cpu_precision=precision)
+        train("killed", report=KillAt(3), cpu_precision=precision)
     resumed = train("killed", cpu_precision=precision)
     assert resumed.equal(train("whole", cpu_precision=precision))
     assert resumed.equal(train("usual")) == (precision == "fp32")
@@ -53,19 +55,20 @@ def test_a_stack_is_orthogonalised_like_each_of_its_matrices(shape, dtype, toler
 
 
 def test_a_training_that_an_earlier_release_began_keeps_its_order_of_views(train, monkeypatch):
+    train = partial(train, optimizer="adamw", steps=3, checkpoint_every=1)
     chosen = []
     monkeypatch.setattr(loader, "choose_view", lambda document, epoch: chosen.append(epoch) or 0)
     with monkeypatch.context() as earlier:
         earlier.setattr("nextscale.jobs.train.run.digest", lambda marked: marked[0])
         with pytest.raises(KilledError):
-            train("home", report=KillAt(3))
+            train("home", report=KillAt(2))
     chosen.clear()
     with pytest.raises(KilledError):
-        train("home", report=KillAt(5))
+        train("home", report=KillAt(3))
     train("home")
     assert not chosen
     with pytest.raises(KilledError):
-        train("new", report=KillAt(3))
+        train("new", report=KillAt(2))
     chosen.clear()
     train("new")
     assert chosen
