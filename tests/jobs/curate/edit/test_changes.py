@@ -16,6 +16,7 @@ from matplotlib.cbook import get_sample_data
 from PIL import Image, ImageChops, ImageDraw, ImageEnhance, ImageFilter, ImageOps
 
 from nextscale.assets.graph import job_assets
+from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.edit.match import decide
@@ -28,7 +29,6 @@ from nextscale.jobs.curate.edit.tasks import task_by_words
 from nextscale.jobs.ingest.sources import EditRecord
 from nextscale.jobs.ingest.sources.settings import PairsSource
 from nextscale.jobs.ingest.sources.shards import Shard
-from nextscale.jobs.sample_data.scenes.draw import png_bytes
 from nextscale.jobs.sample_data.scenes.edits import sample_edit
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
@@ -44,7 +44,7 @@ def find_fault(
     *images: Image.Image, instruction: str, max_changed: float = 0.9, is_old: bool = False
 ) -> str | None:
     """Take an edit through the decisions of all stages, and return why it is rejected, or None."""
-    *inputs, output = map(png_bytes, images)
+    *inputs, output = (encode_image(one, "PNG", compress_level=0) for one in images)
     record = replace(EditRecord("a#0", tuple(inputs), output), instruction=instruction)
     row = score_row(record, Shard(name="0", files=(), records=1), EditLimits())
     table = pa.Table.from_pylist([row | {"sample_id": 1}]).drop_columns(

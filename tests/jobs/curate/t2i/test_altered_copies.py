@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +35,7 @@ OPEN = Filters(min_side=1, max_aspect=1000, min_entropy=0, min_sharpness=0, max_
 Change = Callable[[Image.Image], Image.Image]
 
 
+@cache
 def scene(seed: int) -> Image.Image:
     return texture(np.random.default_rng(seed), 320, 240)
 
@@ -53,11 +55,17 @@ COPIES: dict[str, Change] = {
 }
 
 
+@cache
+def score(number: int, data: bytes, caption: str | None) -> dict[str, Any]:
+    return score_row(Record(f"{number:03d}.jpg", data, caption), "s", 10**8, 10**8)
+
+
 def curate(images: Sequence[Image.Image], captions: Sequence[str | None] = ()) -> list[dict[str, Any]]:
     """Return the catalogue rows of the images, with `original`: the index of the image kept instead."""
     texts = captions or ["a photo"] * len(images)
-    records = [Record(f"{n:03d}.jpg", jpeg(one), texts[n]) for n, one in enumerate(images)]
-    scores = pa.Table.from_pylist([score_row(one, "s", 10**8, 10**8) for one in records], SCORES_SCHEMA)
+    scores = pa.Table.from_pylist(
+        [score(n, jpeg(one), texts[n]) for n, one in enumerate(images)], SCORES_SCHEMA
+    )
     decided = decide(scores, OPEN, Duplicates(), Captions())
     rows = reject_altered_copies(decided, Captions(), SilentReporter()).to_pylist()
     kept = {row["sample_id"]: n for n, row in enumerate(rows) if row["status"] == "kept"}
@@ -105,7 +113,7 @@ def with_object(image: Image.Image, colour: str) -> Image.Image:
 
 
 def with_words(words: str) -> Image.Image:
-    image = scene(0)
+    image = scene(0).copy()
     ImageDraw.Draw(image).text((30, 200), words, "white", ImageFont.load_default(26))
     return image
 
@@ -154,7 +162,8 @@ def test_images_without_texture_or_area_are_no_altered_copies() -> None:
 def test_each_of_many_similar_images_is_aligned_only_a_few_times(monkeypatch: pytest.MonkeyPatch) -> None:
     calls: list[object] = []
     monkeypatch.setattr(altered_copies, "is_altered_copy", lambda *pair: calls.append(pair))
-    thumbnails = [measure(grain(PORTRAIT, np.random.default_rng(n)))["thumbnail"] for n in range(30)]
+    small = PORTRAIT.reduce(3)
+    thumbnails = [measure(grain(small, np.random.default_rng(n)))["thumbnail"] for n in range(30)]
     gallery = altered_copies.Gallery.embed(pa.chunked_array([thumbnails]))
     assert list(altered_copies.find_copies_within(gallery)) == [None] * 30
     assert 29 <= len(calls) <= 29 * MAX_CANDIDATES

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from pathlib import Path
 
 import numpy as np
@@ -111,9 +112,16 @@ def test_what_is_embedded_beside_a_picture_does_not_move_it(tmp_path: Path) -> N
     assert torch.equal(together[2], embedder.images([photo(2)])[0])
 
 
+@pytest.fixture(scope="module")
+def clip_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    publish_clip(folder := tmp_path_factory.mktemp("published") / "clip")
+    return folder
+
+
 @pytest.mark.parametrize("damage", ["no folder", "no config", "no weights", "cut weights"])
-def test_a_model_that_cannot_be_loaded_is_one_line(tmp_path: Path, damage: str) -> None:
-    name, folder = publish_clip(tmp_path / "clip"), tmp_path / "clip"
+def test_a_model_that_cannot_be_loaded_is_one_line(clip_folder: Path, tmp_path: Path, damage: str) -> None:
+    folder = shutil.copytree(clip_folder, tmp_path / "clip")
+    name = f"local-dir:{folder}"
     weights = folder / "open_clip_model.safetensors"
     if damage == "no folder":
         name = "local-dir:/nowhere/at/all"

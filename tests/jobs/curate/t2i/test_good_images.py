@@ -138,7 +138,9 @@ def test_a_private_file_shows_the_same_and_tells_nothing(kind, is_plain):
     profile = None if is_plain else display_profile(ADOBE_RGB_PRIMARIES, ADOBE_RGB_CURVE)
     more = {"save_all": True, "append_images": [photo(8, 8)]} if kind == "MPO" else {}
     told = {"exif": exif.tobytes(), "xmp": secret.encode(), "comment": secret, "pnginfo": text}
-    data = saved(photo(), kind, **told, **more, **({"icc_profile": profile} if profile else {}))
+    data = saved(
+        photo().crop((0, 0, 64, 48)), kind, **told, **more, **({"icc_profile": profile} if profile else {})
+    )
     data += secret.encode() * (kind != "AVIF")
     suffix, bare = make_portable(data, private=True)
     assert secret.encode() in data

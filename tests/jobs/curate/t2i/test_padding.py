@@ -40,7 +40,7 @@ def padded(image, colour="white"):
 
 
 def saved(image, kind="JPEG", quality=95):
-    image.save(file := io.BytesIO(), kind, quality=quality)
+    image.save(file := io.BytesIO(), kind, quality=quality, compress_level=0)
     return file.getvalue()
 
 

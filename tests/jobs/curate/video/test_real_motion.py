@@ -1,6 +1,7 @@
 """Decisions on footage made from a photograph: shots, overlays, smears, repeated frames and copies."""
 
 import io
+from functools import cache
 from itertools import combinations
 
 import cv2
@@ -25,16 +26,22 @@ from nextscale.jobs.ingest.sources.settings import VideoFolderSource
 WIDTH, HEIGHT, FPS = 240, 160, 10
 PORTRAIT = Image.open(get_sample_data("grace_hopper.jpg", asfileobj=False))
 PHOTO = np.asarray(PORTRAIT.resize((WIDTH, HEIGHT), box=(0, 60, 512, 400)))
-NEWS = "Rain is expected in the north + Markets close higher + " * 4
+NEWS = "Rain is expected in the north + Markets close higher + " * 2
 
 
+@cache
 def backdrop(seed):
     return np.asarray(texture(np.random.default_rng(seed), WIDTH, HEIGHT))
 
 
+@cache
+def figure(size):
+    return PORTRAIT.resize(size)
+
+
 def with_figure(picture, x, y=40, size=(70, 80)):
     image = Image.fromarray(picture)
-    image.paste(PORTRAIT.resize(size), (round(x), round(y)))
+    image.paste(figure(size), (round(x), round(y)))
     return np.asarray(image)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import cache
 from typing import Any
 
 import numpy as np
@@ -20,16 +21,20 @@ from nextscale.jobs.ingest.sources import VideoRecord
 ALL = VideoFilters(max_looks_rank=1, max_clarity_rank=1)
 
 
+@cache
+def measure_noise(seed: int) -> dict[str, Any]:
+    cells = np.random.default_rng(seed).integers(0, 255, (8, 8, 3), np.uint8)
+    return measure(Image.fromarray(cells).resize((96, 96), Image.Resampling.BICUBIC))
+
+
 def clips(count: int, **more: Any) -> list[dict[str, Any]]:
     """Clips of different videos that look different, from the worst to the best."""
     found = []
     for number in range(count):
-        cells = np.random.default_rng(number).integers(0, 255, (8, 8, 3), np.uint8)
-        looks = measure(Image.fromarray(cells).resize((96, 96), Image.Resampling.BICUBIC))
         row = {"sample_id": number, "source": f"{number:03d}.mp4#t=0.000-5.000", "start": 0.0, "end": 5.0}
         row |= {"width": 96, "height": 96, "bytes": 1, "aesthetic": float(number), "rated": False}
         row["sha256"] = str(number)
-        found.append(looks | row | {"sharpness": float(number)} | more)
+        found.append(measure_noise(number) | row | {"sharpness": float(number)} | more)
     return found
 
 
