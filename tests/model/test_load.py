@@ -34,7 +34,7 @@ class Drawn(TorchDispatchMode):
 
 
 def tokenizer(**changes: Any) -> ImageTokenizer:
-    return ImageTokenizer(replace(TokenizerConfig.preset("tiny"), **changes))
+    return ImageTokenizer(replace(TokenizerConfig.preset("tiny"), stem=8, multipliers=(1, 2), **changes))
 
 
 MODELS: dict[str, Callable[[], Any]] = {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,7 @@ LONG = range(1 << 40, (1 << 40) + 100)
 """Ids of documents with a long text."""
 
 
+@lru_cache(maxsize=4096)
 def document(sample_id: int, family: str) -> tuple[DocumentTokens, int]:
     """A document that depends only on its id, and its number of positions; texts have no picture."""
     rng = np.random.default_rng(sample_id)

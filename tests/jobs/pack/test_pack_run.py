@@ -5,6 +5,7 @@ from __future__ import annotations
 import tarfile
 from collections import Counter
 from collections.abc import Callable, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -406,7 +407,7 @@ def test_every_packer_loses_nothing(
 def test_without_a_document_within_the_budget_packers_are_not_compared(
     write_tokens: WriteTokens, pack: Pack, tmp_path: Path, packing: dict[str, Any]
 ) -> None:
-    equal = [i for i in range(2000) if document(i, "t2i")[1] == 40][:20]
+    equal = list(islice((i for i in range(2000) if document(i, "t2i")[1] == 40), 20))
     manifest = pack([write_tokens("d0", [equal])], tmp_path / "out", max_tokens=64, fill=0.5, **packing)
     assert manifest.counts == Counts(total=20, kept=20)
     assert manifest.metadata["packs"] == 20

@@ -45,9 +45,11 @@ def test_tokens_and_images_have_the_shapes_of_every_schedule(schedule: ScaleSche
 
 @cache
 def small_tokenizer() -> ImageTokenizer:
-    """The tiny preset with CNNs that start at an eighth of the resolution and one head, for a megapixel."""
+    """The tiny preset, made fast enough for a megapixel: shallow CNNs, few and narrow codes, and one head."""
     heads = {"vision_heads": 1, "semantic_decoder_heads": 1}
-    config = replace(TokenizerConfig.preset("tiny"), stem=8, multipliers=(1, 2), **heads)
+    codes = {"codebook_size": 8, "semantic_width": 3, "pixel_width": 2}
+    widths = {"vision_width": 8, "vision_intermediate": 8, "semantic_decoder_width": 8}
+    config = replace(TokenizerConfig.preset("tiny"), stem=8, multipliers=(1, 1), **heads, **codes, **widths)
     return ImageTokenizer(config).eval()
 
 

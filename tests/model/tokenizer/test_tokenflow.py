@@ -231,6 +231,11 @@ def test_every_tensor_is_accounted_for(size: Size, unused: set[str]) -> None:
 KEY = "decoder_vqkd.blocks.1.attn.qkv.weight"
 
 
+@pytest.fixture(scope="module")
+def tiny_weights() -> dict[str, Tensor]:
+    return random_weights(TINY)
+
+
 @pytest.mark.parametrize(
     ("change", "message"),
     [
@@ -256,9 +261,9 @@ KEY = "decoder_vqkd.blocks.1.attn.qkv.weight"
     ],
 )
 def test_checkpoints_that_do_not_fit_are_refused(
-    change: Callable[[dict[str, Tensor]], object], message: str
+    tiny_weights: dict[str, Tensor], change: Callable[[dict[str, Tensor]], object], message: str
 ) -> None:
-    state = random_weights(TINY)
+    state = dict(tiny_weights)
     change(state)
     with pytest.raises(ValueError, match=message):
         convert(state)

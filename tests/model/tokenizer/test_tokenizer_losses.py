@@ -20,7 +20,7 @@ from nextscale.model.tokenizer.losses import (
 )
 from nextscale.model.tokenizer.vision import frozen_teacher
 
-TINY = TokenizerConfig.preset("tiny")
+TINY = replace(TokenizerConfig.preset("tiny"), stem=8, multipliers=(1, 2))
 
 
 def seeded(seed: int) -> torch.Generator:
@@ -39,7 +39,7 @@ def test_the_loss_is_the_weighted_sum_of_its_parts(images: Tensor, schedule: Sca
     assert tokenizer.semantic_encoder is not None
     teacher = frozen_teacher(tokenizer.semantic_encoder, None)
     loss = TokenizerLoss(tokenizer, weights, teacher, lambda a, b: (a - b).abs().mean(dim=(1, 2, 3)))
-    parts, reconstruction = loss(images, schedule, seeded(0), PatchDiscriminator())
+    parts, reconstruction = loss(images, schedule, seeded(0), PatchDiscriminator(8))
     total = parts.pop("loss")
     assert parts.keys() == {
         "reconstruction", "l1", "perceptual", "adversarial", "codebook", "commitment", "semantic",
@@ -188,7 +188,7 @@ def test_scale_dropout_follows_the_generator(images: Tensor, schedule: ScaleSche
 
 
 def test_the_hinge_losses_are_those_of_the_formula(images: Tensor) -> None:
-    judge, fakes = PatchDiscriminator(), images.flip(0) * 0.5
+    judge, fakes = PatchDiscriminator(8), images.flip(0) * 0.5
     real, fake = judge(images), judge(fakes)
     expected = 0.5 * ((1 - real).clamp(min=0).mean() + (1 + fake).clamp(min=0).mean())
     assert torch.allclose(DiscriminatorLoss(judge)(images, fakes), expected)
@@ -197,7 +197,7 @@ def test_the_hinge_losses_are_those_of_the_formula(images: Tensor) -> None:
 
 @pytest.mark.integration
 def test_the_two_players_learn_from_their_own_loss_alone(images: Tensor) -> None:
-    judge, fakes = PatchDiscriminator(), (images * 0.5).requires_grad_()
+    judge, fakes = PatchDiscriminator(8), (images * 0.5).requires_grad_()
     adversarial_loss(judge, fakes).backward()
     assert fakes.grad is not None
     assert fakes.grad.abs().sum() > 0
@@ -224,4 +224,4 @@ def test_a_discriminator_learns_to_tell_noise_from_pictures(images: Tensor) -> N
 
 def test_pictures_without_a_patch_are_refused() -> None:
     with pytest.raises(ValueError, match=r"\(1, 3, 16, 64\)"):
-        PatchDiscriminator()(torch.zeros(1, 3, 16, 64))
+        PatchDiscriminator(8)(torch.zeros(1, 3, 16, 64))

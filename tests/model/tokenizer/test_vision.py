@@ -42,6 +42,13 @@ def siglip2(folder: Path) -> Siglip2Model:
     return model
 
 
+@pytest.fixture(scope="module")
+def saved(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, Siglip2VisionModel]:
+    """The folder of a whole SigLIP2, and its vision model as transformers loads it."""
+    siglip2(folder := tmp_path_factory.mktemp("siglip2"))
+    return str(folder), Siglip2VisionModel.from_pretrained(folder)
+
+
 def states(model: Any, images: torch.Tensor, layer: int) -> torch.Tensor:
     """What a whole SigLIP2 vision model gives after some layer; -1 is after the final norm."""
     rows, columns = images.shape[-2] // 16, images.shape[-1] // 16
@@ -58,11 +65,11 @@ def states(model: Any, images: torch.Tensor, layer: int) -> torch.Tensor:
 @pytest.mark.parametrize("size", [(64, 64), (32, 80), (16, 16)])
 @torch.no_grad()
 def test_siglip2_runs_as_in_transformers_at_any_size(
-    config: TokenizerConfig, layer: int, size: tuple[int, int], tmp_path: Path
+    config: TokenizerConfig, layer: int, size: tuple[int, int], saved: tuple[str, Siglip2VisionModel]
 ) -> None:
-    vision = Siglip2VisionModel.from_pretrained(siglip2(tmp_path).name_or_path or tmp_path)
+    folder, vision = saved
     tower = build_vision_tower(config).eval()
-    load_vision_tower(tower, str(tmp_path))
+    load_vision_tower(tower, folder)
     images = torch.rand(2, 3, *size) * 2 - 1
     assert torch.allclose(tower(images), states(vision, images, layer), atol=1e-5)
 

@@ -37,7 +37,7 @@ MODES = [replace(CONFIG, context_mode=mode) for mode in get_args(ContextMode)]
 
 def make_model(seed: int = 0, **changes: Any) -> NextScaleTransformer:
     """A model with a codebook, and with weights large enough to reveal mistakes."""
-    torch.manual_seed(seed)
+    torch.default_generator.manual_seed(seed)  # `torch.manual_seed` formats a traceback for each kind of GPU
     model = NextScaleTransformer(replace(CONFIG, **changes))
     model.set_codebook(torch.nn.functional.normalize(torch.randn(CODES, 6), dim=1))
     with torch.no_grad():

@@ -81,10 +81,12 @@ def test_an_images_features_depend_neither_on_threads_nor_on_other_images(autoen
 
 
 def test_each_form_has_its_own_cached_latents(autoencoder, tmp_path):
-    for runner in (PLAIN, FAST, BF16) * 2:
-        fresh, cached = copy.deepcopy(autoencoder), copy.deepcopy(autoencoder)
+    runners = (PLAIN, FAST, BF16)
+    fresh = [one.prepare_tokenizer(copy.deepcopy(autoencoder)).features(IMAGES[:1]) for one in runners]
+    for runner, expected in zip(runners * 2, fresh * 2, strict=True):
+        cached = copy.deepcopy(autoencoder)
         cache_latents(cached, str(tmp_path), runner)
-        found, expected = (runner.prepare_tokenizer(one).features(IMAGES[:1]) for one in (cached, fresh))
+        found = runner.prepare_tokenizer(cached).features(IMAGES[:1])
         assert found.equal(expected)
     assert sum(path.is_file() for path in tmp_path.rglob("*")) == 3
 

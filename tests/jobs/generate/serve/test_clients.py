@@ -33,6 +33,11 @@ def web_ui(client):
         yield session
 
 
+@pytest.fixture(scope="module")
+def model():
+    return nextscale.load("builtin")
+
+
 def adjusted(lines):
     return [line.partition(":")[0] for line in lines]
 
@@ -167,10 +172,10 @@ def test_what_cannot_be_applied_is_refused(client, circle):
 @pytest.mark.parametrize(
     "options", [{"negative_prompt": "a large circle"}, {"guidance_scale": 5}, {"top_k": 1}, {"top_p": 0.1}]
 )
-def test_sampling_options_give_what_they_give_in_python(client, circle, options):
+def test_sampling_options_give_what_they_give_in_python(client, circle, model, options):
     served = opened(client.images.generate(prompt=PROMPT, extra_body=SEED | options).data[0].b64_json)
     own = {name.removesuffix("_scale"): value for name, value in options.items()}
-    (expected,) = nextscale.load("builtin").generate(PROMPT, **SEED, **own)
+    (expected,) = model.generate(PROMPT, **SEED, **own)
     assert served.tobytes() == expected.tobytes() != Image.open(io.BytesIO(circle)).tobytes()
 
 

@@ -37,6 +37,7 @@ from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 
 Backbones = dict[str, BackboneSettings]
+Decoders = dict[str, DiffusionDecoder]
 
 SCHEDULE = ScaleSchedule("wide", ((1, 1), (2, 3)))
 CONFIG = DecoderConfig(features=5, cell=16, upscale=1)
@@ -52,6 +53,12 @@ def disturbed(decoder: DiffusionDecoder) -> DiffusionDecoder:
     for seed, weight in enumerate(decoder.learning().values()):
         weight.data += 0.05 * normal(*weight.shape, seed=seed)
     return decoder
+
+
+@pytest.fixture(scope="module")
+def decoders(backbones: Backbones) -> Decoders:
+    """A decoder of each kind, as after some training, for the tests that do not change it."""
+    return {kind: disturbed(DiffusionDecoder(backbones[kind], CONFIG)) for kind in KINDS}
 
 
 def test_the_condition_is_both_embeddings_and_the_decoded_semantics() -> None:
@@ -118,12 +125,10 @@ def test_a_new_flux_draws_exactly_the_picture_of_diffusers(tmp_path: Path, disti
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_perfect_prediction_of_the_target_is_denoised_to_the_picture(
-    backbones: Backbones, kind: str
-) -> None:
+def test_a_perfect_prediction_of_the_target_is_denoised_to_the_picture(decoders: Decoders, kind: str) -> None:
     """Training and sampling mean the same by times and by the network's output."""
     backbone, clean, noise = (
-        build_backbone(backbones[kind]),
+        decoders[kind].backbone,
         normal(1, 4, 2, 3).tanh(),
         normal(1, 4, 2, 3, seed=1),
     )
@@ -136,8 +141,8 @@ def test_a_perfect_prediction_of_the_target_is_denoised_to_the_picture(
 
 
 @pytest.mark.parametrize("kind", ["unet", "flux"])
-def test_latents_are_scaled_as_in_diffusers_own_pipelines(backbones: Backbones, kind: str) -> None:
-    autoencoder, images = build_backbone(backbones[kind]).autoencoder, normal(1, 3, 32, 48).tanh()
+def test_latents_are_scaled_as_in_diffusers_own_pipelines(decoders: Decoders, kind: str) -> None:
+    autoencoder, images = decoders[kind].backbone.autoencoder, normal(1, 3, 32, 48).tanh()
     expected = autoencoder.vae(images).sample.clamp(-1, 1)
     torch.testing.assert_close(autoencoder.decode(autoencoder.encode(images)), expected)
 
@@ -187,16 +192,16 @@ def test_codes_and_captions_are_each_dropped_for_a_tenth(backbones: Backbones) -
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_pictures_loss_does_not_depend_on_its_batch(backbones: Backbones, kind: str) -> None:
-    decoder = disturbed(DiffusionDecoder(backbones[kind], CONFIG))
+def test_a_pictures_loss_does_not_depend_on_its_batch(decoders: Decoders, kind: str) -> None:
+    decoder = decoders[kind]
     images, features = normal(2, 3, 32, 32), normal(2, 5, 2, 2)
     alone = decoder(images[1:], features[1:], ["b"], [2])
     torch.testing.assert_close(decoder(images, features, ["a long caption", "b"], [1, 2])[1:], alone)
     assert decoder(images[1:], features[1:], ["b"], [3]) != alone
 
 
-def test_guidance_by_the_codes_leads_from_a_picture_without_them(backbones: Backbones) -> None:
-    decoder = disturbed(DiffusionDecoder(backbones["unet"], CONFIG))
+def test_guidance_by_the_codes_leads_from_a_picture_without_them(decoders: Decoders) -> None:
+    decoder = decoders["unet"]
 
     def differs(**how: float) -> bool:
         one, other = (
@@ -289,8 +294,10 @@ def test_frozen_parts_have_the_dtype_that_the_gpu_computes_in(
     assert {weight.dtype for weight in network.parameters() if not weight.requires_grad} == {dtype}
 
 
-def test_a_trained_decoder_keeps_its_frozen_parts_in_bfloat16_on_a_t4(backbones: Backbones, tmp_path) -> None:
-    DiffusionDecoder(backbones["flux"], CONFIG).save(tmp_path)
+def test_a_trained_decoder_keeps_its_frozen_parts_in_bfloat16_on_a_t4(
+    backbones: Backbones, decoders: Decoders, tmp_path
+) -> None:
+    decoders["flux"].save(tmp_path)
     with pretend_gpu(capability=(7, 5)):
         network = DiffusionDecoder.load(str(tmp_path), backbones["flux"], "cuda").backbone.network
     assert {weight.dtype for weight in network.parameters() if not weight.requires_grad} == {torch.bfloat16}
@@ -489,8 +496,8 @@ def test_every_number_of_steps_ends_at_a_clean_picture() -> None:
         assert times[-1] >= 0
 
 
-def test_four_times_the_pixels_of_flux_largest_size_double_the_noise(backbones: Backbones) -> None:
-    backbone = build_backbone(backbones["flux"])
+def test_four_times_the_pixels_of_flux_largest_size_double_the_noise(decoders: Decoders) -> None:
+    backbone = decoders["flux"].backbone
     usual, larger = (backbone.sampler(2, cells).sigmas[1] for cells in (64**2, 128**2))
     assert float(usual / (1 - usual)) == pytest.approx(math.exp(1.15))
     assert float(larger / (1 - larger)) == pytest.approx(2 * math.exp(1.15))

@@ -6,6 +6,7 @@ import io
 import threading
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -44,7 +45,7 @@ SHAPES = ((64, 64), (120, 64), (64, 120), (64, 64), (90, 64), (64, 64))
 
 @pytest.fixture(scope="module")
 def tokenizer() -> ImageTokenizer:
-    return ImageTokenizer(TokenizerConfig.preset("tiny")).eval()
+    return ImageTokenizer(replace(TokenizerConfig.preset("tiny"), stem=8, multipliers=(1, 2))).eval()
 
 
 def encoder(
