@@ -59,6 +59,18 @@ def _connect(path: str) -> _Connection:
     return _connect(path)
 
 
+def _remember_presence(ask):
+    """Wrap a method with which a storage asks, before most queries, whether a table or a column exists."""
+
+    def ask_once(storage, name):
+        present = vars(storage).setdefault("present_in_schema", set())
+        if (ask, name) not in present and ask(storage, name):
+            present.add((ask, name))
+        return (ask, name) in present
+
+    return ask_once
+
+
 def reuse_databases(patch: pytest.MonkeyPatch) -> None:
     """Apply the shortcuts to this process."""
     first = sqlalchemy.create_engine("sqlite://")
@@ -104,6 +116,10 @@ def reuse_databases(patch: pytest.MonkeyPatch) -> None:
             empty_log = file.read_bytes()
 
     patch.setattr(sqlite_event_log.SqliteEventLogStorage, "_initdb", copy_tables)
+
+    for name in ("has_table", "has_asset_key_col"):
+        ask = getattr(sqlite_event_log.SqliteEventLogStorage, name)
+        patch.setattr(sqlite_event_log.SqliteEventLogStorage, name, _remember_presence(ask))
 
     dispose = DagsterInstance.dispose
 

@@ -45,6 +45,7 @@ IMPORTED = (
     "cv2",
     "dagster",
     "datasketch",
+    "diffusers.models.autoencoders",
     "fastapi",
     "grpc",
     "imagehash",

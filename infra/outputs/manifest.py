@@ -214,13 +214,12 @@ def read_manifest(uri: str) -> Manifest:
 
 
 def _load_manifest(uri: str, data: bytes) -> Manifest:
-    # Cache small manifests, because one command reads them many times. Return a copy, because callers may
-    # change its metadata.
-    return (
-        _parse_manifest_cached(uri, data).model_copy(deep=True)
-        if len(data) < _SMALL_BYTES
-        else _parse_manifest(uri, data)
-    )
+    if len(data) >= _SMALL_BYTES:
+        return _parse_manifest(uri, data)
+    # Cache small manifests, because one command reads them many times. Copy their mutable parts.
+    cached = _parse_manifest_cached(uri, data)
+    counts = cached.counts.model_copy(deep=True)
+    return cached.model_copy(update={"counts": counts, "metadata": json.loads(json.dumps(cached.metadata))})
 
 
 @lru_cache(maxsize=256)

@@ -41,6 +41,9 @@ class Lora(Section):
     """The layers whose projections are adapted. Experts are never adapted."""
 
 
+_WHOLE_FAMILY = Portion()
+
+
 class Stage(Section):
     """One training stage of the transformer (the paper's Table 2).
 
@@ -300,7 +303,7 @@ class Stage(Section):
         found = {}
         for name, weight in self.mixture.items():
             if weight > 0:
-                one = self.select.get(name, Portion())
+                one = self.select.get(name, _WHOLE_FAMILY)
                 own = {"family": one.family or name, "level": one.level or self.level}
                 found[name] = one.model_copy(update=own)
         return found

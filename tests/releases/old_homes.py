@@ -81,7 +81,8 @@ CORRECTED_TEXT = "A corrected paragraph."
 
 
 @cache
-def _unpacked(release, base):
+def unpack_release(release, base):
+    """Unpack a release's project once, and return its folder, which must not be changed."""
     with tarfile.open(Path(__file__).with_name(f"{release}.tar.xz")) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(base / f"release-{release}")
@@ -92,7 +93,7 @@ class OldProject:
     """A copy of a release's project, as the current folder."""
 
     def __init__(self, release, folder, tmp_path_factory, monkeypatch, capfd):
-        shutil.copytree(_unpacked(release, tmp_path_factory.getbasetemp()), folder, dirs_exist_ok=True)
+        shutil.copytree(unpack_release(release, tmp_path_factory.getbasetemp()), folder, dirs_exist_ok=True)
         self.release, self.home, self._capfd = release, folder / "home", capfd
         self.said = ""
         monkeypatch.chdir(folder)

@@ -10,6 +10,7 @@ import lzma
 import os
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -144,8 +145,13 @@ def record(release):
     return Path(__file__).with_name(f"recipes-{release}.json.xz")
 
 
-def read_record(release, folder):
-    return json.loads(lzma.decompress(record(release).read_bytes()).decode().replace(FOLDER, str(folder)))
+@cache
+def read_record(release):
+    return json.loads(lzma.decompress(record(release).read_bytes()))
+
+
+def read_case(release, name, folder):
+    return json.loads(json.dumps(read_record(release)[name]).replace(FOLDER, str(folder)))
 
 
 def write_images(folder):

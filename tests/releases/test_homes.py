@@ -68,7 +68,13 @@ def open_project(tmp_path, tmp_path_factory, monkeypatch, capfd, ray_session):
     return lambda release, folder=tmp_path: OldProject(release, folder, tmp_path_factory, monkeypatch, capfd)
 
 
-@pytest.fixture(params=RELEASES)
+def mark_middle_releases(releases):
+    """Mark the releases between the first and the last as `chaos`, unless their homes are migrated."""
+    always = (releases[0], releases[-1], *UNRECORDED)
+    return [one if one in always else pytest.param(one, marks=pytest.mark.chaos) for one in releases]
+
+
+@pytest.fixture(params=mark_middle_releases(RELEASES))
 def old(request, open_project):
     return open_project(request.param)
 
@@ -91,6 +97,7 @@ def raise_version(monkeypatch, module, **fields):
     monkeypatch.setattr(module, "assets", assets)
 
 
+@pytest.mark.parametrize("old", RELEASES, indirect=True)
 def test_a_finished_home_opens_and_no_stored_file_changes(old):
     theirs = (old.home / "recipes/current.yaml").read_text()
     stored, outputs, kept = old.files(), old.status(), KEPT_IMAGES[old.release]
@@ -163,7 +170,7 @@ def test_a_program_prints_what_it_printed_with_its_release(open_project, capfd, 
     assert capfd.readouterr().out == f"{printed}\n"
 
 
-@pytest.mark.parametrize("release", RELEASES[2:])
+@pytest.mark.parametrize("release", mark_middle_releases(RELEASES[2:]))
 def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monkeypatch, tmp_path, release):
     old = open_project(release)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
@@ -177,7 +184,7 @@ def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monk
     assert (config["base_model_name_or_path"], config["revision"]) == (HUB_NAME, commit)
 
 
-@pytest.mark.parametrize("release", RELEASES[2:])
+@pytest.mark.parametrize("release", mark_middle_releases(RELEASES[2:]))
 def test_a_home_keeps_its_fit(open_project, release):
     old = open_project(release)
 
@@ -199,7 +206,7 @@ def assert_only_curation_is_outdated(states):
     assert all(key.startswith("t2i/") for key, state in states.items() if state == "outdated")
 
 
-@pytest.mark.parametrize("release", RELEASES[3:])
+@pytest.mark.parametrize("release", mark_middle_releases(RELEASES[3:]))
 def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(open_project, release):
     old = open_project(release)
     states = {one["asset"]: one["state"] for one in old.json("status", "--home=photos-home")["assets"]}
@@ -221,7 +228,7 @@ def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(ope
     assert "forgotten" not in old("trace", "tulips/00.png", "--home=photos-home")
 
 
-@pytest.mark.parametrize("release", RELEASES[4:])
+@pytest.mark.parametrize("release", mark_middle_releases(RELEASES[4:]))
 def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project, release):
     old = open_project(release)
     assets = old.json("status", "--home=passes-home")["assets"]
@@ -243,7 +250,7 @@ def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project
     ]
 
 
-@pytest.mark.parametrize("release", RELEASES[5:])
+@pytest.mark.parametrize("release", mark_middle_releases(RELEASES[5:]))
 def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_project, release):
     old, home = open_project(release), "--home=unified-home"
     states = {one["asset"]: one["state"] for one in old.json("status", home)["assets"]}
@@ -276,7 +283,7 @@ def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_
     )
 
 
-@pytest.mark.parametrize("release", RELEASES[6:])
+@pytest.mark.parametrize("release", mark_middle_releases(RELEASES[6:]))
 def test_a_home_of_pages_keeps_its_corrections_its_takedown_and_its_continued_model(open_project, release):
     old, home = open_project(release), WEB[0]
     assert {one["state"] for one in old.json("status", home)["assets"]} == {"fresh"}
@@ -648,7 +655,7 @@ def read_only(home):
             path.chmod(0o755)
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", mark_middle_releases(RELEASES))
 def test_a_read_only_home_opens(open_project, release):
     with TemporaryDirectory() as folder:  # which, unlike `tmp_path`, others can reach
         old = open_project(release, Path(folder))

@@ -2,6 +2,7 @@
 
 import shutil
 from dataclasses import replace
+from functools import lru_cache
 
 import pytest
 import yaml
@@ -11,7 +12,7 @@ from tests.releases.resolved_recipes import (
     CLUSTER,
     Command,
     execute,
-    read_record,
+    read_case,
     write_images,
 )
 from tests.releases.test_fingerprints import RECORDED, changed
@@ -116,7 +117,7 @@ DEFAULTS_OF_FORMAT_3 = (
 def recorded(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     write_images(tmp_path)
-    return read_record("0.4.0", tmp_path)
+    return lambda name, release="0.4.0": read_case(release, name, tmp_path)
 
 
 def restore(files, home):
@@ -126,14 +127,19 @@ def restore(files, home):
     return home
 
 
+@lru_cache(maxsize=4)
+def read_values(text):
+    return dict(flatten(yaml.load(text, yaml.CSafeLoader)))
+
+
 def differing_keys(one, other):
-    one, other = (dict(flatten(yaml.safe_load(text))) for text in (one, other))
+    one, other = read_values(one), read_values(other)
     return sorted(key for key in one | other if one.get(key) != other.get(key))
 
 
 @pytest.mark.parametrize("name", CASES)
 def test_a_command_gives_the_recorded_recipe(recorded, tmp_path, name):
-    case = recorded[name]
+    case = recorded(name)
     recipe = execute(CASES[name][-1], restore(case["before"], tmp_path / case["home"]))
     corrected = [*CORRECTED.get(name, "").split(), *["format"] * (not case["before"])]
     corrected += CHANGED_SINCE_0_5.get(name, "").split()
@@ -143,14 +149,14 @@ def test_a_command_gives_the_recorded_recipe(recorded, tmp_path, name):
         for key in differing_keys(recipe, case["recipe"])
         if not any(is_within(key, one) for one in defaulted)
     }
-    assert yaml.safe_load(recipe).get("inference", {}).get("precision", "auto") == "auto"
+    assert read_values(recipe).get("inference.precision", "auto") == "auto"
     # In a new home, `folder`, `photos` and `paper-7b` also reject mirrored, cropped and framed copies.
     assert sections - (set() if case["before"] else {"curation.t2i.altered_copies"}) == set(corrected)
 
 
 @pytest.mark.parametrize("name", CASES)
 def test_a_home_that_is_run_again_as_before_keeps_its_recipe(recorded, tmp_path, name):
-    case = recorded[name]
+    case = recorded(name)
     home = restore(case["after"], tmp_path / case["home"])
     plain = Command(None, ())
     for command in (plain, CASES[name][-1], CASES[name][-1], Command(None, ("seed=0",)), plain):
@@ -160,7 +166,7 @@ def test_a_home_that_is_run_again_as_before_keeps_its_recipe(recorded, tmp_path,
 
 @pytest.mark.parametrize("name", CASES | CASES_SINCE_0_5)
 def test_a_home_with_stored_layers_keeps_its_recipe(recorded, tmp_path, name):
-    case, (*_, last) = read_record("0.5.0", tmp_path)[name], (CASES | CASES_SINCE_0_5)[name]
+    case, (*_, last) = recorded(name, "0.5.0"), (CASES | CASES_SINCE_0_5)[name]
     home = restore(case["after"], tmp_path / case["home"])
     # Until 0.5.0, no fit depended on the number of GPUs, or on those of a cluster.
     has_gpus = last.gpu or CLUSTER in last.settings or not last.fit
@@ -170,7 +176,7 @@ def test_a_home_with_stored_layers_keeps_its_recipe(recorded, tmp_path, name):
 
 @pytest.mark.parametrize("name", [name for name, one in (CASES | CASES_SINCE_0_5).items() if len(one) == 1])
 def test_a_new_home_differs_from_one_of_0_5_only_on_purpose(recorded, tmp_path, name):
-    case, (command,) = read_record("0.5.0", tmp_path)[name], (CASES | CASES_SINCE_0_5)[name]
+    case, (command,) = recorded(name, "0.5.0"), (CASES | CASES_SINCE_0_5)[name]
     changed_keys = differing_keys(execute(command, tmp_path / case["home"]), case["recipe"])
     expected = CHANGED_SINCE_0_5.get(name, "").split()
     assert {next((one for one in expected if is_within(key, one)), key) for key in changed_keys} == set(
@@ -180,7 +186,7 @@ def test_a_new_home_differs_from_one_of_0_5_only_on_purpose(recorded, tmp_path, 
 
 @pytest.mark.parametrize("name", CASES | CASES_SINCE_0_5)
 def test_a_command_gives_the_recipe_of_0_6_the_first_time_and_again(recorded, tmp_path, name):
-    case, (*_, last) = read_record("0.6.0", tmp_path)[name], (CASES | CASES_SINCE_0_5)[name]
+    case, (*_, last) = recorded(name, "0.6.0"), (CASES | CASES_SINCE_0_5)[name]
     for state in ("before", "after"):
         home = restore(case[state], tmp_path / case["home"])
         assert differing_keys(execute(last, home), case["recipe"]) == []
@@ -196,7 +202,7 @@ def test_a_command_gives_the_recipe_of_0_6_the_first_time_and_again(recorded, tm
     ],
 )
 def test_an_earlier_home_keeps_its_recipe_on_eight_gpus(recorded, tmp_path, name, key):
-    case, (command,) = recorded[name], CASES[name]
+    case, (command,) = recorded(name), CASES[name]
     home = restore(case["after"], tmp_path / case["home"])
     assert differing_keys(execute(replace(command, gpu=8), home), case["recipe"]) == []
     assert key in differing_keys(execute(replace(command, gpu=8), tmp_path / "new"), case["recipe"])
@@ -216,7 +222,7 @@ def test_every_recipe_of_the_release_is_listed():
 
 
 def test_an_earlier_home_gets_the_corrections_for_settings_that_it_has_not_run(recorded, tmp_path):
-    case = recorded["photos"]
+    case = recorded("photos")
     home = restore(case["after"], tmp_path / case["home"])
     for recipe, source in ((None, ()), ("photos", ("sources.t2i.uri=few",))):
         same = execute(Command(recipe, (*source, "levels.photo.cell=8")), home)
@@ -226,7 +232,7 @@ def test_an_earlier_home_gets_the_corrections_for_settings_that_it_has_not_run(r
 
 
 def test_an_earlier_home_can_take_back_a_setting(recorded, tmp_path):
-    case = recorded["photos, steps"]
+    case = recorded("photos, steps")
     home = str(restore(case["after"], tmp_path / case["home"]))
     (steps,) = nextscale.Project(home=home).recipe("stages.pretrain.steps")
     assert (steps["value"], steps["origin"]) == (77, "an earlier run")
@@ -235,14 +241,14 @@ def test_an_earlier_home_can_take_back_a_setting(recorded, tmp_path):
 
 
 def test_a_damaged_fit_is_not_replaced_by_another_choice(recorded, tmp_path):
-    home = restore(recorded["folder"]["after"] | {"recipes/fit.json": "{"}, tmp_path / "home")
+    home = restore(recorded("folder")["after"] | {"recipes/fit.json": "{"}, tmp_path / "home")
     with pytest.raises(UserError, match=r"fit\.json: the file is damaged"):
         execute(CASES["folder"][0], home)
 
 
 @pytest.mark.parametrize("name", ["folder, preset", "folder, language model", "photos, language model"])
 def test_a_command_that_left_out_parts_of_the_fit_still_does_with_more_options(recorded, tmp_path, name):
-    case, (command,) = recorded[name], CASES[name]
+    case, (command,) = recorded(name), CASES[name]
     home = restore(case["after"], tmp_path / case["home"])
     for _ in range(2):
         assert differing_keys(execute(replace(command, fit="auto"), home), case["recipe"]) == []

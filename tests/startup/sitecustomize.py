@@ -2,7 +2,6 @@
 
 import gc
 import os
-import subprocess
 import sys
 
 # With the default of 700 new objects, a fifth of the time of large imports goes into looking for garbage.
@@ -33,6 +32,8 @@ if (launcher := os.environ.get("TESTS_LAUNCHER")) and "unforked" not in sys._xop
         os.execv(launcher, [launcher, *arguments])
     if any(part in program for part in UNUSED):
         os._exit(0)
+
+import subprocess  # noqa: E402 (this import is slow, and most processes have become launchers by now)
 
 SLOW_PROGRAMS = {
     "gcs_server": "Ray. Request the fixture `ray_session`",

@@ -91,8 +91,8 @@ def measure_pair(before: Image.Image, after: Image.Image) -> PairScores:
 def _largest_difference(one_HW3: npt.NDArray[Any], other_HW3: npt.NDArray[Any]) -> npt.NDArray[np.float32]:
     """Return each pixel's largest absolute difference in any channel."""
     # This is many times faster than `max` along the short last axis.
-    red_HW, green_HW, blue_HW = np.moveaxis(np.abs(one_HW3 - other_HW3), 2, 0)
-    return np.asarray(np.maximum(np.maximum(red_HW, green_HW), blue_HW), np.float32)
+    difference_3HW = np.ascontiguousarray(np.moveaxis(np.abs(one_HW3 - other_HW3), 2, 0))
+    return np.asarray(difference_3HW.max(axis=0), np.float32)
 
 
 def _extent(changed_N: Mask) -> tuple[float, float]:

@@ -5,17 +5,16 @@ import os
 import shutil
 import subprocess
 import sys
-import tarfile
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from tests.pipelines.cli.command_batch import run_commands
+from tests.releases.old_homes import unpack_release
 from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line, wait_for_process
 
 pytestmark = pytest.mark.integration
 
-PROJECT = Path(__file__).parents[2] / "releases" / "0.3.0.tar.xz"
 STALE = "home/curated/t2i/filtered/t2i-0000/0123456789abcdef"
 
 RUN = """
@@ -68,7 +67,7 @@ class Disk:
 
 
 @pytest.fixture
-def disk(tmp_path):
+def disk(tmp_path, tmp_path_factory):
     """A disk with a trained home, which has one stale output."""
     if (
         not (shutil.which("nsenter") and shutil.which("unshare"))
@@ -81,10 +80,9 @@ def disk(tmp_path):
     with child_process(["unshare", "--mount", "sh", "-c", script, mount], **pipes) as holder:
         wait_for_line(holder.stdout, "the disk to be mounted")
         disk = Disk(mount, holder.pid)
-        with tarfile.open(PROJECT) as archive:
-            archive.extractall(tmp_path / "project")
+        project = unpack_release("0.3.0", tmp_path_factory.getbasetemp())
         for name in ("home", "images", "qwen"):
-            shutil.copytree(tmp_path / "project" / name, disk.files / name)
+            shutil.copytree(project / name, disk.files / name)
         (disk.files / STALE).mkdir()
         (disk.files / STALE / "unfinished").write_text("data")
         yield disk
