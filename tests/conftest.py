@@ -24,7 +24,7 @@ from hypothesis import settings
 from xdist.scheduler import LoadScopeScheduling
 
 from tests.dagster_databases import close_connections, reuse_databases
-from tests.forked_workers import VARIABLE, forked_workers
+from tests.forked_workers import DRAFTS_VARIABLE, VARIABLE, forked_workers
 from tests.remembered_charts import draft_charts, remember_charts
 from tests.stand_in_hub import Hub, stand_in_hub
 
@@ -129,11 +129,11 @@ def pytest_xdist_node_collection_finished(node: Any) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Set up a run of the quick tier."""
-    if config.option.markexpr != "quick":
-        return
-    draft_charts()  # the slower tiers compare charts with those of other processes
-    if "PYTEST_XDIST_WORKER" not in os.environ:
+    """Set up a run of the quick or the integration tier."""
+    if config.option.markexpr in ("quick", "integration"):  # chaos tests take the docs' screenshots
+        draft_charts()
+        os.environ[DRAFTS_VARIABLE] = "1"
+    if config.option.markexpr == "quick" and "PYTEST_XDIST_WORKER" not in os.environ:
         # A quick test must not pass only because another tier has downloaded a model. Workers inherit this.
         config.add_cleanup((empty_cache := TemporaryDirectory()).cleanup)
         os.environ["HF_HUB_CACHE"] = empty_cache.name

@@ -69,6 +69,9 @@ RAY_SERVICES = (
 )
 OF_WORKER = ("RAY_JOB_ID", "RAY_RAYLET_PID")
 
+DRAFTS_VARIABLE = "TESTS_DRAFT_CHARTS"
+"""Set if the tests draw charts at draft quality. The forks must then do the same, to give the same bytes."""
+
 VARIABLE = "TESTS_LAUNCHER"
 READ_ON_IMPORT = ("HF_", "OMP_NUM_THREADS", "REPORTER_", "TORCH_", "TRITON_")
 LOW_FILES = 250
@@ -308,6 +311,10 @@ def freeze_imports() -> None:
 if __name__ == "__main__":
     gc.disable()  # imports leave little garbage
     reserved = [os.dup(0) for _ in range(LOW_FILES)]  # some imports keep files open
+    if DRAFTS_VARIABLE in os.environ:
+        charts = importlib.import_module("remembered_charts")
+        charts.remember_charts()
+        charts.draft_charts()
     for module in IMPORTED:
         importlib.import_module(module)
     runpy.run_path(str(Path(__file__).with_name("dagster_databases.py")))["prepare_for_forks"]()

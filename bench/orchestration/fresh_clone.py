@@ -18,19 +18,18 @@ import psutil
 from bench.harness import write_result
 
 README_COMMANDS = ("make setup", "make demo", "make test")
-OTHER_CI_STEPS = (".ci/run lint", ".ci/run newest", ".ci/run integration", ".ci/run core")
 
 
 def main() -> None:
     """Clone the checkout, time each command in the clone, and write the result file."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("folder", nargs="?", help="a new folder, in which the clone is kept")
-    parser.add_argument("--ci", action="store_true", help="also time the other steps of .ci/run")
+    parser.add_argument("--ci", nargs="*", default=[], metavar="STEP", help="steps of .ci/run to time too")
     options = parser.parse_args()
     with TemporaryDirectory() as temporary:
         clone = options.folder or temporary
         subprocess.run(["git", "clone", "--quiet", Path(__file__).parents[2], clone], check=True)
-        commands = README_COMMANDS + (OTHER_CI_STEPS if options.ci else ())
+        commands = [*README_COMMANDS, *(f".ci/run {step}" for step in options.ci)]
         figures = {command: time_command(command, clone) for command in commands}
     write_result("fresh-clone", figures, ["dagster", "pytest", "ray", "torch"])
     if failed := [command for command, result in figures.items() if result["exit_status"]]:

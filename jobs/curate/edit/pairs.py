@@ -73,8 +73,8 @@ def measure_pair(before: Image.Image, after: Image.Image) -> PairScores:
     own_HW = _largest_difference(before_HW3, after_HW3)
     around_HW = _largest_difference(cv2.blur(before_HW3, (3, 3)), cv2.blur(after_HW3, (3, 3)))
     changed_HW = np.minimum(own_HW, around_HW) > VISIBLE  # Single specks of noise do not count.
-    left, right = _extent(changed_HW.any(axis=0))
-    top, bottom = _extent(changed_HW.any(axis=1))
+    left, right = _extent(np.any(changed_HW, axis=0))
+    top, bottom = _extent(np.any(changed_HW, axis=1))
     # Resampling and compression blur an edit's edge into its surroundings.
     kept_HW = cv2.dilate(changed_HW.astype(np.uint8), np.ones((9, 9), np.uint8)) == 0
     ssim: float | None = None
