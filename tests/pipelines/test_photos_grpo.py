@@ -3,6 +3,7 @@
 import re
 import sys
 from pathlib import Path
+from unittest.mock import patch
 
 import dagster as dg
 import pytest
@@ -45,8 +46,9 @@ def encoder(folder: Path) -> dict[str, str]:
 def inputs(tmp_path_factory):
     """The folder of the photos and encoders, and the overrides that use them."""
     folder = tmp_path_factory.mktemp("grpo")
-    overrides = write_photos_inputs(folder, 12, 128) | SHRUNK
+    overrides = write_photos_inputs(folder, 12, 64) | SHRUNK
     del overrides["curation.t2i.main_subject.encoder"]
+    overrides["tokens.batch_size"] = 12
     for path in folder.glob("photos/*/*.png"):
         path.with_suffix(".txt").write_text(f"flower number {path.stem}")
     publish_encoder(folder / "siglip", "siglip")
@@ -69,7 +71,9 @@ def inputs(tmp_path_factory):
 @pytest.fixture(scope="module")
 def run(inputs):
     folder, overrides = inputs
-    with pretend_gpu_machine() as jobs:
+    # The full sheet of images from before and after GRPO would take longer than both trainings.
+    small_sheet = patch.multiple("nextscale.jobs.reinforce.run", SHOWN_PROMPTS=1, SHOWN_SEEDS=2)
+    with pretend_gpu_machine() as jobs, small_sheet:
         return nextscale.Project("photos", folder / "home", overrides, fit=128).build(), jobs
 
 

@@ -12,12 +12,13 @@ pytestmark = pytest.mark.integration
 
 PHOTOS = 16
 SHRUNK = {
+    "levels.photo.schedule": [1, 2, 8],
     "model.passes": 2,
     "tokenizer.sizes.codebook_size": 32,
     "tokenizer_evaluation.pictures": 2,
     "tokens.batch_size": 6,
     "tokens.views.count": 3,
-    "stages.pretrain.packing.max_tokens": 1024,
+    "stages.pretrain.packing.max_tokens": 512,
     "stages.pretrain.packing.held_out": 0.2,
 }
 

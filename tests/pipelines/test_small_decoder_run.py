@@ -20,7 +20,7 @@ pytestmark = pytest.mark.usefixtures("ray_session")
 
 @pytest.fixture
 def overrides(tmp_path):
-    overrides = write_photos_inputs(tmp_path, 12, 128) | SHRUNK
+    overrides = write_photos_inputs(tmp_path, 12, 64) | SHRUNK
     del overrides["curation.t2i.main_subject.encoder"]
     # The small decoder is the autoencoder's own, a little brighter. The first bias prevents black images.
     tiny = save_autoencoder(tmp_path / "autoencoder", "tiny")
