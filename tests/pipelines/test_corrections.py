@@ -138,6 +138,7 @@ def families(ray_session, tmp_path_factory):
         "curation.subject.pairs_per_picture": 1,
         "curation.subject.min_similarity": -1,
         "tokenizer.semantic.steps": 1,
+        "tokenizer.semantic.batch_size": 8,
         "stages.continued.select": {},
     }
     project = nextscale.Project("demo", root / "home", settings)
@@ -198,7 +199,9 @@ def test_every_family_can_be_rejected_restored_and_rewritten(families):
 @pytest.fixture(scope="module")
 def built(ray_session, tmp_path_factory):
     root = tmp_path_factory.mktemp("corrected")
-    start_finetuning(root).run("training/finetune", name="before")
+    stage = {"workers": 1, "packs_per_step": 1, "packing.max_tokens": 300}
+    settings = {f"stages.finetune.{key}": value for key, value in stage.items()} | {"evaluation.stages": []}
+    start_finetuning(root, **settings).run("training/finetune", name="before")
     return root
 
 

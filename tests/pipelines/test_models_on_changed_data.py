@@ -65,6 +65,7 @@ def story(ray_session, tmp_path_factory):
         f"stages.finetune.{key}": one for key, one in (STAGE | {"steps": 1, "packing": PACKING}).items()
     }
     settings |= {"sources.t2i.uri": str(photos), "replay": None, "metrics": None, "evaluation.stages": []}
+    settings |= {"tokenizer_evaluation.pictures": 2, "data_cards": False}
     settings["stages.lora"] = STAGE | {"steps": 4, "packing": PACKING, "lora": {"rank": 2}}
     nextscale.Project("finetune", home, settings).build("training/lora")
     old = find_stored(None, home, None).name

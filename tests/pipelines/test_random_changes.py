@@ -33,6 +33,8 @@ SETTINGS = {f"stages.finetune.{key}": value for key, value in STAGE.items()} | {
     "replay": None,
     "metrics": None,
     "evaluation.stages": [],
+    "tokenizer_evaluation.pictures": 2,
+    "data_cards": False,
 }
 RECIPE = ("--recipe", "finetune", *as_options(SETTINGS))
 

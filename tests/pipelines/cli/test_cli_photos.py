@@ -93,7 +93,8 @@ def test_a_home_recovers_from_a_commit_that_a_mirror_only_names(hub, commit, in_
     assert pin.read_text() == commit
 
 
-def test_from_a_folder_without_captions_to_an_export(published, in_process, photos, tmp_path):
+def test_from_a_folder_without_captions_to_an_export(published, in_process, photos, tmp_path, monkeypatch):
+    monkeypatch.setattr("nextscale.jobs.plan.estimate.networks.TIMED_SECONDS", 0)
     revision = f"{published(SD_VAE)}@{commit_of(SD_VAE)}"
     done = in_process("run", "--recipe", "photos", *sets(f"tokenizer.autoencoder={SD_VAE}"))
     assert done.returncode == 0, done.stderr
@@ -316,7 +317,8 @@ def test_generate_saves_what_the_model_sees_of_a_photo(in_process, photos, tmp_p
 @pytest.mark.integration
 def test_fine_tuning_says_before_it_trains_that_the_tokenizer_garbles_the_photos(in_process, photos):
     settings = ["sources.t2i.uri=photos", "curation.t2i.captions.fallback=noise", "replay=null"]
-    settings += ["stages.finetune.steps=1", "stages.finetune.workers=1"]
+    settings += ["stages.finetune.steps=1", "stages.finetune.workers=1", "stages.finetune.packs_per_step=1"]
+    settings += ["stages.finetune.packing.max_tokens=300", "data_cards=false"]
     arguments = [part for setting in settings for part in ("--set", setting)]
     done = in_process(
         "run", "--recipe", "finetune", *arguments, "--set", "metrics=null", "--set", "evaluation.stages=[]"

@@ -29,6 +29,7 @@ S = "stages.finetune."
 SMALL = [
     "metrics=null",
     "replay.share=0",
+    "tokenizer_evaluation.pictures=2",
     "evaluation.samples_per_prompt=1",
     "evaluation.prompts=[a red ring]",
 ]
@@ -36,6 +37,7 @@ SMALL += [
     S + one for one in ("steps=6", "workers=1", "packs_per_step=1", "warmup_steps=2", "checkpoint_every=3")
 ]
 SMALL += [S + "packing.max_tokens=300"]
+NO_PREVIEWS = "--set=evaluation.stages=[]"
 COLOURS = ("red", "blue", "green", "orange", "purple", "pink", "cyan", "yellow")
 
 
@@ -100,7 +102,9 @@ def test_continuing_an_earlier_model_equals_one_run_with_that_schedule(trained, 
 
 
 def test_a_run_says_what_it_trains_on_and_that_it_starts_over(trained, home, in_process):
-    said = in_process("run", "--set", S + "warmup_steps=4", "--select", "training/finetune").stderr
+    said = in_process(
+        "run", "--set", S + "warmup_steps=4", NO_PREVIEWS, "--select", "training/finetune"
+    ).stderr
     assert re.search(rf"starting over at step 1.*continue --model {trained[2]} --steps", said)
     assert re.search(r"data: \d+ documents.*100% t2i", said)
     assert Path(re.search(r"as the model will see it: (\S+)", said)[1]).is_relative_to(home)
@@ -110,7 +114,7 @@ def test_a_climbing_loss_stops_and_its_good_checkpoint_is_usable_and_in_the_line
     trained, home, in_process
 ):
     settings = ["steps=30", "changes={7: {learning_rate: 2}}"]
-    done = in_process("run", *(f"--set={S}{one}" for one in settings))
+    done = in_process("run", NO_PREVIEWS, *(f"--set={S}{one}" for one in settings))
     assert done.returncode == 1
     good = re.search(r"the loss has climbed from .* last good checkpoint is (\S+@\d+)", done.stderr)[1]
     assert int(good.partition("@")[2]) <= 6
@@ -272,7 +276,7 @@ def test_edit_pairs_alone_are_trained_on(tmp_path, in_process):
         for name, image in (("control", ring(number)), ("target", ring(number + 3))):
             (tmp_path / "pairs" / name).mkdir(parents=True, exist_ok=True)
             image.save(tmp_path / f"pairs/{name}/{number}.png")
-    own = [*SMALL[:-1], "sources.edit={uri: ./pairs, instruction: Change the ring.}"]
+    own = [*SMALL[:-1], S + "steps=1", "sources.edit={uri: ./pairs, instruction: Change the ring.}"]
     done = in_process("run", "--recipe", "finetune", *(f"--set={one}" for one in own))
     assert done.returncode == 0, done.stderr
     assert re.search(r"data: 4 documents.*100% edit", done.stderr)
@@ -285,7 +289,13 @@ def test_wide_images_are_padded_and_one_caption_serves_all(tmp_path, in_process)
     (tmp_path / "wide/0.txt").write_text("far too long " * 200)
     own = [*SMALL, "sources.t2i.uri=wide", "curation.t2i.captions.template=a ring of sks", S + "steps=1"]
     done = in_process(
-        "run", "--recipe", "finetune", "--select", "training/finetune", *(f"--set={one}" for one in own)
+        "run",
+        "--recipe",
+        "finetune",
+        "--select",
+        "training/finetune",
+        NO_PREVIEWS,
+        *(f"--set={one}" for one in own),
     )
     assert "3 of 3 images lose over 25%" in done.stderr
     project, model = nextscale.Project(), nextscale.load("builtin")

@@ -35,7 +35,8 @@ def trained(ray_session, tmp_path_factory):
         ring(number).save(root / f"rings/{number}.png")
         (root / f"rings/{number}.txt").write_text(f"a {colour} ring")
     own = [f"sources.t2i.uri={root}/rings", S + "packing.held_out=0.3", S + "learning_rate=3e-4", LATER]
-    project = nextscale.Project("finetune", root / "home", [*SMALL, *own, "evaluation.stages=[]"])
+    own += [S + "steps=3", "evaluation.stages=[]", "data_cards=false"]
+    project = nextscale.Project("finetune", root / "home", [*SMALL, *own])
     project.build("training/finetune", name="first")
     project.build(name="last")
     return root / "home"
