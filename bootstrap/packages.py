@@ -14,7 +14,7 @@ LOCK = Path("requirements.lock")
 _TORCH_PACKAGES = ("torch", "torchvision", "triton")
 _CUDA_PACKAGE = re.compile(r"cuda[-_](bindings|toolkit)|nvidia[-_](cu|nccl|nv)")
 _SOURCE_FOLDERS = ("assets", "infra", "jobs", "model", "pipelines", "src")
-_STARTUP_PACKAGES = ("aiohttp", "grpc", "opentelemetry", "pydantic", "ray", "torch")
+_STARTUP_PACKAGES = ("aiohttp", "google", "grpc", "opencensus", "opentelemetry", "pydantic", "ray", "torch")
 _PROBE_SECONDS = 8
 """How long PyTorch's index may stay silent before it counts as unreachable."""
 

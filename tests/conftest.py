@@ -14,6 +14,7 @@ import uuid
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack
 from functools import cache
+from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -176,6 +177,13 @@ def _command_line_is_built_once() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(typer.Typer, "__call__", lambda app, *args, **options: built(app)(*args, **options))
         yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _estimates_time_each_network_once(request: pytest.FixtureRequest) -> None:
+    """A run estimates its duration by timing its networks repeatedly. Tests need no precise time."""
+    if request.config.option.markexpr == "integration":
+        import_module("nextscale.jobs.plan.estimate.networks").TIMED_SECONDS = 0
 
 
 @pytest.fixture(autouse=True)

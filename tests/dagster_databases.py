@@ -40,6 +40,11 @@ class _Connection(sqlite3.Connection):
         _idle[self.path].append(self)
 
 
+class _Engine(sqlalchemy.Engine):
+    def dispose(self, close: bool = True) -> None:
+        """Keep the pool, which holds no connection. Dagster would replace it after every query."""
+
+
 def close_connections() -> None:
     """Leave the databases as Dagster does after a query: without locks and write-ahead logs."""
     while _idle:
@@ -82,7 +87,7 @@ def reuse_databases(patch: pytest.MonkeyPatch) -> None:
         url = sqlalchemy.make_url(address)
         pool = sqlalchemy.NullPool(partial(_connect, url.database), dialect=first.dialect)
         # Compiled statements belong to a dialect, so all engines have the same one.
-        return sqlalchemy.Engine(pool, first.dialect, url, execution_options={"compiled_cache": compiled})
+        return _Engine(pool, first.dialect, url, execution_options={"compiled_cache": compiled})
 
     for module in (sqlite_event_log, sqlite_run_storage, sqlite_schedule_storage):
         patch.setattr(module, "create_engine", lambda address, **_: engine(address))

@@ -10,6 +10,7 @@ DeepSpeed cannot use the pretend GPU, so trainings run without it.
 
 from __future__ import annotations
 
+import gc
 import inspect
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -143,6 +144,9 @@ def pretend_gpu_machine(**card: Any) -> Iterator[dict[str, JobCounts]]:
         "jobs.train.run.start_engine": _start_without_deepspeed,
         "jobs.reinforce.run.start_engine": _start_without_deepspeed,
     }
+    # A collection follows every job, and would search all that earlier tests have left.
+    gc.collect()
+    gc.freeze()
     with ExitStack() as stack:
         for name, replacement in replacements.items():
             stack.enter_context(patch(f"nextscale.{name}", replacement))

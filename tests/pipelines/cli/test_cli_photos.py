@@ -93,8 +93,7 @@ def test_a_home_recovers_from_a_commit_that_a_mirror_only_names(hub, commit, in_
     assert pin.read_text() == commit
 
 
-def test_from_a_folder_without_captions_to_an_export(published, in_process, photos, tmp_path, monkeypatch):
-    monkeypatch.setattr("nextscale.jobs.plan.estimate.networks.TIMED_SECONDS", 0)
+def test_from_a_folder_without_captions_to_an_export(published, in_process, photos, tmp_path):
     revision = f"{published(SD_VAE)}@{commit_of(SD_VAE)}"
     done = in_process("run", "--recipe", "photos", *sets(f"tokenizer.autoencoder={SD_VAE}"))
     assert done.returncode == 0, done.stderr
