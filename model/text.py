@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -267,6 +269,7 @@ def _read_published(name: str) -> Any:
     folder = local_folder(name, weights=False)
     try:
         with quiet(), explain_lfs_pointers(folder):
+            _check_sentencepiece_models(folder)
             tokenizer: Any = AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
         tokenizer.chat_template = tokenizer.chat_template or processor_template(folder)
     except Exception as error:  # transformers passes on exceptions of the libraries it uses
@@ -276,3 +279,21 @@ def _read_published(name: str) -> Any:
     if not has_vocabulary(folder) and not tokenizer.decode(tokenizer.encode("a"), skip_special_tokens=True):
         raise ValueError(f"cannot load the text tokenizer {name!r}: it has no tokenizer.json")
     return tokenizer
+
+
+def _check_sentencepiece_models(folder: Path) -> None:
+    """Raise a `ValueError` if a tokenizer would be converted from an empty or truncated SentencePiece model.
+
+    transformers converts an empty model into a tokenizer that drops all text, and takes a truncated model for
+    a file of tiktoken.
+    """
+    if (folder / "tokenizer.json").exists() or not find_spec("sentencepiece"):
+        return
+    for file in folder.glob("*.model"):
+        with file.open("rb") as stream:
+            if stream.read(1) not in (b"", b"\n"):  # A SentencePiece model starts with this byte.
+                continue
+        try:
+            import_module("sentencepiece").SentencePieceProcessor(str(file))
+        except (RuntimeError, OSError, ValueError) as error:
+            raise ValueError(f"{file.name} is damaged. Download it again") from error

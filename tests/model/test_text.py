@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -38,7 +39,7 @@ def test_the_shipped_file_is_what_the_script_makes(tmp_path: Path) -> None:
     assert (tmp_path / "made.json").read_bytes() == BUILTIN_FILE.read_bytes()
 
 
-def test_a_tokenizer_with_only_a_sentencepiece_model_loads(tmp_path):
+def test_a_tokenizer_with_only_a_sentencepiece_model_loads_unless_it_is_truncated(tmp_path):
     """Converting the file needs versions of sentencepiece and protobuf that work together."""
     texts, file = list(captions(count=50, seed=0)), tmp_path / "tokenizer.model"
     with file.open("wb") as writer:
@@ -51,6 +52,13 @@ def test_a_tokenizer_with_only_a_sentencepiece_model_loads(tmp_path):
     for text in (*texts[:5], "青い海"):
         assert tokenizer.encode(text) == reference.encode(text)
         assert tokenizer.decode(tokenizer.encode(text)) == text
+
+    for size in (0, 999):
+        (damaged := tmp_path / f"cut-{size}").mkdir()
+        shutil.copy(tmp_path / "tokenizer_config.json", damaged)
+        (damaged / file.name).write_bytes(file.read_bytes()[:size])
+        with pytest.raises(ValueError, match=r"tokenizer\.model is damaged"):
+            load_text_tokenizer(str(damaged))
 
 
 def test_a_local_folder_of_transformers(tmp_path: Path) -> None:
