@@ -1,4 +1,4 @@
-"""Draw the demo's overview from `DEMO_HOME`, and take the web UI's screenshots from `PHOTOS_HOME`."""
+"""Take the demo's overview and asset graph from `DEMO_HOME`, and take the web UI's screenshots from `PHOTOS_HOME`."""
 
 import os
 import shlex
@@ -18,6 +18,11 @@ from nextscale.infra.outputs.manifest import Output, read_manifest
 pytestmark = pytest.mark.chaos
 
 
+def serve_home(home, folder):
+    command = shlex.join([str(Path(sys.executable).with_name("nextscale")), "up", "--home", str(home)])
+    return serving(command, folder)
+
+
 @pytest.mark.skipif("DEMO_HOME" not in os.environ, reason="needs DEMO_HOME")
 def test_overview_of_the_demo(tmp_path):
     statuses = nextscale.Project(home=os.environ["DEMO_HOME"]).status()
@@ -29,11 +34,20 @@ def test_overview_of_the_demo(tmp_path):
     )
 
 
+@pytest.mark.skipif("DEMO_HOME" not in os.environ, reason="needs DEMO_HOME")
+def test_asset_graph_of_the_demo(browser, tmp_path):
+    home = Path(os.environ["DEMO_HOME"]).resolve()
+    with serve_home(home, tmp_path) as address:
+        resize(browser, 640)
+        browser.get(f"{address}/dagster/asset-groups")
+        sees(browser, ["Materialize all", "training"])
+        screenshot(browser, images_folder(tmp_path) / "asset-graph.png", home.parent)
+
+
 @pytest.mark.skipif("PHOTOS_HOME" not in os.environ, reason="needs PHOTOS_HOME")
 def test_pages_of_a_home_with_photos(browser, tmp_path):
     home = Path(os.environ["PHOTOS_HOME"]).resolve()
-    command = shlex.join([str(Path(sys.executable).with_name("nextscale")), "up", "--home", str(home)])
-    with serving(command, tmp_path) as address:
+    with serve_home(home, tmp_path) as address:
 
         def show(path, height):
             resize(browser, height)
