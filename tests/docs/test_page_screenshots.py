@@ -1,4 +1,4 @@
-"""Take the demo's overview and asset graph from `DEMO_HOME`, and take the web UI's screenshots from `PHOTOS_HOME`."""
+"""Take the images of the demo from `DEMO_HOME`, and the screenshots of the web UI from `PHOTOS_HOME`."""
 
 import os
 import shlex
