@@ -1,8 +1,8 @@
-"""The three kinds of stage that every family has: measure records, decide which to keep, and write them.
+"""Two kinds of stage that every family has: measure records, and decide which to keep.
 
 `measure` reads the records of a drop and stores their measures. It applies no threshold, so changing a
 threshold does not decode anything again. `publish_decided` publishes decisions made from stored measures
-alone. `write` re-reads the kept records and publishes them as documents.
+alone. `writing.py` then publishes the kept records as documents.
 
 A record that crashes its worker or raises an exception is marked `errored`, and does not affect the other
 records. If most records error, the cause is probably not in the data, so the run fails. A record whose file
@@ -23,11 +23,9 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED, Counts, count_rows
-from nextscale.infra.outputs.document import Document, format_id
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
 from nextscale.infra.outputs.splits import REASONS, SPLIT, TEST
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.formats.curated_tars import Media, tar_bytes
 from nextscale.jobs.common.runtime.attempts import (
     DEATHS_OF_ONE,
     UNEXPECTED,
@@ -48,25 +46,15 @@ from nextscale.jobs.curate.catalogue import (
     ERRORED,
     drop_empty_columns,
     in_order,
-    kept_rows,
     list_changed,
-    mark_changed,
-    merge,
     publish_stage,
     read_parts,
     reject,
     rejected_before,
-    set_column,
-    with_stage,
 )
-from nextscale.jobs.curate.faces.blur import FACES, blur_documents
-from nextscale.jobs.curate.faces.settings import FaceBlur
 from nextscale.jobs.curate.forgotten import REASON, ForgottenImages, read_signatures
 from nextscale.jobs.curate.once import once
-from nextscale.jobs.curate.originals import ShardRows, list_unread, plan_units
 from nextscale.jobs.curate.record_keys import hash_record
-from nextscale.jobs.curate.redaction.apply import redact_documents
-from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.ingest.sources import AnyRecord, VideoRecord
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file, make_changed_record
 from nextscale.jobs.ingest.sources.places import video_of
@@ -192,55 +180,6 @@ def publish_decided(
     report.progress(len(catalogue), len(catalogue), noun)
     files = [*publish_stage(Output(spec.output), catalogue, folder), *more]
     return commit(spec, files, count_rows(catalogue), figures)
-
-
-def write(
-    spec: JobSpec[Any],
-    report: Reporter,
-    own: pa.Table,
-    folder: str,
-    documents: Callable[[ShardRows], Iterator[tuple[Document, Media]]],
-    noun: str,
-    complete: Callable[[pa.Table], pa.Table] = lambda own: own,
-    redact: Redaction | None = None,
-    earlier: Earlier[tuple[Document, Media]] | None = None,
-) -> tuple[pa.Table, FileEntry, list[FileEntry]]:
-    """Publish the kept rows as documents, in one tar per shard or part of a shard.
-
-    If the settings blur faces, the rows still describe the originals, and get the column `blurred_faces`.
-
-    Args:
-        own: this stage's catalogue rows.
-        folder: the finished input stage that the rows come from.
-        documents: a function that re-reads a unit's original records and builds their documents.
-        complete: a function that adds columns to the rows once they have the column `unit`.
-        redact: the redaction to apply to the documents. The rows are not redacted.
-        earlier: earlier documents by sample id, whose blurred images are reused.
-
-    Returns:
-        The catalogue, its file entry, and the entries of the tars. The catalogue has this stage's rows, with
-        the `unit` whose tar contains the document, and the rows that earlier stages rejected. Every row has a
-        `stage`. A row that `documents` skipped is errored as `source_changed` in the catalogue, so the caller
-        must apply `mark_changed` to its own table.
-    """
-    output = Output(spec.output)
-    units = plan_units(kept_rows(own).to_pylist(), read_shards(folder))
-    blur = getattr(spec.settings, "blur_faces", None)
-    work = partial(_write_unit, output=output, documents=documents, redact=redact, blur=blur, earlier=earlier)
-    receipts = run_units(output, units, work, report, spec.resources, noun=noun)
-    changed = {source for receipt in receipts for source in receipt.metadata.get(SOURCE_CHANGED, ())}
-    own = mark_changed(own, changed)
-    names = {source: unit.name for unit in units for source in unit.payload.sources - changed}
-    own = set_column(own, "unit", [names.get(source) for source in own["source"].to_pylist()], pa.string())
-    if blur:
-        faces = {id_: number for receipt in receipts for id_, number in receipt.metadata[FACES]}
-        rows = zip(own["sample_id"].to_pylist(), own["unit"].to_pylist(), strict=True)
-        own = set_column(
-            own, FACES, [faces.get(format_id(id_), 0) if unit else None for id_, unit in rows], pa.int32()
-        )
-    catalogue = merge([with_stage(complete(own), spec.asset), rejected_before(folder)])
-    tars = [file for receipt in receipts for file in receipt.files]
-    return catalogue, output.publish_table(CATALOGUE, catalogue), tars
 
 
 def _check_errors(
@@ -420,24 +359,3 @@ def _set_status(scores: pa.Table) -> pa.Table:
 
 def _drop_fields(schema: pa.Schema, names: tuple[str, ...]) -> pa.Schema:
     return pa.schema([field for field in schema if field.name not in names])
-
-
-def _write_unit(
-    unit: Unit[ShardRows],
-    output: Output,
-    documents: Callable[[ShardRows], Iterator[tuple[Document, Media]]],
-    redact: Redaction | None,
-    blur: FaceBlur | None,
-    earlier: Earlier[tuple[Document, Media]] | None,
-) -> Receipt:
-    """Build, redact and blur the documents of one unit, and publish them as a tar."""
-    reading = documents(unit.payload)
-    originals = list(reading if blur else track(reading))  # The progress follows the slower of the two loops.
-    written = list(track(blur_documents(redact_documents(originals, redact), blur, earlier)))
-    files = (output.publish(f"data/{unit.name}.tar", tar_bytes(written), len(written)),) if written else ()
-    faces = [[format_id(one.sample_id), one.metadata[FACES]] for one, _ in written if FACES in one.metadata]
-    metadata: dict[str, Any] = {FACES: faces} if blur else {}
-    if changed := list_unread(unit.payload, (one.metadata["source"] for one, _ in originals)):
-        metadata[SOURCE_CHANGED] = changed
-    counts = Counts(total=unit.size, kept=len(written), errored=len(changed))
-    return Receipt(unit=unit.name, files=files, counts=counts, metadata=metadata)

@@ -19,7 +19,7 @@ from nextscale.jobs.curate.edit.documents import documents
 from nextscale.jobs.curate.edit.settings import EditAuditSettings
 from nextscale.jobs.curate.edit.show import show_audited
 from nextscale.jobs.curate.edit.subsets import DROPPED, why_bad
-from nextscale.jobs.curate.stages import write
+from nextscale.jobs.curate.writing import write
 
 
 def run(spec: JobSpec[EditAuditSettings], report: Reporter) -> Manifest:

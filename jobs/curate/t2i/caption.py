@@ -60,7 +60,6 @@ from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.join import rows_for
 from nextscale.jobs.curate.scores.settings import CAPTIONER
-from nextscale.jobs.curate.stages import write
 from nextscale.jobs.curate.t2i.earlier_documents import index_earlier_documents
 from nextscale.jobs.curate.t2i.main_subject.columns import CROP
 from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
@@ -68,6 +67,7 @@ from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.curate.t2i.show import show_captioned
 from nextscale.jobs.curate.t2i.tar_offsets import document_of, with_offsets
 from nextscale.jobs.curate.vlm_runner import StageResult, UnitResult, VlmWorker, run_vlm_units
+from nextscale.jobs.curate.writing import write
 from nextscale.jobs.ingest.sources.settings import Source
 from nextscale.jobs.ingest.sources.shards import read_shards
 

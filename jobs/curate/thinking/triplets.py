@@ -21,11 +21,11 @@ from nextscale.jobs.curate.catalogue import (
 from nextscale.jobs.curate.originals import ShardRows, read_originals
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.scores.join import with_scores
-from nextscale.jobs.curate.stages import write
 from nextscale.jobs.curate.thinking.documents import triplet_document
 from nextscale.jobs.curate.thinking.rules import RULES
 from nextscale.jobs.curate.thinking.settings import TripletSettings
 from nextscale.jobs.curate.thinking.show import show_thinking
+from nextscale.jobs.curate.writing import write
 from nextscale.jobs.ingest.sources.settings import Source
 
 

@@ -29,12 +29,12 @@ from nextscale.jobs.curate.originals import ShardRows, match
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.scores.settings import Bounds
-from nextscale.jobs.curate.stages import write
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.check import record_id
 from nextscale.jobs.curate.understanding.rules import RULES
 from nextscale.jobs.curate.understanding.settings import Dialogues, DialoguesSettings
 from nextscale.jobs.curate.understanding.show import show_dialogues
+from nextscale.jobs.curate.writing import write
 from nextscale.jobs.ingest.sources import IMAGE_MARK, DialogueRecord
 from nextscale.jobs.ingest.sources.read import read_dialogues
 from nextscale.jobs.ingest.sources.settings import Source

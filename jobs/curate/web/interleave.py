@@ -15,11 +15,11 @@ from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, list_changed, mark_changed, read_catalogue
 from nextscale.jobs.curate.show import show_stages
-from nextscale.jobs.curate.stages import write
 from nextscale.jobs.curate.web.documents import PIECE, build_documents, list_piece_rows
 from nextscale.jobs.curate.web.score import PICTURE
 from nextscale.jobs.curate.web.settings import PageWriteSettings
 from nextscale.jobs.curate.web.show import show_interleaved
+from nextscale.jobs.curate.writing import write
 
 _PIECE_FIELDS = (
     pa.field("page", pa.string()),

@@ -8,7 +8,7 @@ from nextscale.jobs.curate.comic.rules import RULES
 from nextscale.jobs.curate.comic.settings import WriteComics
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.scores.join import with_scores
-from nextscale.jobs.curate.stages import write
+from nextscale.jobs.curate.writing import write
 
 
 def run(spec: JobSpec[WriteComics], report):
